@@ -9,6 +9,7 @@
 
 #include "base/formats.h"
 #include "lockstep/entity.h"
+#include "lockstep/service.h"
 
 enum { APPLICATION_QUEUES_MAX = 256, APPLICATION_SHARDS_MAX = 64 };
 
@@ -112,6 +113,8 @@ struct lockstep_runtime {
     /* For an author's tests: deliver messages in any order that Y7 allows, by this seed and the command's position; 0 =
      * the default order. delays: in a shard, each message between buckets goes through the outbox from now on. */
     void (*shuffle)(void *machine, uint64_t seed, bool delays);
+    /* For a debugger, between two commands: the whole value of a key in the map, until the next command. false = the key is absent. */
+    bool (*find)(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \

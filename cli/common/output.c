@@ -11,6 +11,7 @@
 
 #include "base/assert.h"
 #include "base/text.h"
+#include "cli/common/cli.h"
 #include "proto/json.h"
 #include "lockstep/client.h"
 #include "proto/api/methods.h"
@@ -311,6 +312,41 @@ void show_word(FILE *to, const uint8_t *bytes, size_t count)
         at += MAX(n, 1);
     }
     fputc('"', to);
+}
+
+bool shown_word_read(const char *text, char *to, size_t capacity, struct word *ret)
+{
+    for (*ret = (struct word){to, 0}; *text != 0;) {
+        uint8_t byte = (uint8_t)*text++;
+        if (ret->bytes == capacity) return false;
+        if (byte == '\\' && *text == 'x') {
+            if (!text_parse_hex(text + 1, 2, &byte)) return false;
+            text += 3;
+        } else if (byte == '\\') {
+            if (*text == 0 || strchr("\"\\nt", *text) == NULL) return false;
+            byte = (uint8_t)(*text == 'n' ? '\n' : *text == 't' ? '\t' : *text);
+            text++;
+        }
+        to[ret->bytes++] = (char)byte;
+    }
+    return true;
+}
+
+void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t total, const char *amount)
+{
+    enum { BAR_COLUMNS = 30, BAR_PAUSE_NS = 100000000 };
+    char bar[BAR_COLUMNS + 1] = "";
+    if (done != total && cli_now_ns() < *shown_ns + BAR_PAUSE_NS) return;
+    double ratio = total > 0 ? (double)done / (double)total : 0;
+    for (int i = 0; i < BAR_COLUMNS; i++) bar[i] = i < ratio * BAR_COLUMNS ? '#' : '.';
+    fprintf(stderr, "\r\033[K%-8s [%s] %3.0f%% %s", what, bar, 100 * ratio, amount);
+    *shown_ns = cli_now_ns();
+}
+
+void show_progress_end(uint64_t *shown_ns)
+{
+    if (*shown_ns != 0) fputs("\r\033[K", stderr);
+    *shown_ns = 0;
 }
 
 bool output_is_read(bool left)

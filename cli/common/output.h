@@ -81,6 +81,14 @@ void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
  * is quoted, with the escapes \" \\ \n \t and \xHH. */
 void show_word(FILE *to, const uint8_t *bytes, size_t count);
 
+/* Undo the escapes of show_word(), in a text without the quotes. false = an escape is wrong, or the word is too long. */
+bool shown_word_read(const char *text, char *to, size_t capacity, struct word *ret);
+#define KEY_ADVICE "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\"
+
+/* Draw a bar on standard error, ten times a second at most. *shown_ns  when the bar was drawn; 0 = it is not on the screen */
+void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t total, const char *amount);
+void show_progress_end(uint64_t *shown_ns);
+
 /* Whether standard output may still have a reader. Call this right after writing. A reader that has left is no error, as in
  * `lockstep tail | head`. left: the caller knows that the reader has left. */
 bool output_is_read(bool left);

@@ -171,24 +171,30 @@ static int backup_until_read(const struct cli *cli, int flag, struct backup_unti
                     "'%.60s' is neither a position nor a time", text);
 }
 
-/* A backup is read more than once, so standard input goes to a temporary file without a name. Returns the path; NULL
- * after writing the error. */
+int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX])
+{
+    snprintf(ret_path, STORAGE_PATH_BYTES_MAX, "%s/lockstep-backup-XXXXXX",
+             getenv("TMPDIR") != NULL ? getenv("TMPDIR") : "/var/tmp");
+    int fd = mkostemp(ret_path, O_CLOEXEC);
+    if (fd < 0 || unlink(ret_path) != 0) return -1;
+    snprintf(ret_path, STORAGE_PATH_BYTES_MAX, "/proc/self/fd/%d", fd);
+    return fd;
+}
+
+/* A backup is read more than once, so standard input goes to a temporary file. Returns the path; NULL after writing the error. */
 static const char *backup_input_path(const struct cli *cli)
 {
     static char path[STORAGE_PATH_BYTES_MAX], bytes[1 << 16];
-    const char *folder = getenv("TMPDIR") != NULL ? getenv("TMPDIR") : "/var/tmp";
     if (strcmp(cli->words[0], "-") != 0) return cli->words[0];
-    snprintf(path, sizeof path, "%s/lockstep-backup-XXXXXX", folder);
-    int fd = mkostemp(path, O_CLOEXEC);
-    ssize_t count = fd >= 0 && unlink(path) == 0 ? 1 : -1;
+    int fd = backup_temporary_open(path);
+    ssize_t count = fd >= 0 ? 1 : -1;
     while (count > 0 && (count = read(STDIN_FILENO, bytes, sizeof bytes)) > 0) {
         errno = ENOSPC; /* the cause of a short write */
         if (write(fd, bytes, (size_t)count) != count) count = -1;
     }
-    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
     if (count == 0) return path;
-    (void)cli_fail(cli, EXIT_FAILED, cli->command->name, "set TMPDIR to a folder with space for the backup",
-                   "standard input cannot be copied to %s: %s", folder, strerror(errno));
+    (void)cli_fail(cli, EXIT_FAILED, cli->command->name, BACKUP_TEMPORARY_ADVICE,
+                   "standard input cannot be copied to a temporary file: %s", strerror(errno));
     return NULL;
 }
 
@@ -259,7 +265,7 @@ static int backup_input_plan(const struct cli *cli, const struct backup_input *i
 enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_SHARD, VERIFY_ALONE, VERIFY_LIST };
 
 static void backup_replay_show(Output__Backup *output, const struct backup_head *head,
-                               const struct backup_replay *replay)
+                               const struct backup_restored *replay)
 {
     char hash[40] = "";
     if (replay->hash.high != 0 || replay->hash.low != 0)
@@ -298,13 +304,13 @@ static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
 static int backup_verify_part(const struct cli *cli, const struct backup_input *in, uint64_t call_timeout_ns)
 {
     static struct backup_plan plan;
-    struct backup_replay replay;
+    struct backup_restored replay;
     char why[BACKUP_WHY_BYTES];
     const bool restores = cli->values[VERIFY_RESTORE] != NULL, is_whole = cli->values[VERIFY_UNTIL] == NULL;
     const char *path = in->name;
     int rc = backup_input_plan(cli, in, &plan, why);
     if (rc == 0 && plan.is_folder && is_whole) rc = backup_verify_folders(in->all.text, why);
-    if (rc == 0 && restores) rc = backup_replay(&plan, call_timeout_ns, &replay, why, sizeof why);
+    if (rc == 0 && restores) rc = replay_whole(&plan, call_timeout_ns, &replay, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) {
         if (!cli->json) return offline_fail(cli, rc, why);

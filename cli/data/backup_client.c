@@ -8,29 +8,20 @@
 #include "cli/data/offline.h"
 #include "clients/c/call.h"
 
-enum { BUSY_PAUSE_MS = 100, BAR_COLUMNS = 30, BAR_PAUSE_NS = 100000000 };
-
-static void link_say(struct backup_link *link, const char *what, uint64_t done, uint64_t total, const char *amount)
-{
-    char bar[BAR_COLUMNS + 1] = "";
-    if (link->face.progress == NULL || (done != total && cli_now_ns() < link->shown_ns + BAR_PAUSE_NS)) return;
-    double ratio = total > 0 ? (double)done / (double)total : 0;
-    for (int i = 0; i < BAR_COLUMNS; i++) bar[i] = i < ratio * BAR_COLUMNS ? '#' : '.';
-    fprintf(stderr, "\r\033[K%-8s [%s] %3.0f%% %s", what, bar, 100 * ratio, amount);
-    link->shown_ns = cli_now_ns();
-}
+enum { BUSY_PAUSE_MS = 100 };
 
 static void link_progress(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes)
 {
+    struct backup_link *link = context;
     char amount[48] = "";
     const struct storage_snapshot *snapshot = &summary->head.snapshot;
     uint64_t total = summary->head.last - snapshot->base.index;
     if (summary->entries == 0) {
         text_append(amount, sizeof amount, "of %s", show_bytes(snapshot->bytes));
-        link_say(context, "snapshot", snapshot_bytes, snapshot->bytes, amount);
+        show_progress(&link->shown_ns, "snapshot", snapshot_bytes, snapshot->bytes, amount);
     } else {
         text_append(amount, sizeof amount, "of %s entries", show_count(total));
-        link_say(context, "log", summary->entries, total, amount);
+        show_progress(&link->shown_ns, "log", summary->entries, total, amount);
     }
 }
 
@@ -77,7 +68,8 @@ static int link_ask(void *context, const struct backup_request *request, struct 
         bool is_foreign = request->part != BACKUP_NEWEST && r->cluster_id != request->cluster_id;
         is_gone |= r->gone && !is_foreign;
         if (r->busy && !is_foreign) {
-            link_say(link, "waiting", 0, 1, "for the member's new snapshot");
+            if (link->face.progress != NULL)
+                show_progress(&link->shown_ns, "waiting", 0, 1, "for the member's new snapshot");
             (void)poll(NULL, 0, BUSY_PAUSE_MS);
         } else if (!r->gone && !is_foreign) {
             return 0;
@@ -107,7 +99,7 @@ int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64
 
 void backup_link_close(struct backup_link *link)
 {
-    if (link->shown_ns != 0) fputs("\r\033[K", stderr);
+    show_progress_end(&link->shown_ns);
     admin_free(link->response);
     lockstep_client_close(link->client);
 }

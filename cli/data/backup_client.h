@@ -32,6 +32,12 @@ void backup_link_close(struct backup_link *link); /* also takes a zeroed link */
 /* Write the error of a backup that has used this link. Returns the exit code. */
 int backup_link_fail(const struct backup_link *link, int error, const char *why);
 
+/* --- backup.c --- */
+
+/* Open a file without a name in $TMPDIR or /var/tmp, which only this user can read. Returns its descriptor, or -1 with errno. */
+int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX]);
+#define BACKUP_TEMPORARY_ADVICE "set TMPDIR to a folder with space for the backup"
+
 /* --- backup_continuous.c --- */
 
 /* List what the folder of a continuous backup can restore. Returns the exit code. */

@@ -151,25 +151,6 @@ static const struct cli_flag list_flags[] = {
     {NULL, NULL, NULL},
 };
 
-/* Undo the escapes of show_word(). false = an escape is wrong, or the prefix is too long. */
-static bool state_prefix_read(const char *text, char to[LOCKSTEP_STATE_KEY_BYTES_MAX], struct word *ret)
-{
-    for (*ret = (struct word){to, 0}; *text != 0;) {
-        uint8_t byte = (uint8_t)*text++;
-        if (ret->bytes == LOCKSTEP_STATE_KEY_BYTES_MAX) return false;
-        if (byte == '\\' && *text == 'x') {
-            if (!text_parse_hex(text + 1, 2, &byte)) return false;
-            text += 3;
-        } else if (byte == '\\') {
-            if (*text == 0 || strchr("\"\\nt", *text) == NULL) return false;
-            byte = (uint8_t)(*text == 'n' ? '\n' : *text == 't' ? '\t' : *text);
-            text++;
-        }
-        to[ret->bytes++] = (char)byte;
-    }
-    return true;
-}
-
 static void state_pair_print(const struct cli *cli, const struct pb_stored_pair *pair)
 {
     if (!cli->json) {
@@ -216,10 +197,9 @@ static int state_list_run(struct cli *cli)
     uint64_t limit = INT64_MAX;
     int rc = cli_number(cli, LIMIT, 1, INT64_MAX, &limit);
     if (rc != EXIT_OK) return rc;
-    if (!state_prefix_read(cli->word_count > 0 ? cli->words[0] : "", prefix, &request.prefix))
-        return cli_fail(cli, EXIT_USAGE, "state list",
-                        "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\",
-                        "'%.60s' is not the beginning of a key", cli->words[0]);
+    if (!shown_word_read(cli->word_count > 0 ? cli->words[0] : "", prefix, sizeof prefix, &request.prefix))
+        return cli_fail(cli, EXIT_USAGE, "state list", KEY_ADVICE, "'%.60s' is not the beginning of a key",
+                        cli->words[0]);
     rc = state_open(cli, &entities);
     if (rc == EXIT_OK && !entities.response.usage.managed)
         rc = cli_fail(cli, EXIT_REFUSED, "state list", "use 'lockstep list'",

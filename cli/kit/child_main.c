@@ -18,6 +18,9 @@
 #include "statemachine/runner/crash.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
+/* In a real log, the invariant is checked after every command until that has taken CHECKS_FREE_NS. Later checks take about
+ * CHECK_NS_PER_COMMAND for each command. */
+enum { CHECKS_FREE_NS = 200000000, CHECK_NS_PER_COMMAND = 300 };
 
 static struct {
     int socket;
@@ -29,7 +32,9 @@ static struct {
     struct lockstep_batch *batch; /* the runner's, during a call */
     struct lockstep_reader *reader;
     void *machine;
-    uint64_t position; /* of the command that the machine has taken; 0 = none */
+    uint64_t position;           /* of the command that the machine has taken; 0 = none */
+    log_position check_position; /* in a real log: where the next check of the invariant is due; 0 = none was made */
+    struct buffer watched;       /* in a real log: the code and the reply that were sent last */
 } self;
 
 static const struct lockstep_machine *const table = &self.plugin.machine;
@@ -70,8 +75,8 @@ static int poison_read_clock(clockid_t clock, struct timespec *ret)
 
 /* --- between the runner and the machine --- */
 
-/* The machine has finished the command at self.position. A crash in here is reported under the name of the invariant. */
-static void wrap_check_invariant(void)
+/* The machine has finished the command at this position. A crash in here is reported under the name of the invariant. */
+static void wrap_check_invariant(log_position position)
 {
     struct child_page *page = self.page;
     char caller[sizeof page->report.function], why[sizeof page->broken.why] = "";
@@ -85,7 +90,32 @@ static void wrap_check_invariant(void)
     if (result == 0) return;
     if (why[0] == 0) snprintf(why, sizeof why, "invariant() returned %d", result);
     memcpy(page->broken.why, why, sizeof why);
-    page->broken.position = self.position;
+    page->broken.position = position;
+}
+
+/* Check the invariant after a command of a real log, and choose the place of the next check. */
+static void wrap_check_sparingly(log_position position)
+{
+    struct child_checks *checks = &self.page->checks;
+    if (table->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
+    const uint64_t began_ns = cli_now_ns();
+    wrap_check_invariant(position);
+    checks->last_ns = cli_now_ns() - began_ns;
+    checks->total_ns += checks->last_ns;
+    if (self.page->broken.position == 0) checks->held = position;
+    const uint64_t affordable = checks->total_ns < CHECKS_FREE_NS ? 1 : 1 + checks->last_ns / CHECK_NS_PER_COMMAND;
+    self.check_position =
+        position + (self.page->orders.check_distance != 0 ? self.page->orders.check_distance : affordable);
+}
+
+static void wrap_end_command(void)
+{
+    if (!self.page->setup.is_unwrapped)
+        wrap_check_invariant(self.position);
+    else if (self.position >= self.check_position)
+        wrap_check_sparingly(self.position);
+    else if (self.page->broken.position == 0)
+        self.page->checks.left_out = self.position;
 }
 
 /* The probes divide the same commands into different entries, so the machine gets the position as the index. */
@@ -93,7 +123,7 @@ static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
 {
     static struct lockstep_command command;
     (void)batch;
-    if (self.position != 0) wrap_check_invariant();
+    if (self.position != 0) wrap_end_command();
     const struct lockstep_command *next = self.batch->next(self.batch);
     self.position = next != NULL ? next->position : 0;
     if (next == NULL || self.page->setup.is_unwrapped) return next;
@@ -115,7 +145,7 @@ static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockst
     self.machine = machine;
     if (runtime_of(table)->shuffle != NULL)
         runtime_of(table)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
-    poison_fill_stack();
+    if (!self.page->setup.is_unwrapped) poison_fill_stack();
     return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
 
@@ -184,6 +214,33 @@ _Noreturn static void child_main_give_up(enum fault_cause cause, int error, cons
     _exit(1);
 }
 
+static void child_main_note_handler(uintptr_t address)
+{
+    const uint32_t offset = (uint32_t)plugin_offset_of(&self.plugin, address);
+    uint32_t *handler = self.page->handlers, *last = &self.page->handlers[CHILD_HANDLERS_MAX - 1];
+    while (handler < last && *handler != 0 && *handler != offset) handler++;
+    if (handler < last) *handler = offset;
+}
+
+/* Each member of a managed machine from `apply` on counts, so that a new kind of handler needs no change here. */
+static void child_main_note_handlers(void)
+{
+    const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
+    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
+    if (entities == NULL && managed == NULL) child_main_note_handler((uintptr_t)table->apply);
+    for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
+        for (const struct lockstep_rule *rule = entities->behaviours[i]->rules; rule->kind != 0; rule++)
+            child_main_note_handler((uintptr_t)rule->handler);
+    for (size_t at = offsetof(struct lockstep_managed, apply); managed != NULL && at < managed->size;
+         at += sizeof(uintptr_t)) {
+        uintptr_t member;
+        memcpy(&member, (const char *)managed + at, sizeof member);
+        if (at != offsetof(struct lockstep_managed, service)) child_main_note_handler(member);
+    }
+    for (size_t i = 0; managed != NULL && table->service != NULL && i < table->service->method_count; i++)
+        child_main_note_handler((uintptr_t)table->service->methods[i].handler);
+}
+
 static void child_main_do_load(uint8_t *memory)
 {
     char why[CHANNEL_TEXT_BYTES_MAX];
@@ -196,7 +253,10 @@ static void child_main_do_load(uint8_t *memory)
     if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
     self.wrapped = *table;
     if (table->invariant != NULL) self.wrapped.apply = wrap_apply;
-    if (self.page->setup.is_unwrapped) return;
+    if (self.page->setup.is_unwrapped) {
+        child_main_note_handlers();
+        return;
+    }
     if (self.page->setup.has_wrong_clock)
         plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
     self.wrapped.apply = wrap_apply;
@@ -211,6 +271,62 @@ static void child_main_do_load(uint8_t *memory)
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
 }
 
+/* Add bytes to the answer of the kit's request. */
+static void child_main_send(struct mailbox *state, const void *bytes, size_t count)
+{
+    for (size_t at = 0, now; at < count; at += now) {
+        now = MIN(count - at, CHANNEL_STATE_BYTES_MAX);
+        while (!mailbox_put(state, RECORD_STATE, (const uint8_t *)bytes + at, now)) (void)child_main_yield(true);
+    }
+}
+
+/* Send the watched value or answer, unless it is the same as before. */
+static void child_main_watch(void)
+{
+    const struct child_orders *orders = &self.page->orders;
+    const struct child_change change = {self.board->applied_position, buffer_count(&self.watched) == 0};
+    struct lockstep_bytes body = {"", 0};
+    int32_t code = 0;
+    if (orders->watches == CHILD_WATCHES_QUERY) {
+        const struct reply reply =
+            runner_ask(self.runner, &orders->query, (const uint8_t *)orders->watched, orders->watched_bytes);
+        code = reply.error != 0 ? CHILD_UNANSWERED : reply.code;
+        body = (struct lockstep_bytes){reply.body, reply.body_bytes};
+    } else if (!runtime_of(table)->find(self.machine, (struct lockstep_bytes){orders->watched, orders->watched_bytes},
+                                        &body)) {
+        code = CHILD_UNANSWERED;
+    }
+    const struct kit_message before = kit_message_first(word_of_buffer(&self.watched));
+    if (!change.is_first && before.number == code && word_equals(before.head, word_of_bytes(body.at, body.count)))
+        return;
+    buffer_clear(&self.watched);
+    kit_message_put(&self.watched, code, word_of_bytes(body.at, body.count), BYTES_OF(change));
+    child_main_send(&runner_channel(self.runner)->state, buffer_bytes(&self.watched), buffer_count(&self.watched));
+}
+
+/* Apply a real log up to the pause. A query cannot run within a batch, so each command has a batch of its own if something is watched. */
+static void child_main_follow_orders(void)
+{
+    const struct child_orders *orders = &self.page->orders;
+    const struct channel_board *board = self.board;
+    self.machine = runner_machine(self.runner);
+    if (self.check_position == 0) wrap_check_sparingly(board->applied_position);
+    for (log_position watched = UINT64_MAX; orders->watches != CHILD_WATCHES_NOTHING &&
+                                            watched != board->applied_position &&
+                                            (board->flags & RUNNER_FAILED) == 0;) {
+        watched = board->applied_position;
+        child_main_watch();
+        runner_pause_at(self.runner, MIN(watched + 2, orders->pause_position), false);
+        while (runner_work(self.runner)) continue;
+    }
+    runner_pause_at(self.runner, orders->pause_position, orders->answers);
+    while (runner_work(self.runner)) continue;
+    const bool has_arrived =
+        board->applied_position + 1 == orders->pause_position || (board->flags & RUNNER_AT_END) != 0;
+    if (has_arrived && self.page->checks.left_out > self.page->checks.held)
+        wrap_check_sparingly(self.page->checks.left_out);
+}
+
 static void child_main_do_work(void)
 {
     static const struct runner_env env = {
@@ -219,6 +335,10 @@ static void child_main_do_work(void)
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_give_up(CAUSE_PROCESS, rc, "");
         if (self.page->setup.poison_seed != 0) poison_scatter_heap();
+    }
+    if (self.page->setup.is_unwrapped && (self.board->flags & (RUNNER_STARTED | RUNNER_FAILED)) == RUNNER_STARTED) {
+        child_main_follow_orders();
+        return;
     }
     do {
         poison_fill_stack();
@@ -251,26 +371,19 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
     info->type_count++;
 }
 
-static void child_main_send(struct mailbox *state, const void *bytes, size_t count)
-{
-    for (size_t at = 0, now; at < count; at += now) {
-        now = MIN(count - at, CHANNEL_STATE_BYTES_MAX);
-        while (!mailbox_put(state, RECORD_STATE, (const uint8_t *)bytes + at, now)) (void)child_main_yield(true);
-    }
-}
-
 static void child_main_do_describe(void)
 {
     static uint8_t service[SERVICE_TABLE_BYTES_MAX];
     char why[CHANNEL_TEXT_BYTES_MAX];
     const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
     const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
-    struct machine_info info = {.has_query = table->query != NULL,
-                                .has_invariant = table->invariant != NULL,
-                                .is_managed = managed != NULL,
-                                .has_convert = managed != NULL && managed->convert != NULL,
-                                .has_only_service =
-                                    managed != NULL && managed->apply == NULL && managed->query == NULL};
+    struct machine_info info = {
+        .has_query = table->query != NULL,
+        .has_invariant = table->invariant != NULL,
+        .finds_keys = runtime_of(table)->size >= sizeof(struct lockstep_runtime) && runtime_of(table)->find != NULL,
+        .is_managed = managed != NULL,
+        .has_convert = managed != NULL && managed->convert != NULL,
+        .has_only_service = managed != NULL && managed->apply == NULL && managed->query == NULL};
     struct buffer rules = {0}, layouts = {0};
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
     strcpy(info.name, table->name);

@@ -151,6 +151,17 @@ static void child_process_take_event(struct child_process *child, struct mailbox
                         (struct word){all.text + head.name_bytes, all.bytes - head.name_bytes});
 }
 
+void child_step_split(struct word responses, struct buffer *to)
+{
+    for (struct word rest = responses; rest.bytes >= STEP_PREFIX_BYTES;) {
+        size_t count = 0;
+        for (int i = 1; i < STEP_PREFIX_BYTES; i++) count = count << 8 | (uint8_t)rest.text[i];
+        const struct word response = {rest.text + STEP_PREFIX_BYTES, MIN(count, rest.bytes - STEP_PREFIX_BYTES)};
+        kit_message_put(to, CHILD_STEP_RESPONSE, NO_BYTES, response);
+        rest = (struct word){response.text + response.bytes, rest.bytes - STEP_PREFIX_BYTES - response.bytes};
+    }
+}
+
 /* The cursor is left out: no other replica sees a cursor, so its bytes may differ. */
 static void child_process_take_chunk(struct child_process *child, const struct reply *reply)
 {
@@ -159,13 +170,7 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     if (reply->error == 0) (void)step_chunk_read(reply->body, reply->body_bytes, &chunk);
     kit_append(&child->responses, (struct word){chunk.responses.at, chunk.responses.count});
     if (reply->is_partial) return;
-    for (struct word rest = word_of_buffer(&child->responses); rest.bytes >= STEP_PREFIX_BYTES;) {
-        size_t count = 0;
-        for (int i = 1; i < STEP_PREFIX_BYTES; i++) count = count << 8 | (uint8_t)rest.text[i];
-        const struct word response = {rest.text + STEP_PREFIX_BYTES, MIN(count, rest.bytes - STEP_PREFIX_BYTES)};
-        kit_message_put(&parts, CHILD_STEP_RESPONSE, NO_BYTES, response);
-        rest = (struct word){response.text + response.bytes, rest.bytes - STEP_PREFIX_BYTES - response.bytes};
-    }
+    child_step_split(word_of_buffer(&child->responses), &parts);
     const struct word text = {chunk.text.at, chunk.text.count};
     if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE)
         kit_message_put(&parts, chunk.next == STEP_NEXT_AT_ONCE ? CHILD_STEP_CONTINUES : CHILD_STEP_WAITS, text,
@@ -210,7 +215,7 @@ static void child_process_empty_mailboxes(struct child_process *child)
     struct mailbox_record record;
     struct runner_answer answer;
     for (; mailbox_peek(&c->lines, &record); mailbox_pass(&c->lines))
-        if (child->machine->shows_output)
+        if (child->machine->shows_output && !child->hides_log)
             fprintf(stderr, "  log: %.*s\n", (int)record.count, (const char *)record.bytes);
     for (; mailbox_peek(&c->events, &record); mailbox_pass(&c->events)) child_process_take_event(child, record);
     for (; channel_peek_answer(c, &answer); mailbox_pass(&c->answers)) {
@@ -429,6 +434,9 @@ bool child_process_add_command(struct child_process *child, enum pb_kind kind, c
                                            .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0)};
     size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the command is too long for a log entry");
+    if (child->pid == 0) return false;
+    child->page->orders.pause_position = 0;
+    child->page->orders.answers = true;
     struct entry_header *header = &child->header;
     bool fits = stamp.time_ns == header->time_ns && stamp.position == header->first_position + header->count &&
                 buffer_count(&child->entry) + bytes <= ENTRY_BYTES_MAX;
@@ -452,7 +460,7 @@ bool child_process_apply(struct child_process *child)
     return child_process_seal_entry(child) && child_process_work(child);
 }
 
-/* The empty entry after the query makes the runner call hash() again (H3). */
+/* The empty entry after the query makes the runner call hash() again (H3). A real log gets no such entry. */
 bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
@@ -468,6 +476,7 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
     child_process_mark_end(child, place + bytes);
     mailbox_publish(&child->channel.queries, RECORD_QUERY, bytes);
     child->awaits_step = kind == KIND_CALL;
+    if (child->page->orders.pause_position != 0) return child_process_work(child);
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
 }
 
@@ -542,13 +551,15 @@ static bool machine_under_test_learn(struct machine_under_test *machine, struct 
 {
     if (description.bytes < sizeof machine->info) return false;
     memcpy(&machine->info, description.text, sizeof machine->info);
+    machine->info.type_count = MIN(machine->info.type_count, LOCKSTEP_TYPES_MAX);
+    machine->info.name[sizeof machine->info.name - 1] = machine->info.version[sizeof machine->info.version - 1] = 0;
     const char *service = description.text + sizeof machine->info, *end = description.text + description.bytes;
     size_t service_bytes = MIN(machine->info.service_bytes, (size_t)(end - service));
     const char *layouts = service + service_bytes,
                *rules = layouts + MIN(machine->info.layouts_bytes, (size_t)(end - layouts));
     kit_append(&machine->layouts, word_between(layouts, rules));
     kit_append(&machine->rules, word_between(rules, end));
-    machine_under_test_attach_layouts(machine);
+    machine->info.has_only_service &= service_bytes != 0;
     if (service_bytes == 0) return true;
     if (service_table_read((const uint8_t *)service, service_bytes, &machine->service, why, why_capacity) != 0)
         return false;
@@ -558,23 +569,31 @@ static bool machine_under_test_learn(struct machine_under_test *machine, struct 
     return true;
 }
 
+bool machine_under_test_describe(struct machine_under_test *machine, char *why, size_t why_capacity)
+{
+    struct child_process child = {0};
+    const bool is_known = child_process_load(&child, machine, (struct child_setup){0}) &&
+                          child_process_finish(&child, CHILD_DESCRIBE) &&
+                          machine_under_test_learn(machine, child.answer, child.failure, sizeof child.failure);
+    if (!is_known) snprintf(why, why_capacity, "%s", child.failure);
+    child_process_stop(&child);
+    return is_known;
+}
+
 int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name)
 {
     const char *ending = strrchr(name, '.');
-    struct child_process child = {0};
-    int rc = EXIT_OK;
+    char why[1024];
     *machine = (struct machine_under_test){.call_timeout_ns = CALL_TIMEOUT_NS_DEFAULT};
     if (ending != NULL && strcmp(ending, ".c") == 0)
         return cli_fail(cli, EXIT_USAGE, name, "'lockstep machine build' makes the .so file", "this is source text");
     if (debugger_holds(getpid()))
         fputs("warning: the machine runs in a child process; to debug the machine, use --gdb\n", stderr);
-    if (!machine_under_test_read(machine, name, child.failure, sizeof child.failure) ||
-        !child_process_load(&child, machine, (struct child_setup){0}) ||
-        !child_process_finish(&child, CHILD_DESCRIBE) ||
-        !machine_under_test_learn(machine, child.answer, child.failure, sizeof child.failure))
-        rc = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", child.failure);
-    child_process_stop(&child);
-    return rc;
+    if (!machine_under_test_read(machine, name, why, sizeof why) ||
+        !machine_under_test_describe(machine, why, sizeof why))
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", why);
+    machine_under_test_attach_layouts(machine);
+    return EXIT_OK;
 }
 
 void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,

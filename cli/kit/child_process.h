@@ -37,6 +37,7 @@ struct rule_info {
 struct machine_info {
     char name[64], version[64], foreign_library[64];
     bool has_query, has_invariant;
+    bool finds_keys; /* CHILD_WATCHES_KEY is possible */
     bool is_managed, has_convert;
     bool has_only_service; /* a managed machine without apply() and query() */
     size_t service_bytes;  /* of the encoded table; 0 = no service */
@@ -66,6 +67,9 @@ struct machine_under_test {
 /* name  a file, or a shipped machine such as "kv"
  * ret   EXIT_OK, or EXIT_USAGE after writing the error. Close the machine in both cases. */
 int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name);
+/* For a machine whose file, path and call timeout are set: learn the rest from a child process. The layouts and the rules
+ * must not be used afterwards. false = see `why`. */
+bool machine_under_test_describe(struct machine_under_test *machine, char *why, size_t why_capacity);
 void machine_under_test_close(struct machine_under_test *machine);
 /* Look the functions of a backtrace of this machine up. That starts a process. */
 void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,
@@ -106,6 +110,35 @@ struct child_state {
 /* If the invariant was broken, add a sentence with the author's reason to the text, and return false. */
 bool child_state_keeps_invariant(const struct child_state *state, char *text, size_t capacity);
 
+enum { CHILD_WATCHED_BYTES_MAX = 32 << 10, CHILD_HANDLERS_MAX = 2048 };
+
+/* What a child process does with a real log. The kit changes these orders in the page, between calls. */
+struct child_orders {
+    log_position pause_position; /* see runner_pause_at(); 0 = the commands are the kit's own */
+    bool answers;
+    /* With setup.checks_invariant: check at once, at the pause, and after each command that is so many positions after the
+     * previous check. 0 = the process chooses the distance by the time that a check takes. */
+    uint64_t check_distance;
+    /* After each command, look at a key of the map, or run a query. Each new answer is added to the call's answer, as a message
+     * of the code, the reply and a struct child_change. An absent key has the code CHILD_UNANSWERED. */
+    enum { CHILD_WATCHES_NOTHING, CHILD_WATCHES_KEY, CHILD_WATCHES_QUERY } watches;
+    struct query_record query;
+    size_t watched_bytes;
+    char watched[CHILD_WATCHED_BYTES_MAX];
+};
+
+struct child_change {
+    log_position position; /* of the last command */
+    uint64_t is_first;     /* the process has not looked before */
+};
+
+/* The checks of the invariant in a real log. */
+struct child_checks {
+    log_position held;          /* the last command after which the invariant has held */
+    log_position left_out;      /* the last command without a check */
+    uint64_t last_ns, total_ns; /* that the checks have taken */
+};
+
 /* The beginning of the shared memory. The channel follows at CHILD_PAGE_BYTES, and then the machine's file. */
 struct child_page {
     struct child_setup setup;
@@ -113,14 +146,20 @@ struct child_page {
     size_t file_at, file_bytes;
     struct guard_report report;
     struct broken_invariant broken;
+    struct child_checks checks;
+    struct child_orders orders;
+    uint32_t handlers
+        [CHILD_HANDLERS_MAX]; /* for a debugger: the offsets of the author's functions in the file; 0 ends the list */
 };
 enum { CHILD_PAGE_BYTES = 64 << 10 };
+static_assert(sizeof(struct child_page) <= CHILD_PAGE_BYTES, "the channel follows the page");
 
 struct child_process {
     const struct machine_under_test *machine;
     pid_t pid;      /* 0 = no process */
     pid_t debugger; /* see debugger.h; 0 = none */
     int socket;
+    bool hides_log; /* although the machine shows its output */
     struct child_page *page;
     size_t memory_bytes;
     struct channel channel;
@@ -172,7 +211,7 @@ bool child_process_start(struct child_process *child, const struct machine_under
                          struct child_setup setup);
 /* Replace the machine of a child process by a machine that has restored this snapshot of the version `writer`. */
 bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot);
-/* Add a command to the next batch. */
+/* Add a command to the next batch. A process that pauses in a real log leaves that log, and the command follows child->base. */
 bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
                                struct child_stamp stamp, struct word payload);
 /* Apply the batch. Like child_process_work(). */
@@ -180,6 +219,8 @@ bool child_process_apply(struct child_process *child);
 /* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. client  "" = no name */
 bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query);
 enum { CHILD_UNANSWERED = -1 };
+/* Add a message CHILD_STEP_RESPONSE for each of a step's responses, which have the prefixes of gRPC. */
+void child_step_split(struct word responses, struct buffer *to);
 /* A step, which is a query of KIND_CALL, has these messages in place of events. Its reply is the text of its status. */
 enum {
     CHILD_STEP_RESPONSE, /* in the body */

@@ -216,12 +216,18 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
     return rc;
 }
 
+static bool managed_find(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
+{
+    return lockstep_get(managed_call_begin(&((struct managed *)machine)->call, NULL, false), key, ret_value);
+}
+
 const struct lockstep_runtime managed_runtime = {
     .size = sizeof managed_runtime,
     .kind = RUNTIME_MANAGED,
     .version = {"managed " LOCKSTEP_VERSION, .format = 2, .format_min = 2},
     .answer = managed_query_method,
     .report = managed_report,
+    .find = managed_find,
 };
 
 struct lockstep_machine managed_machine(const struct lockstep_managed *definition)

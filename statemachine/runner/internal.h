@@ -102,6 +102,7 @@ struct runner {
     /* Only for the machine's thread. */
     bool opened, started, stopped, parked, at_end;
     bool has_refused_metric;
+    log_position pause_position; /* see runner_pause_at() */
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;

@@ -4,7 +4,7 @@
  *
  * A run is the work of one runner_work(): consecutive entries of the inbox. To the machine, a run is a batch. A run
  * ends
- *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, or at the end that the node has set;
+ *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, at the end that the node has set, or at a pause;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is space again;
@@ -233,7 +233,7 @@ static bool reserve_command(struct runner *runner)
     run->answer = NULL;
     if (!seek_command(runner)) return false;
     runner->at_end = run->cursor.position == run->end_position;
-    if (runner->at_end) return false;
+    if (runner->at_end || run->cursor.position == runner->pause_position) return false;
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
     run->out_of_space = !runner_events_have_space(runner);
     if (run->out_of_space) return false;
@@ -588,11 +588,16 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
 
 /* --- one step --- */
 
+static bool is_at_pause(const struct runner *runner)
+{
+    return runner->run.cursor.position == runner->pause_position && runner->run.in_entry;
+}
+
 static bool has_entries(struct runner *runner)
 {
     struct mailbox_record record;
     return !runner->stopped && !runner->parked && !runner->at_end && runner->board->paused_index == 0 &&
-           mailbox_peek(&runner->channel.inbox, &record);
+           !is_at_pause(runner) && mailbox_peek(&runner->channel.inbox, &record);
 }
 
 /* Apply one run. */
@@ -686,11 +691,11 @@ static void run_query(struct runner *runner, const struct query_record *record, 
             show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
 }
 
-/* H1: whether the state contains some commands of an entry, but not all. */
+/* H1: whether the state contains some commands of an entry, but not all. A debugger may see such a state. */
 static bool is_within_entry(const struct runner *runner)
 {
     const struct run *run = &runner->run;
-    if (run->in_entry) return run->cursor.position != run->header.first_position;
+    if (run->in_entry) return run->cursor.position != run->header.first_position && !is_at_pause(runner);
     return runner->setup.first_position > runner->base.next_position;
 }
 
@@ -816,6 +821,47 @@ bool runner_work(struct runner *runner)
     if (runner->unannounced > 0) announce(runner);
     more |= runner->channel.queries.broken; /* the next step reports the fault */
     return more || (!runner->run.out_of_space && has_entries(runner));
+}
+
+/* --- for a debugger --- */
+
+void runner_pause_at(struct runner *runner, log_position position, bool answers)
+{
+    if (position == 0 && is_at_pause(runner)) runner->run.cursor.at = runner->run.cursor.end;
+    runner->pause_position = position;
+    runner->setup.keeps_events = answers;
+    runner->run.answer_from = answers ? 1 : UINT64_MAX;
+    atomic_store_explicit(&runner->board->answer_from, runner->run.answer_from, memory_order_relaxed);
+}
+
+void *runner_machine(const struct runner *runner)
+{
+    return runner->machine;
+}
+
+struct channel *runner_channel(struct runner *runner)
+{
+    return &runner->channel;
+}
+
+struct reply runner_ask(struct runner *runner, const struct query_record *query, const uint8_t *bytes, size_t count)
+{
+    static uint8_t place[ANSWER_BYTES_MAX];
+    struct step_run *step = &runner->step;
+    struct reply reply = {0};
+    if (query->kind != COMMAND_CALL) {
+        run_query(runner, query, bytes, count, place, &reply);
+        if (query->kind == KIND_SHOW && reply.error == 0 && reply.code == 0)
+            reply.body_bytes = show_response_set_position(place + sizeof(struct answer_record), reply.body_bytes, 0);
+        return reply;
+    }
+    runner_step_run(runner, query->client, bytes, count);
+    step->is_pending = false;
+    const struct lockstep_bytes body =
+        step->result.status != 0 ? step->result.text
+                                 : (struct lockstep_bytes){buffer_bytes(&step->responses), step->complete_bytes};
+    buffer_clear(&step->responses); /* the bytes stay until the next step */
+    return (struct reply){.code = step->result.status, .body = body.at, .body_bytes = body.count};
 }
 
 /* --- open and close --- */

@@ -40,6 +40,21 @@ bool runner_work(struct runner *runner);
 /* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes. */
 void runner_write(struct runner *runner);
 
+/* --- for a debugger, between two calls of runner_work(); no node calls these --- */
+
+/* Apply no command from this position on, and answer queries there, even within an entry. The runner has not passed the position.
+ * position  0 = pause no more, and leave out the rest of the entry in which the runner pauses
+ * answers   whether commands get answers and events from now on */
+void runner_pause_at(struct runner *runner, log_position position, bool answers);
+/* The machine that a started runner has opened, and the runner's ends of the mailboxes. */
+void *runner_machine(const struct runner *runner);
+struct channel *runner_channel(struct runner *runner);
+/* Run a query at once. The answer has no position, so an unchanged answer has the same bytes. The body of a step has the responses,
+ * or the text of a refusal. The body is valid until the next query in this process. */
+struct reply runner_ask(struct runner *runner, const struct query_record *query, const uint8_t *bytes, size_t count);
+
+/* --- snapshots without a runner --- */
+
 /* The body of a configuration entry. */
 struct runner_configuration {
     raft_index index; /* 0 = none: the configuration of the bootstrap record is in force */

@@ -392,6 +392,38 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EGONE : rc;
 }
 
+static bool plan_is_before(const struct entry_base *base, struct backup_until point)
+{
+    return point.kind == BACKUP_UNTIL_TIME ? base->time_ns < point.value
+                                           : point.kind == BACKUP_UNTIL_END || base->next_position <= point.value;
+}
+
+int backup_plan_choose_range(struct backup_plan *plan, struct backup_until point, struct archive_range *ret, char *why,
+                             size_t why_capacity)
+{
+    struct buffer list = {0};
+    int rc = plan->is_folder ? archive_ranges(&plan->archive, &list, why, why_capacity) : 0;
+    const struct archive_range *ranges = ARCHIVE_ITEMS(struct archive_range, list);
+    *ret = (struct archive_range){.from = backup_head_base(&plan->summary.head), .to = plan->summary.base};
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_range, list); i++)
+        if (i == 0 || plan_is_before(&ranges[i].from, point)) *ret = ranges[i];
+    plan->end = (struct log_point){ret->to.index, UINT64_MAX};
+    buffer_close(&list);
+    return rc;
+}
+
+void backup_plan_begin_before(struct backup_plan *plan, const struct archive_range *range, struct backup_until point)
+{
+    const struct archive *a = &plan->archive;
+    for (size_t i = 0; plan->is_folder && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
+        const struct archive_base *base = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
+        const raft_index index = base->snapshot.index;
+        const bool is_nearer = index > range->from.index && index <= range->to.index &&
+                               plan_is_before(&base->snapshot, point) && !archive_base_is_outdated(a, base);
+        if (index == range->from.index || is_nearer) plan->base = archive_base_path(a, index);
+    }
+}
+
 void backup_plan_close(struct backup_plan *plan)
 {
     archive_close(&plan->archive);

@@ -34,6 +34,12 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
 /* Give the history to a sink. The head's field `last` is not final. Errors as above, and those of the sink, which
  * leave `why` unchanged. */
 int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
+/* For a reader of the whole past, after backup_plan_open() without a limit: choose the stretch of the archive without a gap that has
+ * `point`, or else the nearest stretch, and let the history end with that stretch. Errors as archive_ranges(). */
+int backup_plan_choose_range(struct backup_plan *plan, struct backup_until point, struct archive_range *ret, char *why,
+                             size_t why_capacity);
+/* Let the history begin with the newest base of that stretch that has no command from `point` on, or else with its oldest base. */
+void backup_plan_begin_before(struct backup_plan *plan, const struct archive_range *range, struct backup_until point);
 void backup_plan_close(struct backup_plan *plan);
 
 #endif
