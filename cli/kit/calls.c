@@ -113,6 +113,20 @@ bool call_request_from_json(const struct machine_under_test *machine, const stru
     return call_message_from_json(machine, method->request_type, word_of(json), to, why);
 }
 
+struct word call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
+                                 struct word request)
+{
+    char cause[TRANSCODE_WHY_BYTES];
+    struct transcode_bytes json;
+    if (machine->transcoder == NULL ||
+        json_process_module.to_json(machine->transcoder,
+                                    (struct transcode_bytes){method->request_type.at, method->request_type.count},
+                                    (struct transcode_bytes){(const uint8_t *)request.text, request.bytes},
+                                    CALL_JSON_BYTES_MAX, &json, cause) != 0)
+        return request;
+    return word_of_bytes(json.at, json.count);
+}
+
 void call_payload_write(const struct service_method *method, struct word request, struct buffer *to)
 {
     kit_append(to, NO_BYTES); /* opens the buffer */

@@ -19,6 +19,9 @@ const struct service_method *call_line_take_method(const struct machine_under_te
 /* Add the message for this JSON to the buffer. */
 bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
                             const char *json, struct buffer *to, char why[WHY_BYTES]);
+/* The JSON of a request, which is valid until the transcoder's next use; or the request itself, if it has no JSON. */
+struct word call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
+                                 struct word request);
 /* Add the payload of the call's command, or of its first step, to the buffer. */
 void call_payload_write(const struct service_method *method, struct word request, struct buffer *to);
 

@@ -2,6 +2,7 @@
 /* debugger.c - see debugger.h. gdb reads the machine's file from the child's copy in memory (M7). */
 #include "cli/kit/debugger.h"
 
+#include <inttypes.h>
 #include <libgen.h>
 #include <poll.h>
 #include <signal.h>
@@ -64,6 +65,34 @@ void debugger_attach(struct child_process *child, const char *const *commands)
     for (; !debugger_holds(child->pid); (void)poll(NULL, 0, 5))
         if (waitpid(child->debugger, NULL, WNOHANG) != 0)
             debugger_give_up("ended before the machine ran", "if attaching was refused, allow ptrace for this user");
+}
+
+/* A breakpoint at a line, unlike one at an address, stops after the function has stored its arguments. The name of the source
+ * is untrusted, so the name must not become a command of gdb. */
+static bool debugger_write_break(const struct machine_under_test *machine, uint32_t offset, char *to, size_t capacity)
+{
+    static const char plain[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.+- ";
+    struct frames frames;
+    machine_under_test_resolve(machine, &(struct backtrace){.offsets = {offset}}, &frames);
+    if (frames.count == 0) return false;
+    struct frame *outermost = &frames.of[frames.count - 1];
+    const char *source = basename(outermost->file);
+    snprintf(to, capacity, "break -source '%s' -line %" PRIu32, source, outermost->line);
+    return outermost->line != 0 && source[strspn(source, plain)] == 0;
+}
+
+bool debugger_attach_to_handlers(struct child_process *child)
+{
+    static char breaks[CHILD_HANDLERS_MAX][sizeof(struct frame)];
+    const char *commands[CHILD_HANDLERS_MAX + 2] = {0};
+    size_t count = 0;
+    for (size_t i = 0; i < CHILD_HANDLERS_MAX && child->page->handlers[i] != 0; i++) {
+        if (!debugger_write_break(child->machine, child->page->handlers[i], breaks[i], sizeof breaks[i])) continue;
+        commands[count++] = breaks[i];
+    }
+    commands[count] = "continue";
+    if (count > 0) debugger_attach(child, commands);
+    return count > 0;
 }
 
 unsigned debugger_child_count(void)

@@ -13,6 +13,10 @@
  * The program ends with an error if gdb is missing or cannot attach. */
 void debugger_attach(struct child_process *child, const char *const *commands);
 
+/* The same for a process with a real log: gdb goes on, and stops in each of the author's handlers.
+ * false = gdb is not started, because the file has no lines for any handler. */
+bool debugger_attach_to_handlers(struct child_process *child);
+
 /* The number of child processes that have loaded a machine so far. */
 unsigned debugger_child_count(void);
 /* Attach gdb to the process that raises debugger_child_count() to this number. */

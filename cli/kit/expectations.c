@@ -86,6 +86,13 @@ static bool expectation_matches_json(const struct machine_under_test *machine, c
 
 /* --- lines --- */
 
+bool expectation_matches(const struct machine_under_test *machine, const struct service_method *method,
+                         const char *expected, struct word found, char why[WHY_BYTES])
+{
+    return expectation_matches_text(word_of(expected), found) ||
+           expectation_matches_json(machine, method, word_of(expected), found, why);
+}
+
 FILE *expectations_begin_output(struct expectations *all)
 {
     free(all->output);
@@ -119,8 +126,7 @@ int expectations_check(struct expectations *all, const struct cli *cli, const st
     bool holds = false;
     while (!holds && rest.bytes > 0) {
         found = word_split(&rest, '\n');
-        holds = expectation_matches_text(word_of(expected), found) ||
-                expectation_matches_json(machine, all->method, word_of(expected), found, why);
+        holds = expectation_matches(machine, all->method, expected, found, why);
     }
     all->count++;
     all->held += holds;

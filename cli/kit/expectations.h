@@ -14,6 +14,10 @@ struct expectations {
     uint64_t count, held;
 };
 
+/* Whether output for people matches the TEXT of an expectation. `why` is set if TEXT is JSON, but no response of the method.
+ * method  NULL = the output is not that of a call */
+bool expectation_matches(const struct machine_under_test *machine, const struct service_method *method,
+                         const char *expected, struct word found, char why[WHY_BYTES]);
 /* Returns the file for the output of the next line. The caller closes the file before the next expectation. */
 FILE *expectations_begin_output(struct expectations *all);
 /* Compare an expectation, and print the result. Returns the exit code that the line deserves. */

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* run.c - `machine run`: a prompt for a machine, without a cluster.
  * Thread: main. */
+#include "cli/kit/run.h"
+
 #include <errno.h>
 #include <inttypes.h>
 #include <stdlib.h>
@@ -8,7 +10,6 @@
 
 #include "base/text.h"
 #include "cli/kit/debugger.h"
-#include "cli/kit/expectations.h"
 
 enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
 enum { TICKS_PER_LINE = 100000 };
@@ -118,19 +119,22 @@ static void prompt_print_event(FILE *to, struct kit_message event, bool has_enti
 }
 
 /* shown  the result, from interaction_show() */
-static void prompt_print_interaction(FILE *to, const struct interaction *interaction, struct kit_message shown,
-                                     bool has_entities)
+static void prompt_print_interaction(FILE *to, const struct script_runner *runner,
+                                     const struct interaction *interaction, struct kit_message shown)
 {
+    const bool has_entities = runner->machine->info.type_count > 0;
+    const uint64_t time_ns = interaction->stamp.time_ns;
     struct kit_message result = interaction_result(interaction);
     const bool has_response = result.number == 0 && pb_method_of(interaction->request) != NULL;
     if (interaction->kind >= LOCKSTEP_TICK) {
-        fprintf(to, "tick at %s\n", text_write_duration(interaction->stamp.time_ns - SCRIPT_START_NS).text);
+        fprintf(to, "tick at %s\n",
+                (runner->restart != NULL ? text_write_time(time_ns, 3) : text_write_duration(time_ns - SCRIPT_START_NS))
+                    .text);
     } else if (result.number == CHILD_UNANSWERED) {
         fputs("the machine does not answer this query\n", to);
     } else if (interaction_is_pending(interaction)) {
         fputs("pending: the reply comes later\n", to);
-    } else if (has_response &&
-               prompt_print_response(to, interaction->request, result.head, interaction->stamp.time_ns)) {
+    } else if (has_response && prompt_print_response(to, interaction->request, result.head, time_ns)) {
     } else if (result.number == 0 && shown.head.bytes == 0) {
         fputs("ok\n", to);
     } else {
@@ -140,7 +144,7 @@ static void prompt_print_interaction(FILE *to, const struct interaction *interac
         fputc('\n', to);
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);)
-        prompt_print_event(to, event, has_entities, interaction->stamp.time_ns);
+        prompt_print_event(to, event, has_entities, time_ns);
 }
 
 /* Begin the line of a deferred reply with the address and the message of its command. */
@@ -189,10 +193,8 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
     output_print(output);
 }
 
-/* Write an interaction for people to `to`, and print its JSON if that is wanted. Returns the mistake that the machine has made in
- * the interaction, or NULL. */
-static const char *prompt_print(FILE *to, const struct cli *cli, const struct script_runner *runner,
-                                const struct interaction *interaction, unsigned line_number, char why[WHY_BYTES])
+const char *prompt_print(FILE *to, const struct cli *cli, const struct script_runner *runner,
+                         const struct interaction *interaction, unsigned line_number, char why[WHY_BYTES])
 {
     const struct machine_under_test *machine = runner->machine;
     const struct interaction *deferring =
@@ -203,11 +205,9 @@ static const char *prompt_print(FILE *to, const struct cli *cli, const struct sc
     bool is_right =
         method == NULL || call_responses_write(machine, method, interaction_result(interaction), &responses, why);
     if (cli->json) prompt_print_json(interaction, shown, deferring, line_number, method != NULL ? &responses : NULL);
-    if (deferring != NULL) prompt_print_deferring(to, deferring);
-    if (method != NULL)
-        prompt_print_call(to, machine, method, interaction);
-    else
-        prompt_print_interaction(to, interaction, shown, machine->info.type_count > 0);
+    if (to != NULL && deferring != NULL) prompt_print_deferring(to, deferring);
+    if (to != NULL && method != NULL) prompt_print_call(to, machine, method, interaction);
+    if (to != NULL && method == NULL) prompt_print_interaction(to, runner, interaction, shown);
     buffer_close(&responses);
     buffer_close(&text);
     return interaction->state.report.mistake != MISTAKE_NONE ? interaction->state.report.text : is_right ? NULL : why;
@@ -230,10 +230,11 @@ static bool prompt_breaks_invariant(const struct script_runner *runner, size_t f
     return false;
 }
 
-/* Returns the exit code that the line deserves. */
-static int prompt_run_line(const struct cli *cli, struct script_runner *runner, struct expectations *expectations,
-                           const char *line, unsigned number)
+int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
 {
+    const struct cli *cli = prompt->cli;
+    struct script_runner *runner = &prompt->runner;
+    struct expectations *expectations = &prompt->expectations;
     char where[32], why[WHY_BYTES];
     const size_t first = HISTORY_COUNT(*runner);
     snprintf(where, sizeof where, "line %u", number);
@@ -266,38 +267,38 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
     return EXIT_FAILED;
 }
 
-static int prompt_loop(const struct cli *cli, const struct machine_under_test *machine, FILE *input)
+int prompt_loop(struct prompt *prompt, FILE *input)
 {
+    const struct cli *cli = prompt->cli;
+    const struct machine_under_test *machine = prompt->runner.machine;
+    const struct child_process *child = &prompt->runner.child;
     bool is_typed = isatty(fileno(input)) == 1;
-    struct script_runner runner;
-    struct expectations expectations = {0};
     char *scratch = NULL;
     int rc = EXIT_OK;
-    if (script_runner_open(&runner, machine) && is_typed) {
-        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s%s", machine->info.name,
-                machine->info.version, LINES_HELP_COMMON,
+    if (child->pid != 0 && is_typed) {
+        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s%s%s", machine->info.name,
+                machine->info.version, prompt->help, LINES_HELP_COMMON,
                 machine->info.is_managed       ? LINES_HELP_MANAGED
                 : machine->info.type_count > 0 ? LINES_HELP_ENTITIES
                                                : "");
         if (machine->service != NULL) fputs(LINES_HELP_SERVICE, stderr);
         methods_print(machine, stderr, NULL);
     }
-    for (unsigned number = 1; runner.child.pid != 0 && !ferror(stdout); number++) {
+    for (unsigned number = 1; child->pid != 0 && !ferror(stdout); number++) {
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(input, &scratch);
         if (line == NULL) break;
         if (line[0] == 0) continue;
         if (!is_typed && !cli->json) printf("%s%s\n", line_is_expectation(line) ? "" : "> ", line);
-        int line_rc = prompt_run_line(cli, &runner, &expectations, line, number);
+        int line_rc = prompt->run_line(prompt, line, number);
         if (rc == EXIT_OK && !is_typed) rc = line_rc;
     }
     if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
     if (is_typed) fputc('\n', stderr);
-    if (runner.child.pid == 0)
-        rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", child_process_explain(&runner.child));
-    expectations_close(&expectations, cli);
+    if (child->pid == 0)
+        rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", child_process_explain(child));
+    expectations_close(&prompt->expectations, cli);
     free(scratch);
-    script_runner_close(&runner);
     return rc;
 }
 
@@ -314,7 +315,12 @@ static int prompt_run(struct cli *cli)
     machine.shows_output = true;
     if (rc == EXIT_OK)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &machine.call_timeout_ns);
-    if (rc == EXIT_OK) rc = prompt_loop(cli, &machine, input);
+    if (rc == EXIT_OK) {
+        struct prompt prompt = {.cli = cli, .help = "", .run_line = prompt_run_line};
+        (void)script_runner_open(&prompt.runner, &machine);
+        rc = prompt_loop(&prompt, input);
+        script_runner_close(&prompt.runner);
+    }
     machine_under_test_close(&machine);
     if (input != stdin) fclose(input);
     return rc;

@@ -163,6 +163,34 @@ bool line_check(const struct machine_under_test *machine, const char *text, char
     return is_right;
 }
 
+static struct interaction line_interaction(const struct line *line, int32_t kind)
+{
+    struct interaction interaction = {.kind = kind, .request = line->request};
+    kit_append(&interaction.line, word_of_buffer(&line->notation));
+    if (line->method != NULL)
+        call_payload_write(line->method, word_of_buffer(&line->payload), &interaction.payload);
+    else
+        kit_append(&interaction.payload, word_of_buffer(&line->payload));
+    return interaction;
+}
+
+bool line_read_query(const struct machine_under_test *machine, const char *text, struct interaction *ret,
+                     char why[WHY_BYTES])
+{
+    const int client_bytes = text[0] == '@' ? (int)strcspn(text, " ") : 0;
+    struct buffer marked = {0};
+    struct line line;
+    kit_print(&marked, "%.*s%s? %s", client_bytes, text, client_bytes > 0 ? " " : "",
+              text + client_bytes + strspn(text + client_bytes, " ?"));
+    kit_append(&marked, (struct word){"", 1});
+    const bool is_right = line_parse(machine, word_of_buffer(&marked).text, &line, why);
+    *ret = line_interaction(&line, INTERACTION_QUERY);
+    strcpy(ret->client, line.client);
+    line_close(&line);
+    buffer_close(&marked);
+    return is_right;
+}
+
 bool line_truncate_call(const struct machine_under_test *machine, struct buffer *text, uint64_t kept)
 {
     char why[WHY_BYTES];
@@ -194,6 +222,13 @@ bool interactions_send(struct child_process *child, const struct interaction *fi
                                        interaction->client, interaction->stamp, word_of_buffer(&interaction->payload)))
             return false;
     return child_process_apply(child);
+}
+
+void interaction_close(struct interaction *interaction)
+{
+    buffer_close(&interaction->line);
+    buffer_close(&interaction->payload);
+    buffer_close(&interaction->result);
 }
 
 struct kit_message interaction_result(const struct interaction *interaction)
@@ -281,8 +316,7 @@ static void interaction_check_tick(struct interaction *interaction)
 static bool script_runner_record(struct script_runner *runner, struct interaction *interaction)
 {
     if (!interactions_send(&runner->child, interaction, 1)) {
-        buffer_close(&interaction->line);
-        buffer_close(&interaction->payload);
+        interaction_close(interaction);
         return false;
     }
     kit_append(&interaction->result, runner->child.answer);
@@ -333,12 +367,8 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
 static bool script_runner_submit(struct script_runner *runner, int32_t kind, const struct line *line)
 {
     runner->now.position += kind != INTERACTION_QUERY;
-    struct interaction interaction = {.kind = kind, .request = line->request, .stamp = runner->now};
-    kit_append(&interaction.line, word_of_buffer(&line->notation));
-    if (line->method != NULL)
-        call_payload_write(line->method, word_of_buffer(&line->payload), &interaction.payload);
-    else
-        kit_append(&interaction.payload, word_of_buffer(&line->payload));
+    struct interaction interaction = line_interaction(line, kind);
+    interaction.stamp = runner->now;
     if (kind == LOCKSTEP_FROM_CLIENT || kind == INTERACTION_QUERY) strcpy(interaction.client, runner->client);
     if (!script_runner_record(runner, &interaction)) return false;
     if (runner->machine->info.type_count == 0) return true;
@@ -445,6 +475,7 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
         if (line.kind == LINE_WORK || line.kind == LINE_FAIL) is_alive = script_runner_work(runner, &line);
     }
     line_close(&line);
+    if (line.kind == LINE_QUERY && runner->restart != NULL) return is_alive; /* a tick would leave the real log */
     return is_alive && script_runner_deliver(runner) &&
            script_runner_wait(runner, line.duration_ns, line.kind == LINE_JUMP);
 }
@@ -461,8 +492,9 @@ bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, stru
 bool script_runner_restart(struct script_runner *runner)
 {
     const struct interaction *history = HISTORY(*runner);
-    bool is_alive =
-        child_process_start(&runner->child, runner->machine, (struct child_setup){.checks_invariant = true});
+    bool is_alive = runner->restart != NULL ? runner->restart(runner)
+                                            : child_process_start(&runner->child, runner->machine,
+                                                                  (struct child_setup){.checks_invariant = true});
     for (size_t i = 0; is_alive && i < HISTORY_COUNT(*runner); i++)
         is_alive = history[i].kind == INTERACTION_QUERY || interactions_send(&runner->child, &history[i], 1);
     return is_alive;
@@ -482,14 +514,16 @@ bool script_runner_open_test(struct script_runner *runner, const struct machine_
     return machine->info.type_count == 0 || script_runner_run_line(runner, "! .limits messages=100000");
 }
 
+void script_runner_forget(struct script_runner *runner)
+{
+    for (size_t i = 0; i < HISTORY_COUNT(*runner); i++) interaction_close(&HISTORY(*runner)[i]);
+    buffer_close(&runner->history);
+    runner->tick_ns = 0;
+    runner->has_tick_failed = false;
+}
+
 void script_runner_close(struct script_runner *runner)
 {
-    struct interaction *history = HISTORY(*runner);
-    for (size_t i = 0; i < HISTORY_COUNT(*runner); i++) {
-        buffer_close(&history[i].line);
-        buffer_close(&history[i].payload);
-        buffer_close(&history[i].result);
-    }
-    buffer_close(&runner->history);
+    script_runner_forget(runner);
     child_process_stop(&runner->child);
 }

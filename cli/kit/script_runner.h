@@ -61,7 +61,9 @@ struct script_runner {
     char broken[2 * WHY_BYTES];            /* the sentence about the first broken invariant; "" = none was broken */
     bool has_tick_failed;
     bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
-    bool has_cycle;      /* a command or a timer has caused too many messages (Y5) */
+    /* For a machine that pauses in a real log: bring a new process to the same place. NULL = the machine begins empty. */
+    bool (*restart)(struct script_runner *runner);
+    bool has_cycle; /* a command or a timer has caused too many messages (Y5) */
 };
 #define HISTORY(runner)       ITEMS(struct interaction, (runner).history)
 #define HISTORY_COUNT(runner) ITEM_COUNT(struct interaction, (runner).history)
@@ -77,6 +79,8 @@ bool script_runner_run_line(struct script_runner *runner, const char *line);
 bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct word request);
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
 bool script_runner_restart(struct script_runner *runner);
+/* Empty the history. */
+void script_runner_forget(struct script_runner *runner);
 void script_runner_close(struct script_runner *runner);
 /* Whether messages of entities wait for a tick that is due. */
 bool script_runner_has_waiting(struct script_runner *runner);
@@ -87,12 +91,16 @@ char *line_read(FILE *file, char **scratch);
 /* Whether the line is `= TEXT`. Only expectations.h takes such a line. */
 bool line_is_expectation(const char *line);
 bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
+/* Make the interaction for a query, whose line needs no question mark. Close the interaction in any case. */
+bool line_read_query(const struct machine_under_test *machine, const char *line, struct interaction *ret,
+                     char why[WHY_BYTES]);
 /* If the line is a call with a request, replace the line by a call with at most `kept` bytes of that request, and return
  * true. */
 bool line_truncate_call(const struct machine_under_test *machine, struct buffer *line, uint64_t kept);
 
 /* Give a child process a single query, or a batch: the commands among these interactions. */
 bool interactions_send(struct child_process *child, const struct interaction *first, size_t count);
+void interaction_close(struct interaction *interaction);
 /* The code, the reply as head, and the events as body. */
 struct kit_message interaction_result(const struct interaction *interaction);
 /* A result of this interaction for people: the reply of a method and the events of entities are in the notation. `to` keeps the bytes. */
