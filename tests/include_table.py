@@ -66,6 +66,7 @@ FOLDERS = {
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] for subject in ("entities", "cluster", "data")},
+    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],

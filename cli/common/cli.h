@@ -95,6 +95,7 @@ struct command {
     X(command_machine_run)                                                                                             \
     X(command_machine_check)                                                                                           \
     X(command_machine_test)                                                                                            \
+    X(command_machine_replay)                                                                                          \
     X(command_machine_schema)                                                                                          \
     X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \

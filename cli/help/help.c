@@ -87,7 +87,11 @@ const struct cli_flag *help_flags(const struct command *command)
              command->timeout != NULL ? command->timeout : "10s");
     for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
     if (command->takes_shard) flags[count++] = (struct cli_flag){"shard", "N", "only this shard of the application"};
-    for (size_t i = 0; command->talks && i < sizeof talking / sizeof talking[0]; i++) flags[count++] = talking[i];
+    for (size_t i = 0, own_count = count; command->talks && i < sizeof talking / sizeof talking[0]; i++) {
+        size_t same = 0; /* a flag of the command itself hides a flag with the same name */
+        while (same < own_count && strcmp(flags[same].name, talking[i].name) != 0) same++;
+        if (same == own_count) flags[count++] = talking[i];
+    }
     flags[count++] = (struct cli_flag){"output", "json|table", "the output format, also -o; default: table"};
     flags[count] = (struct cli_flag){NULL, NULL, NULL};
     return flags;

@@ -1,0 +1,210 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* past.c - see past.h. */
+#include "cli/replay/past.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "cli/data/offline.h"
+#include "lockstep/errors.h"
+
+enum { PAST_IS_FOUND = 1, PAST_FAR_COMMANDS = 1000000 };
+
+/* --- positions and times --- */
+
+int past_point_read(const struct cli *cli, const char *what, const char *text, struct backup_until *ret)
+{
+    ret->kind = text_parse_u64(text, &ret->value)    ? BACKUP_UNTIL_POSITION
+                : text_parse_time(text, &ret->value) ? BACKUP_UNTIL_TIME
+                                                     : BACKUP_UNTIL_END;
+    if (ret->kind != BACKUP_UNTIL_END || strcmp(text, "end") == 0) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, what, "give a position, a time such as 2031-05-17T09:30:00Z, or the word end",
+                    "'%.60s' is neither a position nor a time", text);
+}
+
+/* Replace the time in *context by that of the first command which is not earlier, and set the position. */
+static int past_find_time_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
+{
+    struct child_stamp *stamp = context;
+    (void)entry;
+    if (header->count == 0 || header->time_ns < stamp->time_ns) return 0;
+    *stamp = (struct child_stamp){.position = header->first_position, .time_ns = header->time_ns};
+    return PAST_IS_FOUND;
+}
+
+static int past_find_time(struct past *past, uint64_t time_ns, struct child_stamp *ret)
+{
+    char why[BACKUP_WHY_BYTES];
+    *ret = (struct child_stamp){.position = past->end, .time_ns = time_ns};
+    backup_plan_begin_before(&past->plan, &past->range, (struct backup_until){BACKUP_UNTIL_TIME, time_ns});
+    const struct backup_sink sink = {.context = ret, .entry = past_find_time_on_entry};
+    const int rc = backup_plan_read(&past->plan, &sink, why, sizeof why);
+    return rc < 0 ? offline_fail(past->prompt.cli, rc, why) : EXIT_OK;
+}
+
+int past_position_of(struct past *past, const char *what, struct backup_until point, log_position *ret)
+{
+    const struct cli *cli = past->prompt.cli;
+    struct child_stamp found = {.position = point.kind == BACKUP_UNTIL_END ? past->end : point.value};
+    const bool is_time = point.kind == BACKUP_UNTIL_TIME;
+    if (!is_time && found.position == 0) return cli_fail(cli, EXIT_USAGE, what, "", "positions are counted from 1");
+    if (is_time ? point.value < past->range.from.time_ns : found.position < past->first)
+        return cli_fail(cli, EXIT_REFUSED, what,
+                        past->plan.is_folder
+                            ? "'backup verify --list' shows what the folder has; 'backup follow --keep' keeps more"
+                            : "a cluster drops the log before its snapshot; to keep the past, run 'lockstep backup "
+                              "follow', and replay its folder",
+                        "that is before the snapshot; the first command that can be reached is %" PRIu64, past->first);
+    if (!is_time && found.position > past->end)
+        return cli_fail(cli, EXIT_REFUSED, what, "the word end means the state after that command",
+                        "the last command is %" PRIu64, past->end - 1);
+    const int code = is_time ? past_find_time(past, point.value, &found) : EXIT_OK;
+    *ret = found.position;
+    return code;
+}
+
+int past_print_range(struct past *past)
+{
+    const struct archive_range *range = &past->range;
+    struct child_stamp first = {.time_ns = range->from.time_ns};
+    const int code = first.time_ns == 0 ? past_find_time(past, 0, &first) : EXIT_OK;
+    if (code != EXIT_OK) return code;
+    if (past->prompt.cli->json)
+        output_print(OUTPUT(ReplayedRange, .kind = "range", .first_position = past->first,
+                            .last_position = past->end - 1, .first_time_ns = first.time_ns,
+                            .last_time_ns = range->to.time_ns));
+    else if (past->first == past->end)
+        printf("the log has no command after position %" PRIu64 ", %s\n", past->end - 1,
+               offline_time(range->to.time_ns));
+    else
+        printf("commands %" PRIu64 " to %" PRIu64 ", from %s to %s\n", past->first, past->end - 1,
+               offline_time(first.time_ns), offline_time(range->to.time_ns));
+    fflush(stdout); /* a replay takes time */
+    return EXIT_OK;
+}
+
+/* --- moving --- */
+
+int past_seek(struct past *past, log_position position)
+{
+    struct replay *r = &past->replay;
+    /* A later snapshot has the effects of the build that ran, and of all skips. */
+    const log_position latest = r->substitute != NULL ? 0 : r->unskipped != 0 ? MIN(position, r->unskipped) : position;
+    backup_plan_begin_before(&past->plan, &past->range, (struct backup_until){BACKUP_UNTIL_POSITION, latest});
+    const bool is_far =
+        position > r->position + PAST_FAR_COMMANDS && strcmp(r->planned.text, past->plan.base.text) != 0;
+    int rc = r->child->pid == 0 || position < r->position || is_far ? replay_start(r) : 0;
+    r->checks_invariant = r->orders.answers = false;
+    r->orders.watches = CHILD_WATCHES_NOTHING;
+    for (r->has_arrived = false; rc == 0 && !r->has_arrived;) rc = replay_advance(r, position);
+    past->prompt.runner.machine = r->child->machine;
+    return rc;
+}
+
+int past_fail(struct past *past, int error)
+{
+    const struct child_process *child = past->replay.child;
+    const bool has_failed = error == LOCKSTEP_ECORRUPT && child->pid == 0 && child->machine != NULL &&
+                            (child->status.started || child->machine == past->replay.substitute);
+    if (!has_failed) return offline_fail(past->prompt.cli, error, past->replay.why);
+    if (child->status.call.kind != CALL_APPLY)
+        return cli_fail(past->prompt.cli, EXIT_FAILED, past->prompt.cli->command->name, "", "%s", past->replay.why);
+    past->guilty = past->replay.position;
+    past_print(past, "fails", past->guilty, NULL, "the machine fails in this command: %s",
+               child_process_explain(child));
+    return EXIT_FAILED;
+}
+
+/* --- showing --- */
+
+struct interaction past_interaction(const struct replay_command *command, struct kit_message result)
+{
+    const uint32_t kind = command->view.header.kind;
+    struct interaction interaction = {.kind = command_is_tick(kind) ? (int32_t)kind : LOCKSTEP_FROM_CLIENT,
+                                      .request = command_is_for_machine(kind) ? (enum pb_kind)kind : KIND_PLAIN,
+                                      .stamp = {.position = command->view.position, .time_ns = command->entry.time_ns}};
+    kit_append(&interaction.payload, word_of_bytes(command->view.payload, command->view.header.bytes));
+    kit_message_put(&interaction.result, result.number, result.head, result.body);
+    return interaction;
+}
+
+void past_write_result(struct past *past, const struct interaction *interaction, struct buffer *to)
+{
+    char *text, why[WHY_BYTES];
+    size_t bytes;
+    FILE *file = open_memstream(&text, &bytes);
+    if (file == NULL) kit_out_of_memory();
+    (void)prompt_print(file, &(struct cli){.json = false}, &past->prompt.runner, interaction, 0, why);
+    if (fclose(file) != 0) kit_out_of_memory();
+    kit_append(to, (struct word){text, bytes > 0 ? bytes - 1 : 0});
+    free(text);
+}
+
+/* The request of a machine's own method becomes JSON. */
+static struct shown_command past_show_command(const struct machine_under_test *machine, const struct command_view *view)
+{
+    struct shown_command shown = show_command(view->header.kind, word_of_bytes(view->payload, view->header.bytes));
+    const struct service_method *method = view->header.kind == COMMAND_CALL
+                                              ? service_table_find(machine->service, lockstep_text(shown.method), false)
+                                              : NULL;
+    if (method != NULL) shown.payload = call_request_to_json(machine, method, shown.payload);
+    return shown;
+}
+
+/* As far as possible, the text is a line of the prompt. */
+static void past_print_command(const struct replay_command *command, struct shown_command shown)
+{
+    const struct command_view *view = &command->view;
+    const uint32_t kind = view->header.kind;
+    struct pb_ask_request ask;
+    printf("%" PRIu64 "  %s  ", view->position, offline_time(command->entry.time_ns));
+    if (view->client[0] != 0) printf("@%s ", view->client);
+    if (!command_is_for_machine(kind)) {
+        printf("(%s)", show_command_kind(kind));
+    } else if ((kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR) &&
+               pb_read(word_of_bytes(view->payload, view->header.bytes), &ask)) {
+        if (kind == KIND_ASK_AS_OPERATOR) fputs("! ", stdout);
+        show_word(stdout, (const uint8_t *)ask.address.text, ask.address.bytes);
+        putchar(' ');
+        show_word(stdout, (const uint8_t *)ask.message.text, ask.message.bytes);
+        entity_text_print_fields(stdout, ask.fields);
+    } else {
+        if (strrchr(shown.method, '/') != NULL) printf("%s ", strrchr(shown.method, '/') + 1);
+        show_reply(stdout, true, (const uint8_t *)shown.payload.text, shown.payload.bytes);
+    }
+    putchar('\n');
+}
+
+void past_print(struct past *past, const char *kind, log_position position, Output__Replayed *finding,
+                const char *format, ...)
+{
+    char text[sizeof past->replay.child->failure + FRAMES_TEXT_BYTES];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    struct replay_command command;
+    const bool has_command = position != 0 && replay_find(&past->replay, position, &command);
+    const struct shown_command shown =
+        has_command ? past_show_command(past->replay.child->machine, &command.view) : (struct shown_command){0};
+    show_progress_end(&past->replay.shown_ns);
+    if (past->prompt.cli->json) {
+        if (finding == NULL) finding = OUTPUT(Replayed, .kind = NULL);
+        finding->kind = kind;
+        if (text[0] != 0) finding->text = text;
+        if (has_command)
+            finding->command = output_command(
+                OUTPUT(Command, .position = position, .index = command.entry.index, .term = command.entry.term,
+                       .time_ns = command.entry.time_ns, .kind = show_command_kind(command.view.header.kind),
+                       .client = command.view.client, .session = command.view.header.session,
+                       .seq = command.view.header.seq),
+                shown);
+        output_print(finding);
+    } else {
+        if (text[0] != 0) puts(text);
+        if (has_command) past_print_command(&command, shown);
+    }
+}

@@ -1,0 +1,233 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* replay.c - `lockstep machine replay`: finds the source, and runs what the flags ask for. Thread: main. */
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/data/backup_points.h"
+#include "cli/data/offline.h"
+#include "cli/replay/past.h"
+#include "cli/shards/group_client.h"
+#include "lockstep/errors.h"
+
+enum {
+    FLAG_UNTIL,
+    FLAG_KEY,
+    FLAG_QUERY,
+    FLAG_EXPECT,
+    FLAG_MACHINE,
+    FLAG_GDB,
+    FLAG_EVERY_COMMAND,
+    FLAG_SHARD,
+    FLAG_CALL_TIMEOUT
+};
+
+/* --- the source --- */
+
+/* Unlike backup_fetch_create(), this does not tell the cluster that it has a backup (BK5). */
+static int source_fetch_into(struct backup_link *link, FILE *file, char why[BACKUP_WHY_BYTES])
+{
+    static struct backup_summary summary; /* large */
+    struct backup_fetch fetch = {.client = &link->face, .why = why, .why_capacity = BACKUP_WHY_BYTES};
+    struct backup_head head;
+    int rc = backup_fetch_newest(&fetch, false);
+    if (rc == LOCKSTEP_EUNAVAILABLE) { /* a cluster whose machine is halted is the one to debug */
+        cli_complain(link->cli->command->name, why, "the replay has what one member knows to be committed");
+        rc = backup_fetch_newest(&fetch, true);
+    }
+    if (rc == 0) rc = backup_fetch_head(&fetch, 0, &head);
+    if (rc != 0) return rc;
+    head.last = MAX(head.last, fetch.newest);
+    return backup_fetch_whole(&fetch, &head, &(struct backup_target){NULL, "the temporary file", file}, &summary);
+}
+
+/* The file has no name, and stays open until the program ends. */
+static int source_fetch(struct cli *cli, struct archive_path *ret)
+{
+    static FILE *file;
+    struct backup_link link;
+    char why[BACKUP_WHY_BYTES];
+    if (getenv("LOCKSTEP_CERTIFICATE") != NULL && getenv("LOCKSTEP_KEY") == NULL)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "set LOCKSTEP_KEY; here --key names a key of the state",
+                        "the certificate has no key");
+    int code = cli->shard != 0 ? group_client_select_shard(cli) : EXIT_OK;
+    if (code != EXIT_OK) return code;
+    const int fd = backup_temporary_open(ret->text);
+    if (fd < 0 || (file = fdopen(fd, "w")) == NULL)
+        return cli_fail(cli, EXIT_FAILED, cli->command->name, BACKUP_TEMPORARY_ADVICE,
+                        "no temporary file can be made: %s", strerror(errno));
+    backup_link_prepare(&link, cli, isatty(STDERR_FILENO));
+    code = cli_connect(cli, &link.client);
+    if (code != EXIT_OK) return code;
+    const int rc = source_fetch_into(&link, file, why);
+    backup_link_close(&link);
+    return rc == 0 ? EXIT_OK : backup_link_fail(&link, rc, why);
+}
+
+/* Find the backup of the cluster, or of the chosen shard. */
+static int source_find(struct cli *cli, struct archive_path *ret)
+{
+    const char *source = cli->word_count > 0 ? cli->words[0] : NULL;
+    uint64_t shard = 0;
+    if (cli_number(cli, FLAG_SHARD, 1, SHARDS_MAX, &shard) != EXIT_OK) return EXIT_USAGE;
+    if (source != NULL && cli->to != NULL)
+        return cli_fail(cli, EXIT_USAGE, "--from", "omit one of them", "both this flag and SOURCE name a source");
+    cli->shard = (uint32_t)shard;
+    if (source != NULL && access(source, F_OK) != 0 && strchr(source, ':') != NULL && strchr(source, '/') == NULL)
+        cli->to = source;
+    if (source == NULL || cli->to != NULL) return source_fetch(cli, ret);
+    if (strrchr(source, '.') != NULL && strcmp(strrchr(source, '.'), ".so") == 0)
+        return cli_fail(cli, EXIT_USAGE, source, "name a backup or a cluster, and give this file to --machine",
+                        "this is a machine");
+    *ret = points_shard_folder(source, (uint32_t)shard);
+    if (shard > 1 && access(ret->text, F_OK) != 0)
+        return cli_fail(cli, EXIT_USAGE, source, "'lockstep backup verify --list' shows its shards",
+                        "has no shard %" PRIu64, shard);
+    char points[STORAGE_PATH_BYTES_MAX];
+    if (shard == 0 && storage_path(points, source, "points") == 0 && access(points, F_OK) == 0)
+        return cli_fail(cli, EXIT_USAGE, source, "each shard has a log of its own; choose one with --shard N",
+                        "this is a backup of shards");
+    return EXIT_OK;
+}
+
+static int source_open(struct past *past, struct cli *cli)
+{
+    struct backup_until point = {BACKUP_UNTIL_END, 0};
+    struct archive_path path;
+    char why[BACKUP_WHY_BYTES];
+    int code =
+        cli->values[FLAG_UNTIL] != NULL ? past_point_read(cli, "--until", cli->values[FLAG_UNTIL], &point) : EXIT_OK;
+    if (code == EXIT_OK) code = source_find(cli, &path);
+    if (code != EXIT_OK) return code;
+    if (past->replay.shows_progress) show_progress(&past->replay.shown_ns, "checking", 0, 1, "");
+    int rc = backup_plan_open(&past->plan, disk_posix(), path.text, (struct backup_until){BACKUP_UNTIL_END, 0}, why,
+                              sizeof why);
+    if (rc == 0) rc = backup_plan_choose_range(&past->plan, point, &past->range, why, sizeof why);
+    show_progress_end(&past->replay.shown_ns);
+    if (rc != 0) return offline_fail(cli, rc, why);
+    const struct machine_under_test *substitute = past->replay.substitute;
+    if (substitute != NULL && strcmp(substitute->info.name, past->plan.summary.head.bootstrap.machine) != 0)
+        return cli_fail(cli, EXIT_USAGE, "--machine", "", "%s is the machine %s, but the log is that of %s",
+                        substitute->path, substitute->info.name, past->plan.summary.head.bootstrap.machine);
+    past->first = past->range.from.next_position;
+    past->end = past->range.to.next_position;
+    code = past_print_range(past);
+    if (code == EXIT_OK && past->plan.is_folder &&
+        past->range.from.index != ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases)->snapshot.index)
+        past_print(past, "note", 0, NULL, "the folder has older commands before a gap; --until reaches them");
+    return code == EXIT_OK ? past_position_of(past, "--until", point, &past->until) : code;
+}
+
+/* --- the command --- */
+
+static int replay_check_flags(const struct cli *cli)
+{
+    const char *const *given = cli->values;
+    const bool watches = given[FLAG_KEY] != NULL || given[FLAG_QUERY] != NULL;
+    if (given[FLAG_KEY] != NULL && given[FLAG_QUERY] != NULL)
+        return cli_fail(cli, EXIT_USAGE, "--key", "omit one of them", "a replay watches either a key or a query");
+    if (given[FLAG_EXPECT] != NULL && given[FLAG_QUERY] == NULL)
+        return cli_fail(cli, EXIT_USAGE, "--expect", "give --query", "this is the right answer to a query");
+    if (given[FLAG_EVERY_COMMAND] != NULL && (watches || given[FLAG_UNTIL] != NULL))
+        return cli_fail(cli, EXIT_USAGE, "--every-command", "omit it",
+                        "the invariant is not checked with --until, --key or --query");
+    if (given[FLAG_GDB] != NULL && watches && given[FLAG_EXPECT] == NULL)
+        return cli_fail(cli, EXIT_USAGE, "--gdb", "list the changes first, and then give --until POSITION --gdb",
+                        "gdb needs a single command");
+    return EXIT_OK;
+}
+
+static int replay_dispatch(struct past *past)
+{
+    const char *const *given = past->prompt.cli->values;
+    const bool watches = given[FLAG_KEY] != NULL || given[FLAG_QUERY] != NULL;
+    const int compared = given[FLAG_MACHINE] != NULL ? search_difference(past) : EXIT_OK;
+    const log_position different = past->guilty;
+    if (compared != EXIT_OK && different == 0) return compared;
+    past->guilty = 0;
+    if (given[FLAG_UNTIL] != NULL && !watches)
+        return (given[FLAG_GDB] != NULL ? steps_debug : steps_prompt)(past, past->until);
+    const int code = given[FLAG_KEY] != NULL     ? search_key(past, given[FLAG_KEY])
+                     : given[FLAG_QUERY] != NULL ? search_query(past, given[FLAG_QUERY], given[FLAG_EXPECT])
+                                                 : search_invariant(past, given[FLAG_EVERY_COMMAND] != NULL);
+    const log_position guilty = past->guilty != 0 || watches ? past->guilty : different;
+    if (given[FLAG_GDB] != NULL && guilty != 0)
+        (void)steps_debug(past, guilty); /* the exit code is that of the search */
+    return code != EXIT_OK || watches ? code : compared;
+}
+
+static int replay_run(struct cli *cli)
+{
+    static struct past past;
+    static struct machine_under_test substitute; /* large */
+    struct replay *r = &past.replay;
+    past.prompt.cli = cli;
+    *r = (struct replay){.plan = &past.plan,
+                         .child = &past.prompt.runner.child,
+                         .call_timeout_ns = REPLAY_CALL_TIMEOUT_NS,
+                         .describes = true,
+                         .shows_output = cli->values[FLAG_UNTIL] != NULL || cli->values[FLAG_GDB] != NULL,
+                         .shows_progress = isatty(STDERR_FILENO)};
+    int code = replay_check_flags(cli);
+    if (code == EXIT_OK)
+        code = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &r->call_timeout_ns);
+    if (code == EXIT_OK && cli->values[FLAG_MACHINE] != NULL) {
+        code = machine_under_test_open(&substitute, cli, cli->values[FLAG_MACHINE]);
+        substitute.call_timeout_ns = r->call_timeout_ns;
+        substitute.shows_output = true;
+        r->substitute = &substitute;
+    }
+    if (code == EXIT_OK) code = source_open(&past, cli);
+    r->substitute_position = past.until;
+    if (code == EXIT_OK) code = replay_dispatch(&past);
+    script_runner_close(&past.prompt.runner);
+    replay_close(r);
+    machine_under_test_close(&substitute);
+    backup_plan_close(&past.plan);
+    return code;
+}
+
+static const struct cli_flag replay_flags[] = {
+    [FLAG_UNTIL] = {"until", "POSITION|TIME", "stop just before that command, at a prompt; also the word end"},
+    [FLAG_KEY] = {"key", "KEY", "print each command that changed this key, or the entity with this address"},
+    [FLAG_QUERY] = {"query", "QUERY", "print each command that changed the answer to this query"},
+    [FLAG_EXPECT] = {"expect", "ANSWER",
+                     "with --query: find the first command that makes this right answer wrong; ... is any text"},
+    [FLAG_MACHINE] = {"machine", "FILE.so", "replay with this build, and say where its answers first differ"},
+    [FLAG_GDB] = {"gdb", NULL, "stop in the handler of the command of --until, or of the command that is found"},
+    [FLAG_EVERY_COMMAND] = {"every-command", NULL, "check the invariant after every command, however long that takes"},
+    [FLAG_SHARD] = {"shard", "N", "of an application with shards: the shard whose log is replayed"},
+    [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", "a call that takes longer counts as hanging; default: 30s"},
+    {0},
+};
+
+const struct command command_machine_replay = {
+    .name = "machine replay",
+    .words = "[SOURCE]",
+    .text = "debug a machine with the commands that a cluster has applied",
+    .details =
+        "SOURCE is a backup file, the folder of a continuous backup, or the address of a running cluster; the default "
+        "is the cluster of --from. The machine runs on this computer, confined as in a node, and nothing is changed. A "
+        "cluster "
+        "needs the permission \"backup\", and has only the commands since its newest snapshot. The key of a "
+        "certificate comes from LOCKSTEP_KEY.\n"
+        "Without flags, all commands are applied, and the first is named after which the machine's invariant is "
+        "broken.\n"
+        "The prompt of --until reads standard input, and takes the lines of 'lockstep machine run', and "
+        "these:\n" STEPS_HELP "With --key or --query, --until ends the search, and opens no prompt. --machine takes "
+        "the place of the newest version, "
+        "or of the version at --until.\n"
+        "Exit: 1 a guilty command or a difference was found; 5 that point cannot be reached; 7 the backup is corrupt.\n"
+        "\n"
+        "  lockstep machine replay /backup --key account/ann\n"
+        "  lockstep machine replay /backup --query total --expect 0\n"
+        "  lockstep machine replay /backup --until 4711 --gdb\n",
+    .talks = true,
+    .reads_from = true,
+    .timeout = "10s for each request",
+    .flags = replay_flags,
+    .run = replay_run,
+};

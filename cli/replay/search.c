@@ -1,0 +1,407 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* search.c - finds commands in the past: by the invariant, by another build's answers, by a key, or by a query.
+ * The child process looks at each command, and tells only of changes. Thread: main. */
+#include <inttypes.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "cli/data/offline.h"
+#include "cli/replay/past.h"
+#include "lockstep/errors.h"
+
+/* A pass that narrows a range down spends about NARROWING_NS on checks. */
+enum { NARROWING_NS = 1000000000, NARROWING_CHECKS_MIN = 8 };
+
+/* Print a labelled value below its command. Further lines of the value are indented alike. */
+static void search_print_value(const char *label, struct word text)
+{
+    do {
+        const struct word line = word_split(&text, '\n');
+        printf("  %-7s %.*s\n", label, WORD_WHOLE(line));
+        label = "";
+    } while (text.bytes > 0);
+}
+
+/* Such as "1 command" or "2 commands"; valid until the next call. */
+static const char *search_count(uint64_t count, const char *noun)
+{
+    static char text[64];
+    snprintf(text, sizeof text, "%s %s%s", show_count(count), noun, count == 1 ? "" : "s");
+    return text;
+}
+
+/* --- the invariant --- */
+
+struct invariant_pass {
+    log_position held; /* after this command; the pass begins with the next */
+    log_position until;
+    uint64_t distance; /* see struct child_orders */
+    /* Results. */
+    bool has_invariant, has_left_out;
+    struct child_checks checks; /* of the last version */
+    struct broken_invariant broken;
+};
+
+/* Returns an error of backup_replay.h. */
+static int invariant_run_pass(struct past *past, struct invariant_pass *pass)
+{
+    struct replay *r = &past->replay;
+    int rc = past_seek(past, pass->held + 1);
+    r->checks_invariant = true;
+    r->orders.check_distance = pass->distance;
+    pass->broken.position = 0;
+    for (r->has_arrived = false; rc == 0 && !r->has_arrived && pass->broken.position == 0;) {
+        rc = replay_advance(r, pass->until);
+        if (rc != 0) break;
+        const bool has_invariant = r->child->machine->info.has_invariant;
+        pass->checks = r->child->page->checks;
+        pass->broken = r->child->state.broken;
+        pass->broken.position = MIN(pass->broken.position, r->position - 1);
+        pass->held = MIN(has_invariant ? MAX(pass->held, pass->checks.held) : UINT64_MAX, r->position - 1);
+        pass->has_invariant |= has_invariant;
+        pass->has_left_out |= pass->checks.left_out != 0;
+    }
+    return rc;
+}
+
+/* Repeat the range between the last good check and the bad check with shorter distances, until no command is left out. */
+static int invariant_narrow_down(struct past *past, struct invariant_pass *pass)
+{
+    int rc = 0;
+    while (rc == 0 && pass->broken.position > pass->held && pass->checks.left_out > pass->held && pass->distance != 1) {
+        const uint64_t checks = MAX(NARROWING_CHECKS_MIN, NARROWING_NS / MAX(pass->checks.last_ns, 1));
+        const uint64_t distance = 1 + (pass->broken.position - pass->held) / checks;
+        pass->distance = pass->distance != 0 ? MIN(distance, pass->distance / 2) : distance;
+        pass->until = pass->broken.position + 1;
+        rc = invariant_run_pass(past, pass);
+    }
+    return rc;
+}
+
+int search_invariant(struct past *past, bool checks_every_command)
+{
+    struct invariant_pass pass = {.held = past->first - 1, .until = past->until, .distance = checks_every_command};
+    int rc = invariant_run_pass(past, &pass), code = rc != 0 ? past_fail(past, rc) : EXIT_OK;
+    if (rc != 0 && (past->guilty == 0 || !past->replay.child->machine->info.has_invariant)) return code;
+    if (rc != 0) { /* the cause of a crash may be an earlier command */
+        pass.until = past->guilty;
+        rc = invariant_run_pass(past, &pass);
+    }
+    const bool was_broken = pass.broken.position != 0, has_left_out = pass.has_left_out;
+    const uint64_t count = pass.until - past->first;
+    if (rc == 0) rc = invariant_narrow_down(past, &pass);
+    if (rc != 0) return past_fail(past, rc);
+    if (has_left_out)
+        past_print(past, "note", 0, NULL,
+                   "the invariant was checked only at intervals, to save time; --every-command also finds a breach "
+                   "that heals");
+    if (!was_broken) {
+        past_print(past, "summary", 0, OUTPUT(Replayed, .count = count), "%s replayed; %s",
+                   search_count(count, "command"),
+                   pass.has_invariant ? "the invariant holds" : "the machine states no invariant");
+        return code;
+    }
+    if (pass.broken.position == 0)
+        return cli_fail(past->prompt.cli, EXIT_FAILED, "the invariant",
+                        "the machine is not deterministic; run 'lockstep machine test'",
+                        "it was broken in one replay, and has held in the next");
+    if (pass.broken.position > pass.held) {
+        past->guilty = pass.broken.position;
+        past_print(past, "broken", past->guilty, NULL, "the invariant is broken after this command: %s",
+                   pass.broken.why);
+    } else if (pass.broken.position < past->first) {
+        past_print(past, "broken", 0, NULL,
+                   "the invariant is already broken in the snapshot: %s\nonly an older backup has the guilty command",
+                   pass.broken.why);
+    } else {
+        past_print(past, "broken", 0, NULL,
+                   "the invariant is broken when version %s takes over, after command %" PRIu64 ": %s",
+                   past->replay.child->machine->info.version, pass.broken.position, pass.broken.why);
+    }
+    return EXIT_FAILED;
+}
+
+/* --- another build --- */
+
+/* Print the first of these results that differ. They belong to the commands from `position` on. */
+static void difference_find(struct past *past, const struct replay *ran, log_position position, struct word results[2])
+{
+    const struct machine_under_test *machines[2] = {ran->child->machine, past->replay.child->machine};
+    struct kit_message result[2];
+    struct buffer texts[2] = {0};
+    struct replay_command command;
+    for (;; position++) {
+        if (!kit_message_take(&results[0], &result[0]) || !kit_message_take(&results[1], &result[1])) return;
+        if (result[0].number != result[1].number || !word_equals(result[0].head, result[1].head) ||
+            !word_equals(result[0].body, result[1].body))
+            break;
+    }
+    if (!replay_find(&past->replay, position, &command)) return;
+    for (int i = 0; i < 2; i++) {
+        struct interaction interaction = past_interaction(&command, result[i]);
+        past->prompt.runner.machine = machines[i];
+        past_write_result(past, &interaction, &texts[i]);
+        interaction_close(&interaction);
+    }
+    past->guilty = position;
+    past_print(past, "different", position,
+               OUTPUT(Replayed, .before = output_word(word_of_buffer(&texts[0])),
+                      .after = output_word(word_of_buffer(&texts[1]))),
+               "the answers first differ at this command:");
+    for (int i = 0; i < 2; i++) {
+        if (!past->prompt.cli->json) search_print_value(i == 0 ? "ran" : "now", word_of_buffer(&texts[i]));
+        buffer_close(&texts[i]);
+    }
+}
+
+/* Let both builds apply the same commands in turn. Returns the error of past->replay, and *ret_error is that of the other. */
+static int difference_compare(struct past *past, struct replay *ran, int *ret_error)
+{
+    struct replay *r = &past->replay;
+    struct buffer results = {0};
+    int rc = 0;
+    r->orders.answers = ran->orders.answers = true;
+    for (r->has_arrived = false; rc == 0 && *ret_error == 0 && past->guilty == 0 && !r->has_arrived;
+         buffer_clear(&results)) {
+        const log_position first = r->position;
+        rc = replay_advance(r, past->until);
+        for (ran->has_arrived = false; *ret_error == 0 && !ran->has_arrived; kit_append(&results, ran->answer))
+            *ret_error = replay_advance(ran, r->position);
+        if (r->answer.bytes > 0 && ran->child->machine != NULL)
+            difference_find(past, ran, first, (struct word[]){word_of_buffer(&results), r->answer});
+    }
+    buffer_close(&results);
+    return rc;
+}
+
+int search_difference(struct past *past)
+{
+    static struct replay ran; /* large */
+    struct replay *r = &past->replay;
+    struct child_process child = {0};
+    int rc = past_seek(past, past->first);
+    const log_position first = MIN(MAX(r->substituted.first_position, past->first), past->until);
+    if (rc == 0)
+        past_print(past, "substitute", 0, OUTPUT(Replayed, .position = first),
+                   "%s takes the place of version %s, from command %" PRIu64 " on", r->substitute->path,
+                   r->substituted.is.text, first);
+    if (rc == 0) rc = past_seek(past, first);
+    if (rc != 0) return past_fail(past, rc);
+    ran = (struct replay){.plan = r->plan, .child = &child, .call_timeout_ns = r->call_timeout_ns, .describes = true};
+    int error = replay_start(&ran);
+    while (error == 0 && !ran.has_arrived) error = replay_advance(&ran, first);
+    rc = difference_compare(past, &ran, &error);
+    const uint64_t count = MIN(r->position, MAX(ran.position, first)) - first;
+    const bool has_same_state = error != 0 || word_equals(BYTES_OF(child.state.hash), BYTES_OF(r->child->state.hash));
+    if (past->guilty == 0 && rc == 0)
+        past_print(past, "same", 0, OUTPUT(Replayed, .count = count),
+                   "both builds give the same answers and events for %s%s%s", search_count(count, "command"),
+                   error != 0       ? "; in the log, "
+                   : has_same_state ? ""
+                                    : ", but their states differ",
+                   error != 0 ? ran.why : "");
+    replay_close(&ran);
+    ran.child = NULL;
+    return past->guilty != 0 ? EXIT_FAILED : EXIT_OK; /* the next replay reports a failure of the substitute */
+}
+
+/* --- a key or a query --- */
+
+struct watch {
+    struct past *past;
+    struct interaction query; /* has no payload if a key of the map is watched */
+    const char *expected;     /* NULL = every change is printed */
+    bool has_value, is_right;
+    uint64_t changes;
+    struct buffer result, text; /* the present value: as the child has sent it, and for people */
+};
+
+/* The value of a key is shown as `state list` does, but whole. */
+static void watch_write_value(struct watch *watch, struct kit_message value, uint64_t time_ns, struct buffer *to)
+{
+    struct interaction *query = &watch->query;
+    struct buffer responses = {0};
+    if (query->kind != INTERACTION_QUERY || (query->request == KIND_SHOW && value.number == LOCKSTEP_ABSENT)) {
+        if (value.number == 0) kit_append(to, value.head);
+        return;
+    }
+    const bool has_responses = query->request == KIND_CALL && value.number == 0;
+    if (has_responses) child_step_split(value.head, &responses);
+    buffer_clear(&query->result);
+    kit_message_put(&query->result, value.number, has_responses ? NO_BYTES : value.head, word_of_buffer(&responses));
+    query->stamp.time_ns = time_ns;
+    past_write_result(watch->past, query, to);
+    buffer_close(&responses);
+}
+
+static bool watch_is_absent(const struct watch *watch, struct kit_message value)
+{
+    return watch->query.kind != INTERACTION_QUERY
+               ? value.number != 0
+               : watch->query.request == KIND_SHOW && value.number == LOCKSTEP_ABSENT;
+}
+
+static void watch_print_value(const struct watch *watch, const char *label, struct kit_message value, struct word text)
+{
+    if (watch->past->prompt.cli->json) return;
+    if (watch_is_absent(watch, value)) {
+        search_print_value(label, word_of("(absent)"));
+    } else if (watch->query.kind == INTERACTION_QUERY) {
+        search_print_value(label, text);
+    } else {
+        printf("  %-7s ", label);
+        show_word(stdout, (const uint8_t *)text.text, text.bytes);
+        putchar('\n');
+    }
+}
+
+static void watch_print_change(struct watch *watch, struct child_change change, struct kit_message value,
+                               struct word text)
+{
+    struct past *past = watch->past;
+    const struct kit_message old = kit_message_first(word_of_buffer(&watch->result));
+    Output__Replayed *record = NULL;
+    if (past->prompt.cli->json)
+        record = OUTPUT(Replayed, .before = output_word(word_of_buffer(&watch->text)), .after = output_word(text),
+                        .absent_before = watch_is_absent(watch, old), .absent_after = watch_is_absent(watch, value));
+    const char *kind = watch->expected != NULL ? "wrong" : "change";
+    if (change.is_first)
+        past_print(past, kind, 0, record, "version %s takes over after command %" PRIu64,
+                   past->replay.child->machine->info.version, change.position);
+    else
+        past_print(past, kind, change.position, record, "%s",
+                   watch->expected != NULL ? "the answer is wrong after this command:" : "");
+    watch_print_value(watch, "before", old, word_of_buffer(&watch->text));
+    watch_print_value(watch, "after", value, text);
+    watch->changes++;
+}
+
+/* Take a value that the child process has sent. Returns EXIT_OK if the search goes on. */
+static int watch_take_value(struct watch *watch, struct kit_message value)
+{
+    struct past *past = watch->past;
+    struct child_change change;
+    struct replay_command command;
+    struct buffer text = {0};
+    char why[WHY_BYTES] = "";
+    const struct kit_message old = kit_message_first(word_of_buffer(&watch->result));
+    if (value.body.bytes != sizeof change ||
+        (watch->has_value && old.number == value.number && word_equals(old.head, value.head)))
+        return EXIT_OK;
+    memcpy(&change, value.body.text, sizeof change);
+    change.position = MIN(change.position, past->replay.position - 1);
+    const bool has_command = replay_find(&past->replay, change.position + (change.is_first != 0), &command);
+    watch_write_value(watch, value, has_command ? command.entry.time_ns : past->range.to.time_ns, &text);
+    const struct machine_under_test *machine = past->prompt.runner.machine;
+    const bool is_right =
+        watch->expected != NULL && expectation_matches(machine, interaction_method(machine, &watch->query),
+                                                       watch->expected, word_of_buffer(&text), why);
+    const bool turns_wrong = watch->is_right && !is_right;
+    if (turns_wrong || (watch->has_value && watch->expected == NULL))
+        watch_print_change(watch, change, value, word_of_buffer(&text));
+    if (turns_wrong && !change.is_first) past->guilty = change.position;
+    buffer_close(&watch->text);
+    buffer_clear(&watch->result);
+    kit_message_put(&watch->result, value.number, value.head, NO_BYTES);
+    watch->text = text;
+    watch->has_value = true;
+    watch->is_right = is_right;
+    if (why[0] != 0) return cli_fail(past->prompt.cli, EXIT_USAGE, "--expect", "", "%s", why);
+    return turns_wrong ? EXIT_FAILED : EXIT_OK;
+}
+
+static int watch_print_summary(struct watch *watch)
+{
+    const struct kit_message value = kit_message_first(word_of_buffer(&watch->result));
+    const struct word text = word_of_buffer(&watch->text);
+    const bool is_absent = watch_is_absent(watch, value);
+    if (watch->changes == 0 && watch->query.request == KIND_SHOW && value.number != 0 && !is_absent)
+        return cli_fail(watch->past->prompt.cli, EXIT_USAGE, "the address", "", "%.*s", WORD_WHOLE(text));
+    Output__Replayed *record =
+        OUTPUT(Replayed, .count = watch->changes, .after = output_word(text), .absent_after = is_absent);
+    if (watch->expected != NULL)
+        past_print(watch->past, "summary", 0, record, "%s",
+                   watch->is_right ? "no command makes the right answer wrong"
+                                   : "the answer is never right; without --expect, each change of the answer is shown");
+    else if (watch->changes == 0 && is_absent)
+        past_print(watch->past, "summary", 0, record,
+                   "the key never exists; with --until, the line '? .list' shows what does");
+    else
+        past_print(watch->past, "summary", 0, record, "%s", search_count(watch->changes, "change"));
+    if (watch->changes == 0 && !is_absent) watch_print_value(watch, "last", value, text);
+    return watch->expected == NULL || watch->is_right ? EXIT_OK : EXIT_FAILED;
+}
+
+/* The machine is at the first position. watched  a key, or the payload of watch->query */
+static int watch_run(struct watch *watch, struct word watched)
+{
+    struct past *past = watch->past;
+    struct replay *r = &past->replay;
+    int rc = 0, code = EXIT_OK;
+    r->orders.watches = watch->query.kind == INTERACTION_QUERY ? CHILD_WATCHES_QUERY : CHILD_WATCHES_KEY;
+    r->orders.query.kind = watch->query.request;
+    strcpy(r->orders.query.client, watch->query.client);
+    memcpy(r->orders.watched, watched.text, r->orders.watched_bytes = watched.bytes);
+    for (r->has_arrived = false; rc == 0 && code == EXIT_OK && !r->has_arrived && !ferror(stdout);) {
+        rc = replay_advance(r, past->until);
+        past->prompt.runner.machine = r->child->machine;
+        struct word values = r->answer;
+        for (struct kit_message value; code == EXIT_OK && kit_message_take(&values, &value);)
+            code = watch_take_value(watch, value);
+    }
+    if (code == EXIT_OK) code = rc != 0 ? past_fail(past, rc) : watch_print_summary(watch);
+    buffer_close(&watch->result);
+    buffer_close(&watch->text);
+    return code;
+}
+
+/* Keys and queries are read as the newest version would read them. */
+static int search_choose_machine(struct past *past, const struct machine_under_test **ret)
+{
+    int rc = past_seek(past, past->first);
+    if (rc == 0) rc = replay_machine_at(&past->replay, past->until - 1, ret);
+    return rc != 0 ? past_fail(past, rc) : EXIT_OK;
+}
+
+static int search_line(struct past *past, const struct machine_under_test *machine, const char *flag, const char *line,
+                       const char *expected)
+{
+    struct watch watch = {.past = past, .expected = expected};
+    char why[WHY_BYTES];
+    const bool is_right = line_read_query(machine, line, &watch.query, why) &&
+                          (buffer_count(&watch.query.payload) <= CHILD_WATCHED_BYTES_MAX ||
+                           why_say(why, "the query has more than 32 KiB"));
+    const int code = is_right ? watch_run(&watch, word_of_buffer(&watch.query.payload))
+                              : cli_fail(past->prompt.cli, EXIT_USAGE, flag, "", "%s", why);
+    interaction_close(&watch.query);
+    return code;
+}
+
+int search_query(struct past *past, const char *query, const char *expected)
+{
+    const struct machine_under_test *machine;
+    const int code = search_choose_machine(past, &machine);
+    return code == EXIT_OK ? search_line(past, machine, "--query", query, expected) : code;
+}
+
+int search_key(struct past *past, const char *key)
+{
+    const struct cli *cli = past->prompt.cli;
+    const struct machine_under_test *machine;
+    char bytes[LOCKSTEP_STATE_KEY_BYTES_MAX];
+    struct word watched;
+    const int code = search_choose_machine(past, &machine);
+    if (code != EXIT_OK) return code;
+    if (machine->info.type_count == 0 && !machine->info.finds_keys)
+        return cli_fail(cli, EXIT_USAGE, "--key", "--query shows each change of a query's answer",
+                        "lockstep cannot see the keys of this machine");
+    if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.bytes == 0)
+        return cli_fail(cli, EXIT_USAGE, "--key", KEY_ADVICE, "'%.60s' is not a key", key);
+    struct watch watch = {.past = past};
+    if (machine->info.type_count == 0) return watch_run(&watch, watched);
+    watch.query = (struct interaction){.kind = INTERACTION_QUERY, .request = KIND_SHOW};
+    const int result =
+        watch_run(&watch, KIT_ENCODE(&watch.query.payload, &(struct pb_show_request){.address = watched}));
+    interaction_close(&watch.query);
+    return result;
+}

@@ -1,0 +1,212 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* steps.c - the prompt of `machine replay`, and a single step under gdb. Thread: main.
+ * The prompt is that of `machine run`, with a few more lines. A command of the user makes the machine leave the log, so
+ * the next move starts from a snapshot again. */
+#include <inttypes.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "cli/kit/debugger.h"
+#include "cli/replay/past.h"
+
+enum { STEPS_LISTED_DEFAULT = 10 };
+
+static struct past *steps_past_of(void *member, size_t offset)
+{
+    return (struct past *)(void *)((char *)member - offset);
+}
+
+static bool steps_have_left_log(const struct past *past)
+{
+    return past->replay.child->pid != 0 && past->replay.child->page->orders.pause_position == 0;
+}
+
+/* Prepare the script runner for the position at which the machine has arrived. */
+static void steps_settle(struct past *past)
+{
+    struct script_runner *runner = &past->prompt.runner;
+    script_runner_forget(runner);
+    runner->machine = runner->child.machine;
+    runner->now = (struct child_stamp){.position = past->replay.position - 1, .time_ns = runner->child.base.time_ns};
+}
+
+static bool steps_restart(struct script_runner *runner)
+{
+    struct past *past = steps_past_of(runner, offsetof(struct past, prompt.runner));
+    return past_seek(past, past->replay.position) == 0;
+}
+
+/* Report a failure, and return to the command in which the machine has failed. */
+static int steps_fail(struct past *past, int error)
+{
+    past->guilty = 0;
+    const int code = past_fail(past, error);
+    past->replay.unskipped = 0;
+    if (past->guilty != 0 && past_seek(past, past->guilty) == 0) steps_settle(past);
+    return code;
+}
+
+/* Go to a position, without the user's own commands. */
+static int steps_go(struct past *past, log_position position)
+{
+    if (steps_have_left_log(past)) child_process_stop(past->replay.child);
+    const int rc = past_seek(past, position);
+    if (rc != 0) return steps_fail(past, rc);
+    steps_settle(past);
+    return EXIT_OK;
+}
+
+static int steps_go_and_tell(struct past *past, log_position position)
+{
+    const int code = steps_go(past, position);
+    const struct skipped_command *skip = replay_skip_at(&past->replay, position);
+    if (code != EXIT_OK) return code;
+    Output__Replayed *record = OUTPUT(Replayed, .position = position);
+    if (position == past->end)
+        past_print(past, "position", 0, record, "stopped at the end of the log");
+    else if (skip != NULL && position != past->replay.unskipped)
+        past_print(past, "position", position, record,
+                   "stopped before this command, which was skipped because %s; .unskip applies it:",
+                   fault_text(skip->fault).text);
+    else
+        past_print(past, "position", position, record, "stopped before this command:");
+    return EXIT_OK;
+}
+
+/* Apply the next command, and print its result. Returns an error of backup_replay.h. */
+static int steps_apply_next(struct past *past, unsigned line_number)
+{
+    struct replay *r = &past->replay;
+    const log_position position = r->position;
+    const uint64_t repeated = r->child->status.repeated;
+    struct replay_command command;
+    char why[WHY_BYTES];
+    fflush(stdout); /* the machine's own output comes after its command */
+    r->orders.answers = r->shows_log = true;
+    int rc = replay_advance(r, position + 1);
+    r->shows_log = false;
+    if (rc == 0 && replay_find(r, position, &command) &&
+        (command_is_for_machine(command.view.header.kind) || command_is_tick(command.view.header.kind))) {
+        struct interaction interaction = past_interaction(&command, kit_message_first(r->answer));
+        if (r->child->status.repeated > repeated)
+            past_print(past, "note", 0, NULL, "not applied: the client has sent this command before");
+        else if (interaction_result(&interaction).number == CHILD_UNANSWERED)
+            past_print(past, "note", 0, NULL, "not applied: the command was skipped, or its session had ended");
+        else
+            (void)prompt_print(past->prompt.cli->json ? NULL : stdout, past->prompt.cli, &past->prompt.runner,
+                               &interaction, line_number, why);
+        interaction_close(&interaction);
+    }
+    return rc == 0 ? past_seek(past, position + 1) : rc; /* an upgrade may follow */
+}
+
+static int steps_step(struct past *past, uint64_t count, unsigned line_number)
+{
+    struct replay *r = &past->replay;
+    int code = steps_go(past, r->position);
+    for (; code == EXIT_OK && count > 0 && !ferror(stdout); count--) {
+        if (r->position == past->end) return steps_go_and_tell(past, past->end);
+        past_print(past, "command", r->position, NULL, "%s", "");
+        const int rc = steps_apply_next(past, line_number);
+        if (rc != 0) return steps_fail(past, rc);
+        steps_settle(past);
+    }
+    return code;
+}
+
+static int steps_unskip(struct past *past, const char *where, unsigned line_number)
+{
+    struct replay *r = &past->replay;
+    if (replay_skip_at(r, r->position) == NULL)
+        return cli_fail(past->prompt.cli, EXIT_USAGE, where, "use .step", "command %" PRIu64 " was not skipped",
+                        r->position);
+    r->unskipped = r->position;
+    child_process_stop(r->child);
+    return steps_step(past, 1, line_number);
+}
+
+static int steps_list(struct past *past, uint64_t count)
+{
+    for (log_position position = past->replay.position; position < past->end && count > 0; position++, count--)
+        past_print(past, "command", position, NULL, "%s", "");
+    if (count > 0) past_print(past, "note", 0, NULL, "the log ends here");
+    return EXIT_OK;
+}
+
+static int steps_run_own_line(struct past *past, const char *line, unsigned number)
+{
+    const bool had_left = steps_have_left_log(past);
+    past->replay.child->hides_log = false;
+    const int code = prompt_run_line(&past->prompt, line, number);
+    if (!had_left && steps_have_left_log(past))
+        past_print(past, "note", 0, NULL,
+                   "the machine has left the log before command %" PRIu64 "; .step, .back and .goto undo your commands",
+                   past->replay.position);
+    return code;
+}
+
+static int steps_run_line(struct prompt *prompt, const char *line, unsigned number)
+{
+    struct past *past = steps_past_of(prompt, offsetof(struct past, prompt));
+    const log_position position = past->replay.position;
+    const struct word verb = word_before(word_of(line), ' ');
+    const char *argument = line + verb.bytes + strspn(line + verb.bytes, " ");
+    char where[32];
+    snprintf(where, sizeof where, "line %u", number);
+    fflush(stdout); /* errors come after their line */
+    if (word_is(verb, ".unskip") && argument[0] == 0) return steps_unskip(past, where, number);
+    if (word_is(verb, ".goto")) {
+        struct backup_until point;
+        log_position target = 0;
+        int code = past_point_read(prompt->cli, where, argument, &point);
+        if (code == EXIT_OK) code = past_position_of(past, where, point, &target);
+        return code == EXIT_OK ? steps_go_and_tell(past, target) : code;
+    }
+    if (!word_is(verb, ".log") && !word_is(verb, ".step") && !word_is(verb, ".back"))
+        return steps_run_own_line(past, line, number);
+    uint64_t count = word_is(verb, ".log") ? STEPS_LISTED_DEFAULT : 1;
+    if (argument[0] != 0 && !text_parse_u64(argument, &count))
+        return cli_fail(prompt->cli, EXIT_USAGE, where, "", "after %.*s, write a number of commands, or nothing",
+                        WORD_WHOLE(verb));
+    if (word_is(verb, ".log")) return steps_list(past, count);
+    if (word_is(verb, ".step")) return steps_step(past, count, number);
+    return steps_go_and_tell(past, position - MIN(count, position - past->first));
+}
+
+int steps_prompt(struct past *past, log_position position)
+{
+    past->prompt.help = STEPS_HELP;
+    past->prompt.run_line = steps_run_line;
+    past->prompt.runner.restart = steps_restart;
+    const int code = steps_go_and_tell(past, position);
+    if (past->replay.child->pid == 0 || !past->replay.has_arrived) return code;
+    const int lines_code = prompt_loop(&past->prompt, stdin);
+    return code != EXIT_OK ? code : lines_code;
+}
+
+/* --- gdb --- */
+
+int steps_debug(struct past *past, log_position position)
+{
+    struct replay *r = &past->replay;
+    struct replay_command command;
+    r->unskipped = position;
+    child_process_stop(r->child);
+    const int code = steps_go(past, position);
+    if (code != EXIT_OK) return code;
+    const bool has_command = replay_find(r, position, &command);
+    if (!has_command ||
+        (!command_is_for_machine(command.view.header.kind) && !command_is_tick(command.view.header.kind)))
+        return cli_fail(past->prompt.cli, EXIT_USAGE, "--gdb", "without --gdb, the line .log shows the commands",
+                        "position %" PRIu64 " has no command for the machine", position);
+    past_print(past, "position", position, OUTPUT(Replayed, .position = position),
+               "gdb stops in each handler that this command calls:");
+    if (!debugger_attach_to_handlers(r->child))
+        return cli_fail(
+            past->prompt.cli, EXIT_USAGE, "--gdb",
+            "build the same source with 'machine build --native', and give that file to --machine",
+            "the handlers have no lines: the machine runs in the sandbox, or is stripped, or binutils is missing");
+    const int rc = steps_apply_next(past, 0);
+    return rc != 0 ? past_fail(past, rc) : EXIT_OK;
+}
