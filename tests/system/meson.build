@@ -101,6 +101,8 @@ system_tests = {
   'python_package': ['python_package'],
   'quotas': ['quotas'],
   'records': ['records'],
+  'replay': ['replay'],
+  'replay_guide': ['guide', 'FindingABug'],
   'restart': ['restart'],
   'runtimes': ['runtimes'],
   'sandbox': ['sandbox'],
@@ -135,7 +137,7 @@ longest_tests = ['clients', 'clients_faults', 'entities_guide', 'kit_entities', 
 sanitized_tests = {
   # Each parser of the program gets input, and each kind of machine runs until its node ends in order.
   'address,undefined': ['backups', 'calls', 'confinement', 'entities_commands', 'entities_http', 'entities_replies', 'entities_status',
-    'etcd_compare', 'grpc', 'hostile', 'json', 'kit', 'machine_crash', 'managed', 'restart', 'shards', 'shared_memory', 'status_output',
+    'etcd_compare', 'grpc', 'hostile', 'json', 'kit', 'machine_crash', 'managed', 'replay', 'restart', 'shards', 'shared_memory', 'status_output',
     'support', 'tail_hostile', 'tls_library', 'watch'],
   # Each thread of a node and of its machine has work, also while the node starts and ends.
   'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],

@@ -74,8 +74,8 @@ class GuideCase(Case):
         return 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
 
     def follow(self, shown_steps):
-        """Run each command in a shell. In the text, `...` stands for any output, and `> ` begins a line of input."""
-        ids = {}  # the real id for each id of the text
+        """Run each command in a shell. In the text, `...` stands for any output, and `> ` begins a line of input. Returns the last output."""
+        ids, out = {}, ""  # the real id for each id of the text
         for command, shown in shown_steps:
             command = ID.sub(lambda match: ids.get(match[0], match[0]), command)
             if command.startswith("lockstep local"):
@@ -89,6 +89,7 @@ class GuideCase(Case):
             self.assertRegex(self.varying.sub("#", PROGRESS.sub("", out).rstrip()), rf"(?s)\A{pattern}\Z")
             self.assertEqual(code, self.exit_code(shown, out), out)
             ids.update(zip(ID.findall(shown), ID.findall(out)))
+        return out
 
 
 class Guide(GuideCase):
@@ -175,6 +176,30 @@ class Managed(GuideCase):
         self.stop_local()
         for quoted in code_blocks("docs/timers-and-jobs.md", "c"):
             self.assertIn(quoted, pathlib.Path(self.directory, "billing.c").read_text())
+
+
+class FindingABug(GuideCase):
+    varying = re.compile(VARYING.pattern + r"|\d{4}-[\d-]+T[\d:.]+Z|\b\d{4,}\b")
+
+    def exit_code(self, shown, out):
+        return 1 if "the invariant is broken" in shown else 0
+
+    def test_three_commands_lead_from_a_wrong_balance_to_its_line(self):
+        copy, build, local, (follow, _), load, query, key, (until_command, at_prompt), (gdb, in_gdb) = steps("docs/finding-a-bug.md")
+        self.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = "1GiB"  # a backup that lags on a slow host must get no gap
+        self.follow([copy, build, local])
+        output = pathlib.Path(self.directory, "follow.out")
+        backup = process.start(follow.split(), output, self.environment, self.directory)
+        self.addCleanup(process.end, backup)
+        until(lambda: list(pathlib.Path(self.directory).glob("past/*/base-*0")), settings.timeout(60), output.read_text)
+        self.follow([(f"({load[0]})", load[1]), query])
+        backup.terminate()
+        self.assertEqual(backup.wait(settings.timeout(60)), 0)
+        self.stop_local()
+        guilty = re.search(r"(\d+) .* ann to ann", self.follow([key]))[1]
+        typed = "\n".join(re.findall(r"(?m)^\(gdb\) (.*)", in_gdb))
+        self.follow([(until_command.replace("200001", guilty), at_prompt),
+                     (f"{gdb} <<<'{typed}'", re.sub(r"(?m)^\(gdb\) .*\n", "(gdb) ", in_gdb).replace("(gdb) ...\n", "..."))])
 
 
 class Plain(GuideCase):
