@@ -38,8 +38,7 @@ void backtrace_resolve(const struct backtrace *backtrace, int file, int output)
     (void)alarm(RESOLVE_SECONDS);
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     (void)setrlimit(RLIMIT_FSIZE, &(struct rlimit){OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX});
-    (void)setrlimit(RLIMIT_DATA, &(struct rlimit){RESOLVE_MEMORY_BYTES, RESOLVE_MEMORY_BYTES});
-    confinement_execute(arguments);
+    confinement_execute(arguments, RESOLVE_MEMORY_BYTES);
 }
 
 static struct frame frame_of_offset(uint32_t offset)

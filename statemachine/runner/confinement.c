@@ -250,10 +250,12 @@ static int confinement_restrict(const char *program)
     return error;
 }
 
-void confinement_execute(const char *const *arguments)
+void confinement_execute(const char *const *arguments, size_t memory_bytes)
 {
-    if (confinement_restrict(arguments[0]) == 0)
-        (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});
+    /* The limit comes last, because this process may be larger, and the filters need memory. */
+    if (confinement_restrict(arguments[0]) != 0) _exit(1);
+    (void)setrlimit(RLIMIT_DATA, &(struct rlimit){memory_bytes, memory_bytes});
+    (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});
     _exit(1);
 }
 

@@ -25,8 +25,8 @@ bool confinement_is_wanted(void);
 int confinement_enter(char *why, size_t why_capacity);
 
 /* Become a program that parses untrusted input, under the same confinement, or else exit. arguments[0] is the program's path.
- * The program may also open its standard input anew, by the path CONFINEMENT_INPUT. */
-_Noreturn void confinement_execute(const char *const *arguments);
+ * The program may also open its standard input anew, by the path CONFINEMENT_INPUT, and may allocate memory_bytes. */
+_Noreturn void confinement_execute(const char *const *arguments, size_t memory_bytes);
 #define CONFINEMENT_INPUT "/proc/self/fd/0"
 
 /* Landlock ignores pipes, so a machine could open /proc/self/fd/2 and read the node's log. If standard output or error is

@@ -198,7 +198,7 @@ static bool confined_program_succeeds(const char *program, const char *option, c
         (void)dup2(open(key, O_RDONLY), STDIN_FILENO);
         (void)dup2(open("/dev/null", O_WRONLY), STDOUT_FILENO);
         (void)dup2(STDOUT_FILENO, STDERR_FILENO);
-        confinement_execute((const char *[]){program, option, file, NULL});
+        confinement_execute((const char *[]){program, option, file, NULL}, 1 << 30);
     }
     ck_assert_int_eq(waitpid(child, &status, 0), child);
     return status == 0;
