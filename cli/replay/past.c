@@ -82,7 +82,6 @@ int past_print_range(struct past *past)
     else
         printf("commands %" PRIu64 " to %" PRIu64 ", from %s to %s\n", past->first, past->end - 1,
                offline_time(first.time_ns), offline_time(range->to.time_ns));
-    fflush(stdout); /* a replay takes time */
     return EXIT_OK;
 }
 

@@ -114,10 +114,15 @@ static int source_open(struct past *past, struct cli *cli)
                         substitute->path, substitute->info.name, past->plan.summary.head.bootstrap.machine);
     past->first = past->range.from.next_position;
     past->end = past->range.to.next_position;
+    const bool has_gap =
+        past->range.to.index < past->plan.summary.base.index ||
+        past->range.from.index > ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases)->snapshot.index;
     code = past_print_range(past);
-    if (code == EXIT_OK && past->plan.is_folder &&
-        past->range.from.index != ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases)->snapshot.index)
-        past_print(past, "note", 0, NULL, "the folder has older commands before a gap; --until reaches them");
+    if (has_gap)
+        past_print(
+            past, "note", 0, NULL,
+            "the folder has more commands beyond a gap; see 'lockstep backup verify --list', and choose with --until");
+    fflush(stdout); /* a replay takes time */
     return code == EXIT_OK ? past_position_of(past, "--until", point, &past->until) : code;
 }
 

@@ -169,6 +169,7 @@ class Sources(ReplayCase):
         end_backup()
         self.assertEqual(self.found("broken"), guilty)
         self.assertIn("2 of 2", self.replay("--until", last, lines=["? k", f"= {count}", f".goto {guilty}", "? k", "= 0"]))
+        self.assertNotIn("gap", self.replay("--key", "bad"))
         self.assertIn("has no shard 2", self.replay("--shard", 2, code=2))
         (folder / "points").mkdir()
         self.assertIn("--shard N", self.replay(code=2))
@@ -177,6 +178,8 @@ class Sources(ReplayCase):
         log = min(folder.glob("*/log-*"))
         log.write_bytes(log.read_bytes()[:-1])
         self.assertIn(log.name, self.replay("--shard", 1, code=7))
+        log.unlink()
+        self.assertRegex(self.replay("--shard", 1, code=1), r"beyond a gap(.*\n)*.*already broken in the snapshot")
 
     def test_a_cluster_needs_the_permission_and_does_not_count_the_replay_as_a_backup(self):
         self.start("kv", tls=True)
