@@ -16,7 +16,7 @@
     "  @NAME LINE         a command or a query of the client with this name\n"                                         \
     "  ! COMMAND          as an operator, such as: ! .limits quota=BYTES\n"                                            \
     "  % 01 ff            bytes in hexadecimal, as a command or after ?\n"                                             \
-    "  = TEXT             for 'machine run': the line before must print TEXT; ... is any text\n"                       \
+    "  = TEXT             the line before must print TEXT, in which ... is any text\n"                                 \
     "  # a comment\n"
 #define LINES_HELP_MANAGED                                                                                             \
     "For a managed machine:\n"                                                                                         \

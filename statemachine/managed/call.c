@@ -145,7 +145,8 @@ static void managed_change_commit(struct managed_call *call, size_t bytes)
         managed_call_lacks_memory(call);
 }
 
-inline void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key, const struct lockstep_bytes *parts, size_t part_count)
+void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
+                      const struct lockstep_bytes *parts, size_t part_count)
 {
     size_t value_bytes = 0;
     for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
@@ -315,7 +316,8 @@ static bool managed_call_allows_timer(struct managed_call *call, struct lockstep
 }
 
 /* MS13: a timer is due only after the present command. So no timer that sets itself again can keep the others from firing. */
-static void managed_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns, struct lockstep_bytes bytes)
+static void managed_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
+                              struct lockstep_bytes bytes)
 {
     struct managed_call *call = managed_call_of(state);
     struct managed *managed = managed_of_call(call);
@@ -333,7 +335,8 @@ static bool managed_timer_get(struct lockstep_state *state, struct lockstep_byte
     struct managed_call *call = managed_call_of(state);
     struct system_row row;
     const bool exists = managed_call_allows_timer(call, name) &&
-        managed_rows_find(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count), &row);
+                        managed_rows_find(&managed_of_call(call)->background, MANAGED_ROW_TIMER,
+                                          word_of_bytes(name.at, name.count), &row);
     if (exists && ret_time_ns != NULL) *ret_time_ns = row.due_ns;
     return exists;
 }
@@ -341,12 +344,14 @@ static bool managed_timer_get(struct lockstep_state *state, struct lockstep_byte
 static bool managed_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
 {
     struct managed_call *call = managed_call_of(state);
-    if (!managed_call_allows_change(call, "lockstep_timer_cancel") || !managed_timer_get(state, name, NULL)) return false;
+    if (!managed_call_allows_change(call, "lockstep_timer_cancel") || !managed_timer_get(state, name, NULL))
+        return false;
     system_row_remove(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count));
     return true;
 }
 
-static void managed_hold_job_event(struct lockstep_replies *events, const void *name, size_t name_bytes, const void *bytes, size_t count)
+static void managed_hold_job_event(struct lockstep_replies *events, const void *name, size_t name_bytes,
+                                   const void *bytes, size_t count)
 {
     struct managed_call *call = (void *)((char *)events - offsetof(struct managed_call, job_events));
     managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, (struct lockstep_bytes){bytes, count});
@@ -361,7 +366,8 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
     char id[JOB_ID_BYTES];
     if (!name_is_valid(queue)) managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "the name of a queue must have " NAME_FORM);
     if (!managed_call_allows_change(call, "lockstep_job") ||
-        !managed_call_allows_size(call, "the request of a job", request.count, 0, LOCKSTEP_WORK_BYTES_MAX) || call->failure != 0)
+        !managed_call_allows_size(call, "the request of a job", request.count, 0, LOCKSTEP_WORK_BYTES_MAX) ||
+        call->failure != 0)
         return "";
     if (!call->has_jobs) call->before_jobs = managed->counts;
     call->has_jobs = true;

@@ -8,6 +8,7 @@
  * Rules, worded in README.md: MS5 checked-while-written; MS7 same-map-after-upgrade. */
 #include <stdio.h>
 #include <stdlib.h>
+#include <xxhash.h>
 
 #include "base/assert.h"
 #include "statemachine/managed/managed_internal.h"
@@ -20,8 +21,14 @@ struct managed_head {
     uint64_t quota_bytes, time_ns;
     struct tree_totals map, rows;
     struct background_state counts;
+    uint64_t checksum; /* of the other members, because the state's hash does not cover time_ns */
 };
-static_assert(sizeof(struct managed_head) == 208, "no padding is written");
+static_assert(sizeof(struct managed_head) == 216, "no padding is written");
+
+static uint64_t managed_head_checksum(const struct managed_head *head)
+{
+    return XXH3_64bits(head, offsetof(struct managed_head, checksum));
+}
 
 static bool managed_totals_equal(const struct tree_totals *a, const struct tree_totals *b)
 {
@@ -40,8 +47,15 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
         return LOCKSTEP_EINVAL;
     }
     (void)tree_freeze(managed->call.rows);
-    *head = (struct managed_head){MANAGED_MAGIC, managed_runtime.version.format, managed->quota_bytes, managed->time_ns,
-                                  *tree_totals(managed->call.tree), *tree_totals(managed->call.rows), managed->counts};
+    *head = (struct managed_head){MANAGED_MAGIC,
+                                  managed_runtime.version.format,
+                                  managed->quota_bytes,
+                                  managed->time_ns,
+                                  *tree_totals(managed->call.tree),
+                                  *tree_totals(managed->call.rows),
+                                  managed->counts,
+                                  0};
+    head->checksum = managed_head_checksum(head);
     *ret_snapshot = head;
     return 0;
 }
@@ -66,7 +80,8 @@ int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer
     int rc = writer->write(writer, head, sizeof *head);
     if (rc == 0) rc = tree_frozen_each(managed->call.tree, managed_write_pair, &map);
     if (rc == 0) rc = tree_frozen_each(managed->call.rows, managed_write_pair, &rows);
-    if (rc != 0 || (managed_totals_equal(&map.totals, &head->map) && managed_totals_equal(&rows.totals, &head->rows))) return rc;
+    if (rc != 0 || (managed_totals_equal(&map.totals, &head->map) && managed_totals_equal(&rows.totals, &head->rows)))
+        return rc;
     /* MS5: the process ends, so the machine starts again from the previous snapshot. */
     const struct lockstep_host *host = managed->call.face.host;
     host->log(host->context, "the map in memory is corrupt; a machine must not write to the bytes that lockstep_get() "
@@ -101,7 +116,8 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
 }
 
 /* last_key  the key that was read before; becomes the key of this pair */
-static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, bool is_row, struct lockstep_bytes *last_key)
+static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, bool is_row,
+                             struct lockstep_bytes *last_key)
 {
     struct pair sizes;
     int rc = managed_read(reader, &sizes, sizeof sizes);
@@ -124,7 +140,8 @@ static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, 
 }
 
 /* The new tree replaces what init() has made. */
-static int managed_read_tree(struct lockstep_reader *reader, const struct tree_totals *totals, bool is_rows, struct tree **tree)
+static int managed_read_tree(struct lockstep_reader *reader, const struct tree_totals *totals, bool is_rows,
+                             struct tree **tree)
 {
     struct lockstep_bytes last_key = {0};
     tree_close(*tree);
@@ -145,6 +162,8 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
         return managed_explain(reader, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT);
     int rc = managed_read(reader, (char *)&head + FORMAT_BYTES, sizeof head - FORMAT_BYTES);
     if (rc != 0) return rc;
+    if (head.checksum != managed_head_checksum(&head))
+        return managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH);
     managed->quota_bytes = head.quota_bytes;
     managed->time_ns = head.time_ns;
     managed->counts = head.counts;

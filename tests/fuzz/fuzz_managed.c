@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
+#include <xxhash.h>
 
 #include "base/assert.h"
 #include "statemachine/managed/managed_internal.h"
@@ -111,11 +112,12 @@ static uint64_t model_usage(const struct model *of)
 /* The bytes are valid until the next call. */
 static struct lockstep_bytes model_snapshot(const struct model *of)
 {
-    static uint8_t bytes[208 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\2";
-    size_t count = 208;
+    static uint8_t bytes[216 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\2";
+    size_t count = 216;
     memcpy(bytes + 8, &of->quota_bytes, 8);
     memcpy(bytes + 16, &machine.time_ns, 8);
     memcpy(bytes + 24, &of->totals, 32);
+    memcpy(bytes + 208, &(uint64_t){XXH3_64bits(bytes, 208)}, 8);
     for (size_t i = 0; i < key_count; i++)
         if (of->values[i] != 0) count += pair_write(bytes + count, i, of->values[i]);
     return (struct lockstep_bytes){bytes, count};

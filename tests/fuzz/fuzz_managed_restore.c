@@ -3,6 +3,7 @@
  * line KEY=VALUE after them is a pair of the map or of the system rows. The head gets the right totals, so that the hash does not hide the other checks.
  * A sound snapshot must be taken, and a snapshot that is taken must be written again byte for byte. */
 #include <stdlib.h>
+#include <xxhash.h>
 
 #include "base/assert.h"
 #include "statemachine/managed/managed_internal.h"
@@ -13,7 +14,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { HEAD_BYTES = 208, MAP_TOTALS_AT = 24, COUNTS_AT = 88 };
+enum { HEAD_BYTES = 216, MAP_TOTALS_AT = 24, CHECKSUM_AT = 208 };
 enum fault { FAULT_NONE, FAULT_BYTE, FAULT_SHORTER, FAULT_LONGER, FAULT_MEMORY, FAULTS = 8 };
 
 /* Returns whether the pairs obey the rules. */
@@ -39,6 +40,7 @@ static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
         input = (struct input){end + 1, input.left - count - 1};
     }
     memcpy(to->memory + MAP_TOTALS_AT + is_rows * sizeof totals, &totals, sizeof totals);
+    memcpy(to->memory + CHECKSUM_AT, &(uint64_t){XXH3_64bits(to->memory, CHECKSUM_AT)}, sizeof(uint64_t));
     return is_sound;
 }
 
@@ -57,10 +59,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (fault == FAULT_BYTE) snapshot.memory[at] ^= bits;
     if (fault == FAULT_SHORTER) buffer_truncate(&snapshot, at);
     if (fault == FAULT_LONGER) lk_assert(buffer_append(&snapshot, &bits, 1));
-    /* Any quota, time and counts are sound. The runner notices a change, because a snapshot has a hash of its bytes. */
-    if (fault == FAULT_SHORTER || fault == FAULT_LONGER ||
-        (fault == FAULT_BYTE && (at < 8 || at >= MAP_TOTALS_AT) && (at < COUNTS_AT || at >= HEAD_BYTES)))
-        is_sound = false;
+    if (fault == FAULT_SHORTER || fault == FAULT_LONGER || fault == FAULT_BYTE) is_sound = false;
 
     direct_open(&machine, &table);
     heap_countdown = fault == FAULT_MEMORY ? 1u + place % 32 : 0;

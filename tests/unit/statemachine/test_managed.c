@@ -802,9 +802,11 @@ static const uint8_t pinned[] =
     "\xd0\7\0\0\0\0\0\0"
     "\2\0\0\0\0\0\0\0"
     "\6\0\0\0\0\0\0\0"
-    "\x74\xfe\xed\x9d\xe7\x1a\x9f\x6b\x7a\x53\x47\x5a\xf3\x25\x9a\x0f" ZEROS ZEROS ZEROS ZEROS "\1\0\0\0\3\0\0\0aone"
+    "\x74\xfe\xed\x9d\xe7\x1a\x9f\x6b\x7a\x53\x47\x5a\xf3\x25\x9a\x0f" ZEROS ZEROS ZEROS ZEROS
+    "\x30\x2e\x78\x84\x06\x0e\x53\xb6"
+    "\1\0\0\0\3\0\0\0aone"
     "\2\0\0\0\0\0\0\0bb";
-enum { PINNED_BYTES = sizeof pinned - 1, PAIRS_AT = 208 };
+enum { PINNED_BYTES = sizeof pinned - 1, PAIRS_AT = 216 };
 
 TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
 {
