@@ -383,6 +383,8 @@ static void child_main_do_describe(void)
         .finds_keys = runtime_of(table)->size >= sizeof(struct lockstep_runtime) && runtime_of(table)->find != NULL,
         .is_managed = managed != NULL,
         .has_convert = managed != NULL && managed->convert != NULL,
+        .has_on_timer = managed != NULL && managed->on_timer != NULL,
+        .has_on_answer = managed != NULL && managed->on_answer != NULL,
         .has_only_service = managed != NULL && managed->apply == NULL && managed->query == NULL};
     struct buffer rules = {0}, layouts = {0};
     struct mailbox state = channel_at(self.board, &self.board->setup).state;

@@ -38,7 +38,7 @@ struct machine_info {
     char name[64], version[64], foreign_library[64];
     bool has_query, has_invariant;
     bool finds_keys; /* CHILD_WATCHES_KEY is possible */
-    bool is_managed, has_convert;
+    bool is_managed, has_convert, has_on_timer, has_on_answer;
     bool has_only_service; /* a managed machine without apply() and query() */
     size_t service_bytes;  /* of the encoded table; 0 = no service */
     size_t layouts_bytes;  /* of the nested layouts, from layout_detach() */

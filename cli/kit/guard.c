@@ -180,6 +180,8 @@ static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes 
 {
     const uint64_t now_ns = state->command->time_ns;
     guard_expect_command("lockstep_timer_set");
+    if (guard.author->on_timer == NULL)
+        guard_complain(MISTAKE_TICK, "%s sets a timer, but LOCKSTEP_MANAGED has no .on_timer", guard.report->function);
     guard.real->timer_set(state, name, time_ns, bytes);
     guard_fill_stack();
     if (time_ns > now_ns + 1 || now_ns == guard.hurried_ns) return;

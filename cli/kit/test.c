@@ -12,7 +12,7 @@
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED, FLAG_GDB };
 #define SKIP_NAMES                                                                                                     \
-    "pointers, queries, ticks, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "       \
+    "pointers, queries, timers, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "      \
     "order, limits, delays, upgrade, answers, symbols"
 
 struct machine_test {
@@ -27,7 +27,7 @@ struct machine_test {
     struct failure failure;
     struct frames frames; /* of the failure */
     const char *simulator_failure;
-    uint64_t commands, refusals, ticks, queries, dead_letters;
+    uint64_t commands, refusals, ticks, queries, answers, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
     struct buffer first_dead_letter;
@@ -150,6 +150,7 @@ static void test_count(struct machine_test *test, const struct interaction *inte
     test->refusals +=
         interaction->kind == LOCKSTEP_FROM_CLIENT && result.number != 0 && !interaction_is_pending(interaction);
     test->ticks += interaction->kind == LOCKSTEP_TICK;
+    test->answers += interaction->request == KIND_FINISH;
     test->queries += interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0;
     const struct service_method *method = interaction_method(&test->machine, interaction);
     if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
@@ -291,8 +292,11 @@ static void test_print_success(const struct machine_test *test)
     if (test->refusals == test->commands) puts("warning: the machine accepted no command, so this test shows little");
     if (test->machine.info.type_count == 0 && test->own_queries > 0 && test->own_answers == 0)
         puts("warning: the machine answered no query; check that its table has .query");
-    if (test->machine.info.type_count == 0 && test->ticks == 0 && test_lets_time_pass(test))
-        puts("warning: no timer fired; the machine sets none, or the + lines are too short");
+    if (test->machine.info.type_count == 0 && test->ticks == 0 &&
+        (test_lets_time_pass(test) || test->machine.info.has_on_timer))
+        puts("warning: no timer fired; the machine sets none, or the + lines are missing or too short");
+    if (test->machine.info.has_on_answer && test->answers == 0)
+        puts("warning: on_answer() never ran; add a line such as: .work QUEUE ANSWER");
     for (size_t i = 0; test->machine.service != NULL && i < test->machine.service->method_count; i++)
         if (!test->has_answered[i])
             printf("warning: no call of %s succeeded; add a line for that method\n",

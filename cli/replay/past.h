@@ -12,7 +12,7 @@ struct past {
     struct prompt prompt; /* its script runner has the child process */
     struct backup_plan plan;
     struct archive_range range;
-    log_position first, end; /* of the first command that can be reached, and after the last */
+    log_position first, end; /* of the first command that can be reached or is wanted, and after the last */
     log_position until;      /* a search ends before this position */
     log_position guilty;     /* the command that a search has found, or in which the machine has failed; 0 = none */
     struct replay replay;

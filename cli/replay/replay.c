@@ -14,6 +14,7 @@
 #include "lockstep/errors.h"
 
 enum {
+    FLAG_SINCE,
     FLAG_UNTIL,
     FLAG_KEY,
     FLAG_QUERY,
@@ -122,8 +123,24 @@ static int source_open(struct past *past, struct cli *cli)
         past_print(
             past, "note", 0, NULL,
             "the folder has more commands beyond a gap; see 'lockstep backup verify --list', and choose with --until");
+    if (past->first == past->end)
+        past_print(past, "note", 0, NULL, "a snapshot has replaced all commands; 'lockstep backup follow' keeps them");
     fflush(stdout); /* a replay takes time */
     return code == EXIT_OK ? past_position_of(past, "--until", point, &past->until) : code;
+}
+
+/* The earlier commands are applied, but no search looks at them. */
+static int source_begin_later(struct past *past, const char *since)
+{
+    const struct cli *cli = past->prompt.cli;
+    struct backup_until point;
+    log_position position = 0;
+    int code = past_point_read(cli, "--since", since, &point);
+    if (code == EXIT_OK) code = past_position_of(past, "--since", point, &position);
+    if (code != EXIT_OK) return code;
+    if (position > past->until) return cli_fail(cli, EXIT_USAGE, "--since", "swap the two", "that is after --until");
+    past->first = position;
+    return EXIT_OK;
 }
 
 /* --- the command --- */
@@ -186,6 +203,7 @@ static int replay_run(struct cli *cli)
         r->substitute = &substitute;
     }
     if (code == EXIT_OK) code = source_open(&past, cli);
+    if (code == EXIT_OK && cli->values[FLAG_SINCE] != NULL) code = source_begin_later(&past, cli->values[FLAG_SINCE]);
     r->substitute_position = past.until;
     if (code == EXIT_OK) code = replay_dispatch(&past);
     script_runner_close(&past.prompt.runner);
@@ -196,6 +214,7 @@ static int replay_run(struct cli *cli)
 }
 
 static const struct cli_flag replay_flags[] = {
+    [FLAG_SINCE] = {"since", "POSITION|TIME", "begin a search with that command"},
     [FLAG_UNTIL] = {"until", "POSITION|TIME", "stop just before that command, at a prompt; also the word end"},
     [FLAG_KEY] = {"key", "KEY", "print each command that changed this key, or the entity with this address"},
     [FLAG_QUERY] = {"query", "QUERY", "print each command that changed the answer to this query"},

@@ -109,6 +109,8 @@ int search_invariant(struct past *past, bool checks_every_command)
         past->guilty = pass.broken.position;
         past_print(past, "broken", past->guilty, NULL, "the invariant is broken after this command: %s",
                    pass.broken.why);
+    } else if (pass.broken.position < past->first && past->first > past->range.from.next_position) {
+        past_print(past, "broken", 0, NULL, "the invariant is already broken before --since: %s", pass.broken.why);
     } else if (pass.broken.position < past->first) {
         past_print(past, "broken", 0, NULL,
                    "the invariant is already broken in the snapshot: %s\nonly an older backup has the guilty command",

@@ -31,12 +31,14 @@ static int managed_run_handler(struct managed *managed, struct lockstep_bytes pa
     return 0;
 }
 
-static void managed_run_command(struct managed *managed, const struct lockstep_command *command, struct lockstep_replies *replies)
+static void managed_run_command(struct managed *managed, const struct lockstep_command *command,
+                                struct lockstep_replies *replies)
 {
     struct managed_call *call = &managed->call;
     const uint64_t before_bytes = managed_usage_bytes(managed);
     (void)managed_call_begin(call, command, true);
-    const int returned = managed_run_handler(managed, (struct lockstep_bytes){command->payload, command->payload_bytes});
+    const int returned =
+        managed_run_handler(managed, (struct lockstep_bytes){command->payload, command->payload_bytes});
     if (returned == 0) managed_check_quota(managed, before_bytes, GROWTH_OF_COMMAND);
     managed_answer(call, managed_call_end(call, returned, managed->events), replies);
 }
@@ -47,7 +49,8 @@ static void managed_answer_request(struct managed *managed, int32_t code, struct
     if (managed->call.failure < 0)
         managed_answer(&managed->call, managed->call.failure, replies);
     else
-        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, managed->reply, (size_t)(managed->reply_end - managed->reply));
+        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, managed->reply,
+                        (size_t)(managed->reply_end - managed->reply));
 }
 
 static void managed_request_begin(struct managed *managed, const char *client)
@@ -58,7 +61,8 @@ static void managed_request_begin(struct managed *managed, const char *client)
 }
 
 /* A tick, or the command of a worker or an operator. */
-static void managed_run_request(struct managed *managed, const struct lockstep_command *command, struct lockstep_replies *replies)
+static void managed_run_request(struct managed *managed, const struct lockstep_command *command,
+                                struct lockstep_replies *replies)
 {
     int32_t code = 0;
     managed->command = command;
@@ -107,7 +111,8 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
-static int managed_query_method(void *machine, uint32_t kind, const uint8_t *request, size_t bytes, struct lockstep_replies *replies)
+static int managed_query_method(void *machine, uint32_t kind, const uint8_t *request, size_t bytes,
+                                struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
     managed_request_begin(managed, replies->client);
@@ -119,7 +124,8 @@ static int managed_query(void *machine, const uint8_t *query, size_t query_bytes
 {
     struct managed *managed = machine;
     const struct lockstep_bytes payload = {query, query_bytes};
-    const struct lockstep_command asker = {.size = sizeof asker, .time_ns = managed->time_ns, .client = replies->client};
+    const struct lockstep_command asker = {
+        .size = sizeof asker, .time_ns = managed->time_ns, .client = replies->client};
     struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
     int returned = 0;
     if (managed->definition->query != NULL)
@@ -140,7 +146,7 @@ static int managed_serve(void *machine, struct lockstep_call *step)
     struct managed_call *call = &managed->call;
     const struct lockstep_command asker = {.size = sizeof asker,
                                            .kind = LOCKSTEP_CALL,
-.time_ns = managed->time_ns,
+                                           .time_ns = managed->time_ns,
                                            .client = step->client,
                                            .cluster_id = step->cluster_id,
                                            .method = step->method};
@@ -268,7 +274,7 @@ int lockstep_managed_load(const void *definition, struct lockstep_machine *ret, 
     const struct lockstep_managed *managed = definition;
     const struct lockstep_service *service = managed->service;
     if (managed->apply == NULL && service == NULL)
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "it has no apply; see lockstep/state.h");
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "it has no apply and no service; see lockstep/state.h");
     for (uint32_t i = 0; service != NULL && service->methods != NULL && i < service->method_count; i++)
         if (service->methods[i].handler == NULL && service->methods[i].path != NULL)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "its method %s needs a handler",

@@ -208,11 +208,22 @@ static int managed_check_version_text(struct managed *managed, struct lockstep_r
     return managed_explain(reader, LOCKSTEP_EINVAL, why);
 }
 
+static int managed_take_over(struct managed *managed, struct lockstep_reader *reader)
+{
+    if (managed->definition->convert == NULL) return 0;
+    if (strcmp(reader->version, managed->definition->version) != 0) return managed_convert(managed, reader);
+    return reader->tries_upgrade ? managed_check_version_text(managed, reader) : 0;
+}
+
 int managed_restore(void *machine, struct lockstep_reader *reader)
 {
     struct managed *managed = machine;
     int rc = managed_read_state(managed, reader);
-    if (rc != 0 || managed->definition->convert == NULL) return rc;
-    if (strcmp(reader->version, managed->definition->version) != 0) return managed_convert(managed, reader);
-    return reader->tries_upgrade ? managed_check_version_text(managed, reader) : 0;
+    if (rc == 0) rc = managed_take_over(managed, reader);
+    if (rc != 0 || !reader->tries_upgrade || managed->definition->on_timer != NULL ||
+        managed_rows_count(managed, MANAGED_ROW_TIMER) == 0)
+        return rc;
+    return managed_explain(
+        reader, LOCKSTEP_EINVAL,
+        "the state has timers, but the new file has no .on_timer. To drop them, add one that returns 0");
 }

@@ -4,6 +4,7 @@
  *   fail, deny return -1 and 1, without a reason
  *   bomb       sets a timer whose call returns -1, and a later timer that stores the key "later"
  *   timer      sets a timer whose call is refused until the key "repaired" exists
+ *   never      sets a timer that never fires
  *   job ...    asks the queue `chores` for a job, whose answer becomes the value of the command's key. "boom" returns -1 */
 #include "lockstep/state.h"
 
@@ -18,6 +19,7 @@ static int careless_apply(struct lockstep_state *state, struct lockstep_bytes co
     if (strcmp(line, "bomb") == 0 || strcmp(line, "timer") == 0)
         lockstep_timer_set(state, command, 0, lockstep_text("its bytes"));
     if (strcmp(line, "bomb") == 0) lockstep_timer_set(state, lockstep_text("later"), 0, lockstep_text("fired"));
+    if (strcmp(line, "never") == 0) lockstep_timer_set(state, command, LOCKSTEP_NEVER, command);
     if (strncmp(line, "job", 3) == 0) (void)lockstep_job(state, "chores", command);
     if (strcmp(lockstep_string(state, command), "scribble") == 0 && lockstep_get(state, command, &value))
         *(char *)(uintptr_t)value.at = 'V';
@@ -52,9 +54,12 @@ static int careless_convert(struct lockstep_state *state, const char *from)
 #define careless_convert NULL
 #endif
 
+#ifndef HAS_TIMERS
+#define HAS_TIMERS 1
+#endif
 #ifndef VERSION
 #define VERSION "1"
 #endif
 
-LOCKSTEP_MANAGED("careless", VERSION, .apply = careless_apply, .on_timer = careless_on_timer,
+LOCKSTEP_MANAGED("careless", VERSION, .apply = careless_apply, .on_timer = HAS_TIMERS ? careless_on_timer : NULL,
                  .on_answer = careless_on_answer, .convert = careless_convert);

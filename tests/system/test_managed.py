@@ -129,6 +129,14 @@ class Mistakes(ManagedCase):
         self.assertEqual(self.json("machine", "upgrade", self.careless("second", from_1, '-DVERSION="2"'))["map"], "converted")
         self.assertEqual(self.lockstep("state", "list"), "a value\nconverted 1\n")
 
+    def test_a_forgotten_on_timer_is_named_by_an_upgrade_and_by_the_kit(self):
+        self.start_careless().write(b"never")
+        without = self.careless("without", "-DHAS_TIMERS=0")
+        self.assertIn("the new file has no .on_timer", self.lockstep("machine", "upgrade", without, code=5))
+        self.assertIn("sets a timer, but LOCKSTEP_MANAGED has no .on_timer", process.run([settings.PROGRAM, "machine", "test", without, "-"], stdin=b"never\n")[1])
+        self.assertRegex(process.run([settings.PROGRAM, "machine", "test", f"{self.directory}/careless.so", "-", "--rounds", 1], stdin=b"job\n")[1],
+                         r"no timer fired.*\nwarning: on_answer\(\) never ran")
+
     def test_another_version_text_without_convert_is_asked_about_only_at_a_terminal(self):  # MS7
         self.start_careless()
         second = self.careless("second", '-DVERSION="2"')

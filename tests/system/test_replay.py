@@ -78,6 +78,8 @@ class Managed(ReplayCase):
         self.assertIn("the invariant holds", self.replay())
         guilty = self.propose("add a 1", "add bad 1", "add bad -1", "add bad 1")[1]
         self.assertRegex(self.replay("--every-command", code=1), rf"broken after this command: the key bad is set\n{guilty}  {TIME}  add bad 1\n")
+        self.assertEqual(self.found("broken", "--every-command", "--since", guilty + 2), guilty + 2)
+        self.assertIn("already broken before --since", self.replay("--since", guilty + 1, code=1))
 
     def test_a_slow_invariant_is_checked_at_intervals_and_the_command_is_found_exactly(self):
         self.start()
