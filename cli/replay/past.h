@@ -61,6 +61,8 @@ int search_query(struct past *past, const char *query, const char *expected);
     "  .goto POSITION     go to just before that command; also a time, or end\n"                                       \
     "  .unskip            apply the next command, which the cluster has skipped\n"
 
+/* Tie the prompt to the log. Results are printed by the prompt, so every use of `past` needs this. */
+void steps_init(struct past *past);
 /* Run the prompt from this position on, with the lines of standard input. */
 int steps_prompt(struct past *past, log_position position);
 /* Apply this command under gdb, even if the cluster has skipped it. */

@@ -187,6 +187,7 @@ static int replay_run(struct cli *cli)
     static struct machine_under_test substitute; /* large */
     struct replay *r = &past.replay;
     past.prompt.cli = cli;
+    steps_init(&past);
     *r = (struct replay){.plan = &past.plan,
                          .child = &past.prompt.runner.child,
                          .call_timeout_ns = REPLAY_CALL_TIMEOUT_NS,

@@ -174,11 +174,15 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
     return steps_go_and_tell(past, position - MIN(count, position - past->first));
 }
 
-int steps_prompt(struct past *past, log_position position)
+void steps_init(struct past *past)
 {
     past->prompt.help = STEPS_HELP;
     past->prompt.run_line = steps_run_line;
     past->prompt.runner.restart = steps_restart;
+}
+
+int steps_prompt(struct past *past, log_position position)
+{
     const int code = steps_go_and_tell(past, position);
     if (past->replay.child->pid == 0 || !past->replay.has_arrived) return code;
     const int lines_code = prompt_loop(&past->prompt, stdin);

@@ -38,6 +38,7 @@ static int debugged_apply(struct lockstep_state *state, struct lockstep_bytes co
 static int debugged_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
     lockstep_put(state, name, bytes);
+    if (VERSION[0] == '2') lockstep_emit(state, name, bytes);
     return 0;
 }
 

@@ -153,6 +153,7 @@ class Managed(ReplayCase):
         self.wait(lambda: self.lockstep("query", "bad", "--to", self.source) == "12\n", "the timer fires")
         out = self.replay("--gdb", code=1, lines=["print bytes.count"])
         self.assertRegex(out, r"\(tick\)\n(.*\n)*Breakpoint \d+, debugged_on_timer (.*\n)*.*\$1 = 2\n")
+        self.assertRegex(self.replay("--machine", self.version(2), code=1), rf"\(tick\)\n  ran     tick at {TIME}\n")
 
 
 class Sources(ReplayCase):
