@@ -370,7 +370,9 @@ bool child_process_load(struct child_process *child, const struct machine_under_
     setup.checks_invariant &= machine->info.has_invariant;
     if (memory >= 0 && ftruncate(memory, (off_t)bytes) == 0)
         page = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, memory, 0);
-    pid_t pid = page != MAP_FAILED && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0 ? fork() : -1;
+    pid_t pid = -1;
+    if (page != MAP_FAILED && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0)
+        pid = setup.only_describes ? debugger_fork_unseen() : fork();
     if (pid == 0) child_process_execute(ends[1], memory, machine->shows_output, setup.poison_seed != 0);
     if (pid < 0) { /* not the machine's failure, so no caller may report it as such */
         fprintf(stderr, "lockstep: no process can be started: %s" TEXT_ADVICE_BREAK "raise the limits of this user\n",
@@ -572,7 +574,7 @@ static bool machine_under_test_learn(struct machine_under_test *machine, struct 
 bool machine_under_test_describe(struct machine_under_test *machine, char *why, size_t why_capacity)
 {
     struct child_process child = {0};
-    const bool is_known = child_process_load(&child, machine, (struct child_setup){0}) &&
+    const bool is_known = child_process_load(&child, machine, (struct child_setup){.only_describes = true}) &&
                           child_process_finish(&child, CHILD_DESCRIBE) &&
                           machine_under_test_learn(machine, child.answer, child.failure, sizeof child.failure);
     if (!is_known) snprintf(why, why_capacity, "%s", child.failure);

@@ -84,8 +84,8 @@ struct child_setup {
     bool delays_messages;    /* the same; may be set in the page between calls */
     bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
-    bool
-        checks_invariant; /* after each command and tick, also if is_unwrapped; may be changed in the page between calls */
+    bool only_describes;     /* no handler will run, so a debugger has nothing to see there */
+    bool checks_invariant;   /* after each command and tick; may be changed in the page between calls */
 };
 
 struct child_stamp {

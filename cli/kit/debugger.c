@@ -5,11 +5,13 @@
 #include <inttypes.h>
 #include <libgen.h>
 #include <poll.h>
+#include <sched.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -103,6 +105,11 @@ unsigned debugger_child_count(void)
 void debugger_await_child(unsigned number)
 {
     awaited_child = number;
+}
+
+pid_t debugger_fork_unseen(void)
+{
+    return debugger_holds(getpid()) ? (pid_t)syscall(SYS_clone, CLONE_UNTRACED | SIGCHLD, 0, 0, 0, 0) : fork();
 }
 
 void debugger_on_load(struct child_process *child)

@@ -27,6 +27,8 @@ bool debugger_holds(pid_t pid);
 
 /* --- for child_process.c --- */
 
+/* Like fork() before an exec, but a debugger with `follow-fork-mode child` stays in this process. */
+pid_t debugger_fork_unseen(void);
 void debugger_on_load(struct child_process *child);
 /* If gdb was attached to the process, let the process exit, and wait until gdb has ended. */
 void debugger_on_end(struct child_process *child);

@@ -128,6 +128,12 @@ class Debugger(CrashCase):
         self.assertRegex(out, r'Temporary breakpoint 1, crash \(way=.*"fine"\)')
         self.assertRegex(out, rf"SIGFPE(.*\n)*.*return 100 / people;\n(.*\n)*.*#0 .*share_of_each .* at .*{place('100 /')}")
 
+    def test_a_gdb_that_follows_the_child_stops_at_the_crash(self):
+        self.file("lines").write_text("divide\n")
+        _, out, _ = process.run(["gdb", "-batch", "-ex", "set follow-fork-mode child", "-ex", "run", "-ex", "backtrace", "--args",
+                                 settings.PROGRAM, "machine", "run", "crashing.so", "lines"], settings.timeout(60), {}, self.directory)
+        self.assertRegex(out, rf"#0 .*share_of_each .* at .*{place('100 /')}")
+
     def test_a_failure_of_the_test_is_repeated_under_gdb(self):
         self.file("lines").write_text("fine\nread\n")
         out = self.machine("test crashing.so lines --gdb --length 4", 1, "continue\n")
