@@ -235,7 +235,8 @@ static void child_main_note_handlers(void)
          at += sizeof(uintptr_t)) {
         uintptr_t member;
         memcpy(&member, (const char *)managed + at, sizeof member);
-        if (at != offsetof(struct lockstep_managed, service)) child_main_note_handler(member);
+        if (at != offsetof(struct lockstep_managed, service) && at != offsetof(struct lockstep_managed, invariant))
+            child_main_note_handler(member);
     }
     for (size_t i = 0; managed != NULL && table->service != NULL && i < table->service->method_count; i++)
         child_main_note_handler((uintptr_t)table->service->methods[i].handler);

@@ -285,6 +285,7 @@ int prompt_loop(struct prompt *prompt, FILE *input)
         methods_print(machine, stderr, NULL);
     }
     for (unsigned number = 1; child->pid != 0 && !ferror(stdout); number++) {
+        (void)fflush(stdout); /* a program that writes the lines may wait for the last answer */
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(input, &scratch);
         if (line == NULL) break;

@@ -94,6 +94,26 @@ static int source_find(struct cli *cli, struct archive_path *ret)
     return EXIT_OK;
 }
 
+/* Choose the stretch that has the point. If a folder is damaged, the stretch ends before the damage. */
+static int source_choose_range(struct past *past, const char *path, struct backup_until point, bool *ret_is_damaged,
+                               char why[BACKUP_WHY_BYTES])
+{
+    struct backup_plan *plan = &past->plan;
+    int rc =
+        backup_plan_open(plan, disk_posix(), path, (struct backup_until){BACKUP_UNTIL_END, 0}, why, BACKUP_WHY_BYTES);
+    *ret_is_damaged =
+        (rc == LOCKSTEP_EGONE || rc == LOCKSTEP_ECORRUPT) && plan->is_folder && plan->summary.base.index != 0;
+    if (rc == 0 || *ret_is_damaged) rc = backup_plan_choose_range(plan, point, &past->range, why, BACKUP_WHY_BYTES);
+    if (rc != 0 || !plan->is_folder || (point.kind == BACKUP_UNTIL_END && !*ret_is_damaged)) return rc;
+    backup_plan_begin_before(plan, &past->range, point);
+    rc = backup_plan_read(plan, &(struct backup_sink){0}, why, BACKUP_WHY_BYTES);
+    if (rc != LOCKSTEP_ECORRUPT || plan->summary.base.index <= past->range.from.index) return rc;
+    *ret_is_damaged = true;
+    past->range.to = plan->summary.base;
+    plan->end.index = past->range.to.index;
+    return 0;
+}
+
 static int source_open(struct past *past, struct cli *cli)
 {
     struct backup_until point = {BACKUP_UNTIL_END, 0};
@@ -104,9 +124,8 @@ static int source_open(struct past *past, struct cli *cli)
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
     if (past->replay.shows_progress) show_progress(&past->replay.shown_ns, "checking", 0, 1, "");
-    int rc = backup_plan_open(&past->plan, disk_posix(), path.text, (struct backup_until){BACKUP_UNTIL_END, 0}, why,
-                              sizeof why);
-    if (rc == 0) rc = backup_plan_choose_range(&past->plan, point, &past->range, why, sizeof why);
+    bool is_damaged;
+    const int rc = source_choose_range(past, path.text, point, &is_damaged, why);
     show_progress_end(&past->replay.shown_ns);
     if (rc != 0) return offline_fail(cli, rc, why);
     const struct machine_under_test *substitute = past->replay.substitute;
@@ -115,14 +134,18 @@ static int source_open(struct past *past, struct cli *cli)
                         substitute->path, substitute->info.name, past->plan.summary.head.bootstrap.machine);
     past->first = past->range.from.next_position;
     past->end = past->range.to.next_position;
+    const struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases);
+    const size_t last_base = ARCHIVE_COUNT(struct archive_base, past->plan.archive.bases) - 1;
     const bool has_gap =
-        past->range.to.index < past->plan.summary.base.index ||
-        past->range.from.index > ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases)->snapshot.index;
+        past->range.from.index > bases[0].snapshot.index || past->range.to.index < bases[last_base].snapshot.index;
     code = past_print_range(past);
     if (has_gap)
         past_print(
             past, "note", 0, NULL,
             "the folder has more commands beyond a gap; see 'lockstep backup verify --list', and choose with --until");
+    if (is_damaged)
+        past_print(past, "note", 0, NULL,
+                   "a file of the folder is corrupt or missing; 'lockstep backup verify' names it");
     if (past->first == past->end)
         past_print(past, "note", 0, NULL, "a snapshot has replaced all commands; 'lockstep backup follow' keeps them");
     fflush(stdout); /* a replay takes time */
@@ -245,7 +268,9 @@ const struct command command_machine_replay = {
         "these:\n" STEPS_HELP "With --key or --query, --until ends the search, and opens no prompt. --machine takes "
         "the place of the newest version, "
         "or of the version at --until.\n"
-        "Exit: 1 a guilty command or a difference was found; 5 that point cannot be reached; 7 the backup is corrupt.\n"
+        "Exit: 1 a guilty command was found, or a difference of --machine alone, or a line of the prompt has failed; 5 "
+        "that "
+        "point cannot be reached; 7 the backup is corrupt.\n"
         "\n"
         "  lockstep machine replay /backup --key account/ann\n"
         "  lockstep machine replay /backup --query total --expect 0\n"

@@ -98,7 +98,9 @@ int search_invariant(struct past *past, bool checks_every_command)
     if (!was_broken) {
         past_print(past, "summary", 0, OUTPUT(Replayed, .count = count), "%s replayed; %s",
                    search_count(count, "command"),
-                   pass.has_invariant ? "the invariant holds" : "the machine states no invariant");
+                   !pass.has_invariant ? "the machine states no invariant"
+                   : code == EXIT_OK   ? "the invariant holds"
+                                       : "none before that command has broken the invariant");
         return code;
     }
     if (pass.broken.position == 0)

@@ -83,7 +83,9 @@ static int steps_apply_next(struct past *past, unsigned line_number)
     struct replay_command command;
     char why[WHY_BYTES];
     fflush(stdout); /* the machine's own output comes after its command */
-    r->orders.answers = r->shows_log = true;
+    const bool was_broken = r->child->state.broken.position != 0;
+    r->orders.answers = r->shows_log = r->checks_invariant = true;
+    r->orders.check_distance = 1;
     int rc = replay_advance(r, position + 1);
     r->shows_log = false;
     if (rc == 0 && replay_find(r, position, &command) &&
@@ -98,6 +100,8 @@ static int steps_apply_next(struct past *past, unsigned line_number)
                                &interaction, line_number, why);
         interaction_close(&interaction);
     }
+    if (rc == 0 && !was_broken && r->child->state.broken.position != 0)
+        past_print(past, "broken", 0, NULL, "the invariant does not hold now: %s", r->child->state.broken.why);
     return rc == 0 ? past_seek(past, position + 1) : rc; /* an upgrade may follow */
 }
 

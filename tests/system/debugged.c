@@ -54,6 +54,7 @@ static int debugged_query(struct lockstep_state *state, struct lockstep_bytes ke
 static int debugged_invariant(struct lockstep_state *state)
 {
     if (debugged_number(state, "slow") != 0) nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    if (debugged_number(state, "fatal") != 0) abort();
     return debugged_number(state, "bad") == 0 ? 0 : lockstep_reject(state, 1, "the key bad is set");
 }
 

@@ -80,6 +80,13 @@ class Managed(ReplayCase):
         self.assertRegex(self.replay("--every-command", code=1), rf"broken after this command: the key bad is set\n{guilty}  {TIME}  add bad 1\n")
         self.assertEqual(self.found("broken", "--every-command", "--since", guilty + 2), guilty + 2)
         self.assertIn("already broken before --since", self.replay("--since", guilty + 1, code=1))
+        self.assertRegex(self.replay("--until", guilty - 1, lines=[".step 2"]), r"added\n.*add bad 1\n1\n.*\nthe invariant does not hold now: ")
+
+    def test_a_crash_of_the_invariant_is_named_and_gdb_stops_there(self):
+        self.start()
+        guilty = self.propose("add a 1", "add fatal 1")[1]
+        out = self.replay("--gdb", code=1, lines=["continue"] * 3)
+        self.assertRegex(out, rf"invariant\(\) ended with signal 6(.*\n)*{guilty}  (.*\n)*.*none before that command(.*\n)*.*SIGABRT")
 
     def test_a_slow_invariant_is_checked_at_intervals_and_the_command_is_found_exactly(self):
         self.start()
@@ -183,6 +190,22 @@ class Sources(ReplayCase):
         self.assertIn(log.name, self.replay("--shard", 1, code=7))
         log.unlink()
         self.assertRegex(self.replay("--shard", 1, code=1), r"beyond a gap(.*\n)*.*already broken in the snapshot")
+
+    def test_the_commands_before_a_damaged_file_can_be_replayed(self):
+        self.start()
+        end_backup, positions = self.follow("--every", "100ms"), []
+        for _ in range(3):
+            positions += self.propose("add k 1")
+            index = self.node.status_now().applied_index
+            self.wait(lambda: any(int(log.name.split("-")[2]) >= index for log in self.folder.glob("*/log-*[0-9]")), "the log is copied")
+            if len(positions) == 1:
+                intact = set(self.folder.glob("*/log-*[0-9]"))
+        end_backup()
+        later = sorted(set(self.folder.glob("*/log-*[0-9]")) - intact)
+        for damage in (lambda: later[-1].write_bytes(b"cut"), lambda: later[0].write_bytes(b"cut"), later[0].unlink):
+            damage()
+            self.assertRegex(self.replay("--until", positions[0] + 1, lines=["? k", "= 1"]), r"corrupt or missing(.*\n)*1 of 1")
+            self.assertRegex(self.replay(), r"corrupt or missing(.*\n)*.*the invariant holds")
 
     def test_a_cluster_needs_the_permission_and_does_not_count_the_replay_as_a_backup(self):
         self.start("kv", tls=True)
