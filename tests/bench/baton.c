@@ -5,7 +5,7 @@
  * Of all threads of all these processes, only the thread that has the baton runs. A thread that would sleep hands the
  * baton to the next thread, in a fixed circle, and goes on when it has the baton again and its reason to sleep has ended.
  * The clock depends only on that order, so no result depends on the host's speed or load.
- * callgrind counts instructions and system calls, and this file adds up the bytes that memcpy() and memmove() copy.
+ * callgrind counts instructions and system calls, and this file adds up the bytes that memcpy() and its kin copy.
  * A thread that sleeps in a call which this file does not replace keeps the baton, and the run hangs. */
 #include <dlfcn.h>
 #include <errno.h>
@@ -203,3 +203,9 @@ void *memcpy(void *to, const void *from, size_t bytes)
 }
 
 void *memmove(void *to, const void *from, size_t bytes) __attribute__((alias("memcpy")));
+
+void *mempcpy(void *to, const void *from, size_t bytes)
+{
+    copied_bytes += bytes;
+    return (char *)REAL(memmove)(to, from, bytes) + bytes;
+}
