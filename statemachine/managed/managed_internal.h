@@ -141,8 +141,10 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
 int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);
 void managed_report(void *machine, struct application *ret);
 
-/* --- snapshot.c: members of struct lockstep_machine --- */
+/* --- snapshot.c: a checksum, and members of struct lockstep_machine --- */
 
+/* What the last 8 bytes of a snapshot's head must be. */
+uint64_t managed_head_checksum(const void *head);
 int managed_snapshot_begin(void *machine, void **ret_snapshot);
 int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);
 void managed_snapshot_end(void *machine, void *snapshot);

@@ -25,7 +25,7 @@ struct managed_head {
 };
 static_assert(sizeof(struct managed_head) == 216, "no padding is written");
 
-static uint64_t managed_head_checksum(const struct managed_head *head)
+uint64_t managed_head_checksum(const void *head)
 {
     return XXH3_64bits(head, offsetof(struct managed_head, checksum));
 }

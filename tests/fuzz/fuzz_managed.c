@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
-#include <xxhash.h>
 
 #include "base/assert.h"
 #include "statemachine/managed/managed_internal.h"
@@ -117,7 +116,7 @@ static struct lockstep_bytes model_snapshot(const struct model *of)
     memcpy(bytes + 8, &of->quota_bytes, 8);
     memcpy(bytes + 16, &machine.time_ns, 8);
     memcpy(bytes + 24, &of->totals, 32);
-    memcpy(bytes + 208, &(uint64_t){XXH3_64bits(bytes, 208)}, 8);
+    memcpy(bytes + 208, &(uint64_t){managed_head_checksum(bytes)}, 8);
     for (size_t i = 0; i < key_count; i++)
         if (of->values[i] != 0) count += pair_write(bytes + count, i, of->values[i]);
     return (struct lockstep_bytes){bytes, count};

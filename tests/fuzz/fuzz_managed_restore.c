@@ -3,7 +3,6 @@
  * line KEY=VALUE after them is a pair of the map or of the system rows. The head gets the right totals, so that the hash does not hide the other checks.
  * A sound snapshot must be taken, and a snapshot that is taken must be written again byte for byte. */
 #include <stdlib.h>
-#include <xxhash.h>
 
 #include "base/assert.h"
 #include "statemachine/managed/managed_internal.h"
@@ -40,7 +39,7 @@ static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
         input = (struct input){end + 1, input.left - count - 1};
     }
     memcpy(to->memory + MAP_TOTALS_AT + is_rows * sizeof totals, &totals, sizeof totals);
-    memcpy(to->memory + CHECKSUM_AT, &(uint64_t){XXH3_64bits(to->memory, CHECKSUM_AT)}, sizeof(uint64_t));
+    memcpy(to->memory + CHECKSUM_AT, &(uint64_t){managed_head_checksum(to->memory)}, sizeof(uint64_t));
     return is_sound;
 }
 
