@@ -186,6 +186,7 @@ static struct word value_shortened(struct word value)
 
 void entity_text_print_fields(FILE *to, struct word fields)
 {
+    if (fields.bytes == 0) return; /* the text may then be NULL */
     struct scan scan = scan_of(fields.text, fields.bytes, (char[WHY_BYTES]){0});
     for (struct word name, value; scan_any_field(&scan, &name, &value);) {
         word_print(to, " ", name);

@@ -58,7 +58,7 @@ class Program(unittest.TestCase):
     def test_help_of_a_noun_lists_its_commands(self):
         for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")),
                             ("backup", ("create", "follow", "verify", "restore")),
-                            ("machine", ("new", "build", "run", "check", "test", "schema",
+                            ("machine", ("new", "build", "run", "check", "test", "replay", "schema",
                                          "try", "upgrade", "store", "versions", "skip"))):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))
