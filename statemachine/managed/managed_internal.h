@@ -14,7 +14,8 @@ enum {
     MANAGED_ROW_KEY_BYTES_MAX = LOCKSTEP_TIMER_NAME_BYTES_MAX + 10,
     MANAGED_ROW_BYTES_MAX = 2 * LOCKSTEP_WORK_BYTES_MAX + 2048, /* the longest row has a request and an answer */
 };
-static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX, "any row can become a dead letter, with a name and a reason");
+static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX,
+              "any row can become a dead letter, with a name and a reason");
 
 /* The further types of system rows. These numbers are part of a snapshot. */
 enum {
@@ -26,8 +27,8 @@ enum {
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {
     struct lockstep_state face; /* must be first: the author gets a pointer to this member */
-    struct tree *tree, *rows; /* the map, and the system rows */
-    bool is_open;             /* false: the runtime itself changes the rows, and nothing is undone */
+    struct tree *tree, *rows;   /* the map, and the system rows */
+    bool is_open;               /* false: the runtime itself changes the rows, and nothing is undone */
     bool may_change, has_jobs;
     struct background_state before_jobs; /* if has_jobs: for the undo */
     struct lockstep_replies job_events;  /* holds the events of a queue back with the author's */
@@ -35,7 +36,7 @@ struct managed_call {
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
     int failure;
     uint64_t progress_left; /* MS11: so many further changes count as progress */
-    uint64_t change_count; /* since the start; a change counts once more for each KiB */
+    uint64_t change_count;  /* since the start; a change counts once more for each KiB */
     struct buffer changes, events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
@@ -45,7 +46,7 @@ struct managed_call {
 
 struct managed {
     const struct lockstep_managed *definition;
-    uint64_t quota_bytes; /* replicated, like the trees. 0 = no operator has set a quota */
+    uint64_t quota_bytes;           /* replicated, like the trees. 0 = no operator has set a quota */
     struct background_state counts; /* replicated */
 
     /* The present command. */
@@ -53,8 +54,8 @@ struct managed {
     uint64_t tick_first_change; /* call.change_count when the tick began */
 
     /* These only decide what the operator sees, and when memory goes back. */
-    uint64_t refused_bytes;   /* what the quota has refused to add; 0 = a later command has added something */
-    uint64_t peak_bytes;      /* MS12: the highest usage since memory was last given back */
+    uint64_t refused_bytes; /* what the quota has refused to add; 0 = a later command has added something */
+    uint64_t peak_bytes;    /* MS12: the highest usage since memory was last given back */
 
     /* The rest is large, so open does not zero all of it. The members of struct background are members of this struct, too. */
     union {
@@ -94,7 +95,8 @@ __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_ca
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events);
 
 /* Change one of the call's trees, without a check of sizes. The value consists of the parts. A lack of memory sets call->failure. */
-void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key, const struct lockstep_bytes *parts, size_t part_count);
+void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
+                      const struct lockstep_bytes *parts, size_t part_count);
 bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key);
 void managed_call_progresses(const struct managed_call *call); /* MS11 */
 
@@ -108,7 +110,8 @@ struct due_row {
 
 /* Members of struct background_hooks. */
 bool managed_rows_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
-void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text, uint64_t due_ns);
+void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+                        uint64_t due_ns);
 void managed_rows_remove(struct background *b, uint8_t type, struct word key);
 /* The row in a pair of call.rows. false = the pair is NULL, or is no row. */
 bool managed_row_read(const struct pair *pair, struct system_row *ret);

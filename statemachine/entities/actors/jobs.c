@@ -116,7 +116,10 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
     int32_t code = jobs_finish(&e->background, answer, &job);
     if (code != 0) return code;
     (void)job_envelope(e, &job, ENVELOPE_ANSWER, &envelope);
-    const struct pb_finish_request refused = {.message = word_of(""), .fields = answer->data, .dead_letter = word_of("an entity takes a message as an answer, and no bytes")};
+    const struct pb_finish_request refused = {.message = word_of(""),
+                                              .fields = answer->data,
+                                              .dead_letter =
+                                                  word_of("an entity takes a message as an answer, and no bytes")};
     if (answer->data.bytes > 0) answer = &refused;
     if (answer->message.bytes + answer->fields.bytes + answer->dead_letter.bytes == 0) {
         run_queue_settle(e, &envelope, 1);
