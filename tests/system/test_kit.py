@@ -272,7 +272,9 @@ class Mistakes(KitCase):
                     ("padded value", "upgrade", "a key or a value differs", 1),
                     ("new key", "answers", "in convert()", 4)]:  # one line places the snapshot
             self.finds("new.so - --from old.so", *row, rounds=20, skip="symbols,processes,snapshots")
-        self.assertNotIn("warning", self.machine("test new.so - --from old.so --rounds 1 --skip symbols", 0, MANAGED_LINES))
+        upgrade = "test new.so - --from old.so --rounds 1 --skip symbols"
+        self.assertNotIn("warning", self.machine(upgrade, 0, MANAGED_LINES + ".work audits done\n"))
+        self.assertIn("warning: on_answer() never ran", self.machine(upgrade, 0, MANAGED_LINES))
         self.assertIn("convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES))
 
     def test_a_failed_upgrade_is_marked_and_its_cause_is_named(self):
