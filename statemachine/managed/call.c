@@ -145,16 +145,10 @@ static void managed_change_commit(struct managed_call *call, size_t bytes)
         managed_call_lacks_memory(call);
 }
 
-void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
-                      const struct lockstep_bytes *parts, size_t part_count)
+/* pair  NULL = there was no memory for the pair */
+static void managed_call_store(struct managed_call *call, struct tree *tree, struct pair *pair)
 {
-    size_t value_bytes = 0;
-    for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
     struct change *change = managed_change_claim(call);
-    struct pair *pair = pair_allocate(key.count, value_bytes);
-    uint8_t *end = pair != NULL ? mempcpy(pair->bytes, key.at, key.count) : NULL;
-    for (size_t i = 0; pair != NULL && i < part_count; i++)
-        if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
     if (change == NULL || pair == NULL || !tree_put(tree, pair, &change->removed)) {
         free(pair);
         managed_call_lacks_memory(call);
@@ -162,7 +156,19 @@ void managed_call_put(struct managed_call *call, struct tree *tree, struct locks
     }
     change->tree = tree;
     change->added = pair;
-    managed_change_commit(call, value_bytes);
+    managed_change_commit(call, pair->value_bytes);
+}
+
+void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
+                      const struct lockstep_bytes *parts, size_t part_count)
+{
+    size_t value_bytes = 0;
+    for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
+    struct pair *pair = pair_allocate(key.count, value_bytes);
+    uint8_t *end = pair != NULL ? mempcpy(pair->bytes, key.at, key.count) : NULL;
+    for (size_t i = 0; pair != NULL && i < part_count; i++)
+        if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
+    managed_call_store(call, tree, pair);
 }
 
 bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key)
@@ -192,9 +198,13 @@ static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key,
 static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
     struct managed_call *call = managed_call_of(state);
-    if (managed_call_allows_change(call, "lockstep_put") && managed_call_allows_key(call, key) &&
-        managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
-        managed_call_put(call, call->tree, key, &value, 1);
+    if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||
+        !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
+        return;
+    struct pair *pair = pair_allocate(key.count, value.count);
+    if (pair != NULL) memcpy(pair->bytes, key.at, key.count);
+    if (pair != NULL && value.count > 0) memcpy(pair->bytes + key.count, value.at, value.count);
+    managed_call_store(call, call->tree, pair);
 }
 
 static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes key)

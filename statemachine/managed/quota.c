@@ -20,8 +20,9 @@ uint64_t managed_quota_bytes(const struct managed *managed)
  * Above twice the quota that work waits, rather than use up the memory. */
 void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth)
 {
-    const uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
+    const uint64_t bytes = managed_usage_bytes(managed);
     if (managed->call.failure != 0 || bytes <= before_bytes) return;
+    const uint64_t quota_bytes = managed_quota_bytes(managed);
     if (growth == GROWTH_OF_COMMAND) managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
     if ((growth == GROWTH_OF_COMMAND ? bytes : bytes / 2) > quota_bytes)
         managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
