@@ -36,6 +36,7 @@ struct witness {
     struct lockstep_host host;
     struct witness_state state;
     struct audit audit;
+    uint64_t time_ns; /* of the last command that this process has applied */
 
     /* The call under way. */
     struct lockstep_batch batch, *outer_batch;
@@ -273,6 +274,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     w->state.dropped_cents += audit_begin(&w->audit, command, counts);
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
+    w->time_ns = command->time_ns;
     witness_diverge_replay(w, command);
     return audit_mark(&w->audit, command);
 }
@@ -379,11 +381,12 @@ static struct lockstep_hash witness_hash(void *machine)
     return hash;
 }
 
+/* Work that a tick has left over is due just after that tick, however old the work is. So such a time is never hidden. */
 static uint64_t witness_due_ns(void *machine)
 {
     const struct witness *w = machine;
     uint64_t due_ns = w->inner_table->due_ns(w->inner);
-    return w->m->world->clients_rest && due_ns > w->m->world->timers_end_ns ? UINT64_MAX : due_ns;
+    return w->m->world->clients_rest && due_ns > MAX(w->m->world->timers_end_ns, w->time_ns + 1) ? UINT64_MAX : due_ns;
 }
 
 /* --- snapshots: the witness's state, then the machine's bytes ------------------------------------------------ */
