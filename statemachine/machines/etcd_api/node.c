@@ -2,8 +2,8 @@
 /* node.c - the services Cluster, Maintenance and Http, which translate the called node's lockstep.v1.LocateResponse. */
 #include "etcd.h"
 
-/* ET4: Kubernetes trusts progress responses only from this version on. */
-#define SERVER_VERSION  "3.5.13"
+/* kubeadm refuses an older version. ET4: Kubernetes trusts progress responses only from 3.5.13 on. */
+#define SERVER_VERSION  "3.5.24"
 #define CLUSTER_VERSION "3.5.0"
 
 /* Fields of lockstep.v1.LocateResponse and Member. */
