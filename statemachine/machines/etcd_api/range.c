@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* range.c - the method Range. In the order of the keys, a Range visits only the keys that it returns or filters out.
- * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their keys. */
+ * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their keys.
+ * Rule, worded in README.md: ET11 small-pages. */
 #include "etcd.h"
 
 enum {
@@ -21,7 +22,7 @@ enum {
 enum { RESPONSE_VERSIONS = 2, RESPONSE_MORE, RESPONSE_COUNT };
 enum { ORDER_NONE, ORDER_ASCEND, ORDER_DESCEND };
 enum { TARGET_KEY, TARGET_NUMBER, TARGET_CREATED, TARGET_MODIFIED, TARGET_VALUE };
-enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024 };
+enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024, PAGE_BYTES = 4 << 20 };
 
 /* --- sorting --- */
 
@@ -146,6 +147,11 @@ static void etcd_range_write(struct etcd *etcd, const int64_t *options, const st
     etcd_write_close(etcd, key_value);
 }
 
+static bool etcd_page_is_full(const struct etcd *etcd, const int64_t *options)
+{
+    return options[RANGE_LIMIT] > 0 && etcd->written_bytes >= PAGE_BYTES;
+}
+
 /* These two write the versions and `more`, and return the count. */
 static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, struct etcd_span span, int64_t revision,
                                  int64_t limit)
@@ -156,7 +162,7 @@ static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, stru
     etcd_scan_begin(etcd, &scan, span, revision, options[RANGE_ORDER] == ORDER_DESCEND);
     for (; etcd_scan_next(etcd, &scan, &version); count++) {
         if (!etcd_range_wants(options, &version)) continue;
-        if (wanted++ == limit) {
+        if (wanted++ == limit || etcd_page_is_full(etcd, options)) {
             etcd_write_number(etcd, RESPONSE_MORE, true);
             return etcd_count(etcd, span, revision);
         }
@@ -182,11 +188,13 @@ static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, stru
         if (etcd_range_wants(options, &version))
             etcd_heap_offer(etcd, &heap, etcd_sorted_of(&version, options[RANGE_TARGET], wanted++));
     if (etcd->status != 0) return 0;
-    for (size_t i = 0, sorted = etcd_heap_sort(&heap); i < sorted && etcd->status == 0; i++) {
-        etcd_version_read(etcd, heap.elements[i].stored, &version);
+    const int64_t sorted = (int64_t)etcd_heap_sort(&heap);
+    int64_t written = 0;
+    for (; written < sorted && etcd->status == 0 && !etcd_page_is_full(etcd, options); written++) {
+        etcd_version_read(etcd, heap.elements[written].stored, &version);
         etcd_range_write(etcd, options, &version);
     }
-    etcd_write_number(etcd, RESPONSE_MORE, wanted > limit);
+    etcd_write_number(etcd, RESPONSE_MORE, wanted > written);
     return count;
 }
 

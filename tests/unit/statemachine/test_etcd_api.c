@@ -330,6 +330,24 @@ TEST(a_txn_that_reads_or_returns_too_much_changes_nothing)
     ck_assert_uint_eq(count_of(response(0), 2), 40);
 }
 
+/* _i: the target of the order */
+TEST_LOOP(a_range_with_a_limit_ends_after_four_mib, 0, 4)
+{
+    for (int i = 0; i < 7; i++) CALL("Put", "1:'k%d' 2:*1000000", i);
+    static const struct {
+        const char *options;
+        size_t keys;
+        bool has_more;
+    } pages[] = {
+        {"2:'~' 3:10000", 5, true}, {"2:'k5' 3:10000", 5, false}, {"2:'~' 3:9 8:1", 7, false}, {"2:'~'", 7, false}};
+    for (size_t i = 0; i < sizeof pages / sizeof *pages; i++) {
+        CALL("Range", "1:'k' 5:1 6:%d %s", _i, pages[i].options);
+        ck_assert_uint_eq(count_of(response(0), 2), pages[i].keys);
+        ck_assert_int_eq(number_of(response(0), 3), pages[i].has_more);
+        ck_assert_int_eq(number_of(response(0), 4), pages[i].has_more ? 7 : (int64_t)pages[i].keys);
+    }
+}
+
 TEST(sorting_has_a_limit_of_its_own)
 {
     fill(60000, "");
