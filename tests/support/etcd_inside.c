@@ -139,7 +139,7 @@ void etcd_inside_open(struct etcd_inside *etcd)
     buffer_open(&etcd->prefix, SIZE_MAX / 4);
     direct_open(&etcd->direct, &etcd->table);
     etcd->direct.cluster_id = 77;
-    etcd->direct.time_ns = UINT64_C(1700000000000000000);
+    etcd->direct.time_ns = UINT64_C(2767125600000000000); /* in 2057, a day before revisions get 15 digits */
 }
 
 void etcd_inside_close(struct etcd_inside *etcd)

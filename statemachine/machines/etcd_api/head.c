@@ -6,8 +6,9 @@
 #define GRACE_NS           (10 * ETCD_SECOND_NS)
 #define TICK_NS            (ETCD_SECOND_NS / 2)
 #define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
-#define JUMP_REVISIONS_MIN 1000000 /* a second's worth: a larger jump would run ahead of the time */
-#define RESERVE_DIVISOR    128     /* ET6: live data leaves this part of the quota free */
+#define JUMP_EPOCH_NS      (UINT64_C(1767225600) * ETCD_SECOND_NS) /* ET9: the beginning of 2026 */
+#define JUMP_REVISIONS_MIN 100000 /* a second's worth: a larger jump would run ahead of the time */
+#define RESERVE_DIVISOR    128    /* ET6: live data leaves this part of the quota free */
 
 static const uint8_t head_table = ETCD_HEAD;
 static const struct lockstep_bytes head_key = {&head_table, 1}, timer_name = {"clock", 5};
@@ -27,8 +28,9 @@ void etcd_revision_jump(struct etcd *etcd, int64_t revision)
     struct etcd_head *head = &etcd->head;
     /* A query has only an old time, so only a command or a tick passes every store that has had the same origin. */
     const uint64_t now_ns = etcd->state->call == NULL ? etcd->state->command->time_ns : 0;
-    const int64_t time_us = (int64_t)(MAX(now_ns, head->time_ns) / 1000);
-    head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, time_us));
+    const uint64_t since_ns = MAX(MAX(now_ns, head->time_ns), JUMP_EPOCH_NS) - JUMP_EPOCH_NS;
+    const int64_t by_time = (int64_t)(since_ns / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN));
+    head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, by_time));
     head->compacted = head->freeable = head->revision;
     head->freed = head->revision - 1;
 }

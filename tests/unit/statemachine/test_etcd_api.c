@@ -707,8 +707,8 @@ TEST(only_a_node_query_names_its_member)
 
 TEST(another_cluster_id_moves_the_revision_and_compacts_the_past)
 {
-    static const char *const cancelled[] = {"[0 created][0 cancelled compacted=1700000000000000]",
-                                            "[0 created][0 cancelled compacted=1700000060000000]"};
+    static const char *const cancelled[] = {"[0 created][0 cancelled compacted=99990000000000]",
+                                            "[0 created][0 cancelled compacted=99990006000000]"};
     CALL("LeaseGrant", "1:60");
     const int64_t lease = number_of(response(0), 2);
     CALL("Put", "1:'a' 3:%" PRId64, lease);
@@ -718,31 +718,31 @@ TEST(another_cluster_id_moves_the_revision_and_compacts_the_past)
     for (int has_command = 0; has_command <= 1; has_command++) {
         etcd.resumption = ETCD_ENDS;
         if (has_command) CALL("Txn", " ");
-        ck_assert_int_eq(revision(), has_command ? 1700000060000000 : 1700000000000000);
+        ck_assert_int_eq(revision(), has_command ? 99990006000000 : 99990000000000);
         ck_assert_int_eq(key_count(), 1);
         ck_assert_str_eq(TRY("Range", "1:'a' 4:3"), COMPACTED);
         ck_assert_str_eq(watch("1:{1:'a' 3:9}"), cancelled[has_command]);
         etcd.resumption = ETCD_ENDS;
         /* This client knows an incarnation that was restored from the same backup a second earlier. */
-        ck_assert_str_eq(watch("1:{1:'a' 3:1700000059000009}"), cancelled[has_command]);
+        ck_assert_str_eq(watch("1:{1:'a' 3:99990005900009}"), cancelled[has_command]);
     }
-    (void)watch("1:{1:'a' 3:1700000060000001 6:1}");
+    (void)watch("1:{1:'a' 3:99990006000001 6:1}");
     (void)etcd_inside_wait(&etcd, 60000);
-    ck_assert_str_eq(watch(""), "[1 -a@1700000060000001<a@3]");
+    ck_assert_str_eq(watch(""), "[1 -a@99990006000001<a@3]");
     CALL("LeaseGrant", "1:60");
     ck_assert_int_ne(number_of(response(0), 2), lease + 1); /* the lost commands may have granted that lease */
 
     /* The jump follows the time also if the last jump was recent, so a restore of the same backup would jump further. */
     etcd.direct.cluster_id++;
     CALL("Txn", " ");
-    ck_assert_int_eq(revision(), 1700000120000000);
+    ck_assert_int_eq(revision(), 99990012000000);
 }
 
 TEST(even_an_empty_store_notices_another_cluster_id)
 {
     ck_assert_int_eq(revision(), 1);
     etcd.direct.cluster_id++;
-    ck_assert_int_eq(revision(), 1700000000000000);
+    ck_assert_int_eq(revision(), 99990000000000);
 }
 
 /* --- ET10 --- */
@@ -817,7 +817,7 @@ TEST(two_imports_of_one_etcd_share_no_revision)
     set_up();
     (void)etcd_inside_wait(&etcd, 1000);
     CALL("Step", "1:1 " BEGIN " 5:1");
-    ck_assert_int_eq(revision(), first + 1000000);
+    ck_assert_int_eq(revision(), first + 100000);
 }
 
 TEST(a_store_that_has_had_a_key_or_has_a_lease_takes_no_import)
