@@ -17,7 +17,7 @@ lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', backg
 lib_statemachine = static_library('statemachine', 'runner/backtrace.c', 'runner/calls.c', 'runner/channel.c', 'runner/confinement.c',
   'runner/crash.c', 'runner/events.c',
   'runner/keys.c', 'runner/mailbox.c', 'runner/metrics.c', 'runner/plugin.c', 'runner/runner.c', 'runner/service_table.c',
-  'runner/sessions.c', 'runner/snapshot.c', 'runner/spool.c', 'runner/step.c',
+  'runner/prefix_filter.c', 'runner/sessions.c', 'runner/snapshot.c', 'runner/spool.c', 'runner/step.c',
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_pb, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: [lib_statemachine, lib_runtime], compile_args: embedding_args,

@@ -154,5 +154,5 @@ pub struct lockstep_call {
     pub write: *const c_void,
     pub send: unsafe extern "C" fn(*mut lockstep_call),
     pub fail: *const c_void,
-    pub resume: unsafe extern "C" fn(*mut lockstep_call, lockstep_bytes, Option<&lockstep_bytes>),
+    pub resume: unsafe extern "C" fn(*mut lockstep_call, lockstep_bytes, *const lockstep_bytes, usize),
 }

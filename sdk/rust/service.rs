@@ -86,7 +86,7 @@ impl Method {
 
 /// The [`View`] of one step of a streaming query.
 ///
-/// The machine keeps nothing about a stream. A step leaves a *cursor* of up to 256 KiB, which tells the next step where to go on.
+/// The machine keeps nothing about a stream. A step leaves a *cursor* of up to 1 MiB, which tells the next step where to go on.
 pub struct Step {
     view: View,
     call: *mut lockstep_call, // valid while the view exists
@@ -120,14 +120,19 @@ impl Step {
     /// Ask for another step after an event whose name begins with the prefix, or after about a second. No event is missed.
     /// Always returns `Ok`, so that a step can end with this call.
     pub fn wait(&self, cursor: impl AsRef<[u8]>, prefix: impl AsRef<[u8]>) -> Result {
-        unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), Some(&lend(prefix.as_ref()))) };
+        self.wait_any(cursor, &[prefix])
+    }
+
+    /// The same for any of several prefixes. Without a prefix, the next step comes at once.
+    pub fn wait_any(&self, cursor: impl AsRef<[u8]>, prefixes: &[impl AsRef<[u8]>]) -> Result {
+        let lent: Vec<_> = prefixes.iter().map(|prefix| lend(prefix.as_ref())).collect();
+        unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), lent.as_ptr(), lent.len()) };
         Ok(())
     }
 
     /// Ask for another step at once, like `lockstep_continue()` in C. Commands run between two steps. Always returns `Ok`.
     pub fn resume(&self, cursor: impl AsRef<[u8]>) -> Result {
-        unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), None) };
-        Ok(())
+        self.wait_any(cursor, &[""; 0])
     }
 }
 

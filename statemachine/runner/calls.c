@@ -20,13 +20,13 @@ void runner_calls_start(struct runner *runner)
     if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, why);
     runner->board->service_bytes = count;
     buffer_open(&runner->step.responses, LOCKSTEP_STEP_BYTES_MAX);
-    buffer_open(&runner->step.cursor, LOCKSTEP_CURSOR_BYTES_MAX);
+    buffer_open(&runner->step.resumption, LOCKSTEP_CURSOR_BYTES_MAX + PREFIX_FILTER_BYTES_MAX + 1);
 }
 
 void runner_calls_close(struct runner *runner)
 {
     buffer_close(&runner->step.responses);
-    buffer_close(&runner->step.cursor);
+    buffer_close(&runner->step.resumption);
     free(runner->service);
 }
 
@@ -119,20 +119,28 @@ static void step_fail(struct lockstep_call *call, int32_t status, const char *me
     step_keep_text(step, lockstep_text(message != NULL ? message : ""));
 }
 
-static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefix)
+static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefixes,
+                        size_t prefix_count)
 {
     struct step_run *step = step_run_of(call);
-    buffer_clear(&step->cursor);
+    const size_t filter_bytes = prefix_filter_bytes(prefix_count);
+    uint8_t *to = NULL;
     if (!step->streams)
         step_abort(step, LOCKSTEP_GRPC_INTERNAL,
                    "the machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
     else if (cursor.count > LOCKSTEP_CURSOR_BYTES_MAX)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's cursor is over 256 KiB");
-    else if (cursor.count > 0 && !buffer_append(&step->cursor, cursor.at, cursor.count))
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's cursor is over 1 MiB");
+    else if ((to = buffer_claim(&step->resumption, cursor.count + filter_bytes + 1)) == NULL)
         step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine has no memory for the stream; try again");
+    step->result.cursor = step->result.filter = (struct lockstep_bytes){0};
     if (step->result.status != 0) return;
-    step->result.next = prefix != NULL ? STEP_NEXT_AFTER_EVENT : STEP_NEXT_AT_ONCE;
-    step_keep_text(step, prefix != NULL ? *prefix : lockstep_text("")); /* a shorter prefix misses no event */
+    if (cursor.count > 0) memcpy(to, cursor.at, cursor.count);
+    step->result.cursor = (struct lockstep_bytes){to, cursor.count};
+    step->result.filter = (struct lockstep_bytes){to + cursor.count, filter_bytes};
+    step->result.next = prefix_count > 0 ? STEP_NEXT_AFTER_EVENT : STEP_NEXT_AT_ONCE;
+    /* A shorter prefix misses no event. */
+    step_keep_text(step, prefix_count > 0 ? prefix_filter_write(prefixes, prefix_count, to + cursor.count)
+                                          : lockstep_text(""));
 }
 
 /* --- steps --- */
@@ -190,8 +198,7 @@ void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *re
     if (count > 0) chunk.responses = (struct lockstep_bytes){buffer_bytes(&step->responses) + chunk.offset, count};
     step->result.offset += (uint32_t)count;
     step->is_pending = step->result.offset < chunk.total_bytes;
-    if (!step->is_pending && chunk.next != STEP_NEXT_NONE)
-        chunk.cursor = (struct lockstep_bytes){buffer_bytes(&step->cursor), buffer_count(&step->cursor)};
+    if (step->is_pending) chunk.cursor = chunk.filter = (struct lockstep_bytes){0};
     *ret = (struct reply){
         .index = step->index, .body = to, .body_bytes = step_chunk_write(&chunk, to), .is_partial = step->is_pending};
     if (step->is_pending) return;

@@ -79,8 +79,9 @@ struct step_run {
     bool is_pending;          /* SV9: chunks are still to be passed on; later queries wait */
     raft_index index;         /* the last entry that the step has seen */
     struct step_chunk result; /* its offset is that of the next chunk */
-    struct buffer responses, cursor;
-    size_t complete_bytes; /* of `responses`; the present response follows */
+    struct buffer responses;
+    struct buffer resumption; /* holds the cursor and the filter of `result` */
+    size_t complete_bytes;    /* of `responses`; the present response follows */
     char text[STEP_TEXT_BYTES_MAX];
 };
 

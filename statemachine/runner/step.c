@@ -13,12 +13,14 @@ struct step_head {
 
 struct chunk_head {
     uint64_t origin, position;
-    uint32_t offset, total_bytes, cursor_bytes, text_bytes;
+    uint32_t offset, total_bytes, cursor_bytes, filter_bytes;
     int32_t status;
-    uint16_t is_refusal, next;
+    uint16_t text_bytes;
+    uint8_t is_refusal, next;
 };
 
-static_assert(sizeof(struct chunk_head) + STEP_CHUNK_BYTES_MAX + LOCKSTEP_CURSOR_BYTES_MAX + STEP_TEXT_BYTES_MAX <=
+static_assert(sizeof(struct chunk_head) + STEP_CHUNK_BYTES_MAX + LOCKSTEP_CURSOR_BYTES_MAX + PREFIX_FILTER_BYTES_MAX +
+                      STEP_TEXT_BYTES_MAX <=
                   LOCKSTEP_REPLY_BYTES_MAX,
               "a chunk fits into an answer");
 
@@ -76,13 +78,15 @@ size_t step_chunk_write(const struct step_chunk *chunk, uint8_t *to)
                                     .offset = chunk->offset,
                                     .total_bytes = chunk->total_bytes,
                                     .cursor_bytes = (uint32_t)chunk->cursor.count,
-                                    .text_bytes = (uint32_t)chunk->text.count,
+                                    .filter_bytes = (uint32_t)chunk->filter.count,
+                                    .text_bytes = (uint16_t)chunk->text.count,
                                     .status = chunk->status,
                                     .is_refusal = chunk->is_refusal,
-                                    .next = (uint16_t)chunk->next};
+                                    .next = (uint8_t)chunk->next};
     uint8_t *at = step_put(to, (struct lockstep_bytes){&head, sizeof head});
     at = step_put(at, chunk->responses);
     at = step_put(at, chunk->cursor);
+    at = step_put(at, chunk->filter);
     return (size_t)(step_put(at, chunk->text) - to);
 }
 
@@ -91,10 +95,11 @@ bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret)
     struct chunk_head head;
     if (count < sizeof head) return false;
     memcpy(&head, bytes, sizeof head);
-    size_t other_bytes = sizeof head + head.cursor_bytes + head.text_bytes;
-    if (head.cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX || head.text_bytes > STEP_TEXT_BYTES_MAX || other_bytes > count ||
-        head.total_bytes > LOCKSTEP_STEP_BYTES_MAX || head.offset + (count - other_bytes) > head.total_bytes ||
-        head.next > STEP_NEXT_AFTER_EVENT || head.position >= UINT64_MAX / 2)
+    size_t other_bytes = sizeof head + head.cursor_bytes + head.filter_bytes + head.text_bytes;
+    if (head.cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX || head.filter_bytes > PREFIX_FILTER_BYTES_MAX ||
+        head.text_bytes > STEP_TEXT_BYTES_MAX || other_bytes > count || head.total_bytes > LOCKSTEP_STEP_BYTES_MAX ||
+        head.offset + (count - other_bytes) > head.total_bytes || head.next > STEP_NEXT_AFTER_EVENT ||
+        head.position >= UINT64_MAX / 2)
         return false;
     const uint8_t *at = bytes + sizeof head;
     *ret = (struct step_chunk){.offset = head.offset,
@@ -106,6 +111,7 @@ bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret)
                                .position = head.position};
     ret->responses = step_take(&at, count - other_bytes);
     ret->cursor = step_take(&at, head.cursor_bytes);
+    ret->filter = step_take(&at, head.filter_bytes);
     ret->text = step_take(&at, head.text_bytes);
     return true;
 }

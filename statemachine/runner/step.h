@@ -2,7 +2,7 @@
 /* step.h - a step of a service's query, on its way from the API server to the machine and back. Pure; any thread.
  * To the node, a step is an ordinary query of the kind COMMAND_CALL:
  *     query   the method's path, a zero, struct step_head, the cursor, the node's status, the request
- *     answer  struct chunk_head, a part of the responses, the cursor, the text
+ *     answer  struct chunk_head, a part of the responses, the cursor, the filter, the text
  * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several
  * answers, all but the last with reply.is_partial. A machine that starts again begins at offset 0 again.
  * Rules, worded in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses. */
@@ -12,6 +12,7 @@
 #include "base/buffer.h"
 #include "base/ids.h"
 #include "lockstep/service.h"
+#include "statemachine/runner/prefix_filter.h"
 
 enum {
     STEP_CHUNK_BYTES_MAX = 512 << 10,
@@ -36,9 +37,10 @@ struct step_chunk {
     bool is_refusal; /* the status is the machine's */
     enum step_next next;
     struct lockstep_bytes cursor;
-    struct lockstep_bytes text; /* with STEP_NEXT_AFTER_EVENT: the prefix */
-    uint64_t origin;            /* stands for the machine's version and the cluster's id; never 0 */
-    log_position position;      /* the step has seen all commands up to this one */
+    struct lockstep_bytes filter; /* with STEP_NEXT_AFTER_EVENT: of the prefixes (prefix_filter.h) */
+    struct lockstep_bytes text;   /* with STEP_NEXT_AFTER_EVENT: the prefix that they have in common */
+    uint64_t origin;              /* stands for the machine's version and the cluster's id; never 0 */
+    log_position position;        /* the step has seen all commands up to this one */
 };
 
 /* Append the query. false = the buffer has no space. */

@@ -109,16 +109,19 @@ static void step_fail(struct lockstep_call *step, int32_t status, const char *me
     snprintf(inside_of(step)->why, sizeof inside_of(step)->why, "%.255s", message);
 }
 
-static void step_resume(struct lockstep_call *step, struct lockstep_bytes cursor, const struct lockstep_bytes *prefix)
+static void step_resume(struct lockstep_call *step, struct lockstep_bytes cursor, const struct lockstep_bytes *prefixes,
+                        size_t count)
 {
     struct etcd_inside *etcd = inside_of(step);
     lk_assert(cursor.count <= LOCKSTEP_CURSOR_BYTES_MAX);
-    lk_assert(prefix == NULL || prefix->count <= LOCKSTEP_EVENT_NAME_BYTES_MAX);
-    etcd->resumption = prefix != NULL ? ETCD_WAITS : ETCD_CONTINUES;
+    etcd->resumption = count > 0 ? ETCD_WAITS : ETCD_CONTINUES;
     buffer_clear(&etcd->cursor);
-    buffer_clear(&etcd->prefix);
+    buffer_clear(&etcd->prefixes);
     append(&etcd->cursor, cursor.at, cursor.count);
-    if (prefix != NULL) append(&etcd->prefix, prefix->at, prefix->count);
+    for (size_t i = 0; i < count; i++) {
+        append(&etcd->prefixes, " ", i > 0);
+        append(&etcd->prefixes, prefixes[i].at, prefixes[i].count);
+    }
 }
 
 /* --- calls --- */
@@ -136,7 +139,7 @@ void etcd_inside_open(struct etcd_inside *etcd)
     buffer_open(&etcd->bytes, LOCKSTEP_STEP_BYTES_MAX);
     buffer_open(&etcd->ends, SIZE_MAX / 4);
     buffer_open(&etcd->cursor, SIZE_MAX / 4);
-    buffer_open(&etcd->prefix, SIZE_MAX / 4);
+    buffer_open(&etcd->prefixes, SIZE_MAX / 4);
     direct_open(&etcd->direct, &etcd->table);
     etcd->direct.cluster_id = 77;
     etcd->direct.time_ns = UINT64_C(2767125600000000000); /* in 2057, a day before revisions get 15 digits */
@@ -148,7 +151,7 @@ void etcd_inside_close(struct etcd_inside *etcd)
     buffer_close(&etcd->bytes);
     buffer_close(&etcd->ends);
     buffer_close(&etcd->cursor);
-    buffer_close(&etcd->prefix);
+    buffer_close(&etcd->prefixes);
 }
 
 int etcd_inside_method(struct lockstep_bytes name)

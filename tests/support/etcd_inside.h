@@ -25,7 +25,8 @@ struct etcd_inside {
 
     /* The only stream. */
     enum etcd_resumption resumption;
-    struct buffer cursor, prefix;
+    struct buffer cursor;
+    struct buffer prefixes; /* with blanks between them */
 
     struct direct direct;
 };

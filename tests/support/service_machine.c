@@ -72,7 +72,7 @@ static int counter_get(uint64_t total, struct note note, struct lockstep_call *c
 {
     note_write(call, note_says(note, "large") ? note.number : 0, total);
     if (note_says(note, "refuse")) call->fail(call, (int32_t)note.number, "nö");
-    if (note_says(note, "resume")) call->resume(call, note.text, NULL);
+    if (note_says(note, "resume")) call->resume(call, note.text, NULL, 0);
     if (note_says(note, "crash")) abort();
     for (int i = 0; i < 2 && note_says(note, "twice"); i++) call->send(call);
     return note_says(note, "error") ? -1 : 0;
@@ -80,7 +80,7 @@ static int counter_get(uint64_t total, struct note note, struct lockstep_call *c
 
 static void counter_follow(uint64_t total, struct note note, struct lockstep_call *call)
 {
-    static const struct lockstep_bytes prefix = {"tot", 3};
+    static const struct lockstep_bytes prefixes[] = {{"tea", 3}, {"tot", 3}};
     static const uint8_t too_long[LOCKSTEP_CURSOR_BYTES_MAX + 1];
     struct {
         uint64_t next, text_bytes;
@@ -90,8 +90,8 @@ static void counter_follow(uint64_t total, struct note note, struct lockstep_cal
         note_write(call, cursor.text_bytes, cursor.next++);
         call->send(call);
     }
-    call->resume(call, (struct lockstep_bytes){&cursor, sizeof cursor}, cursor.next <= total ? NULL : &prefix);
-    if (note_says(note, "cursor")) call->resume(call, (struct lockstep_bytes){too_long, sizeof too_long}, NULL);
+    call->resume(call, (struct lockstep_bytes){&cursor, sizeof cursor}, prefixes, cursor.next <= total ? 0 : 2);
+    if (note_says(note, "cursor")) call->resume(call, (struct lockstep_bytes){too_long, sizeof too_long}, NULL, 0);
     if (note_says(note, "refuse")) call->fail(call, LOCKSTEP_GRPC_NOT_FOUND, "nö");
 }
 
@@ -101,7 +101,7 @@ static void counter_talk(struct note note, struct lockstep_call *call)
     uint64_t count = 0;
     if (call->cursor.count > 0) memcpy(&count, call->cursor.at, sizeof count);
     if (call->has_request) note_write(call, 0, ++count);
-    if (!note_says(note, "bye")) call->resume(call, (struct lockstep_bytes){&count, sizeof count}, &prefix);
+    if (!note_says(note, "bye")) call->resume(call, (struct lockstep_bytes){&count, sizeof count}, &prefix, 1);
 }
 
 static int counter_serve(void *machine, struct lockstep_call *call)

@@ -27,7 +27,7 @@ enum {
     LOCKSTEP_METHODS_MAX = 256,
     LOCKSTEP_METHOD_PATH_BYTES_MAX = 128,
     LOCKSTEP_DESCRIPTORS_BYTES_MAX = 1 << 20,
-    LOCKSTEP_CURSOR_BYTES_MAX = 256 << 10,
+    LOCKSTEP_CURSOR_BYTES_MAX = 1 << 20,
     LOCKSTEP_STEP_BYTES_MAX = 256 << 20 /* of all responses of a step */
 };
 
@@ -109,10 +109,11 @@ struct lockstep_call {
     void (*send)(struct lockstep_call *call);
     /* End the call with a status and a text, after its complete responses. A managed machine returns lockstep_reject(). */
     void (*fail)(struct lockstep_call *call, int32_t status, const char *message);
-    /* Ask for another step of a stream: at once if `prefix` is NULL; otherwise after an event whose name begins with the
-     * prefix, or after about a second. A step may come without a reason, but no event is missed. A client that does not read
-     * its responses gets no further step. */
-    void (*resume)(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefix);
+    /* Ask for another step of a stream: at once if `prefix_count` is 0; otherwise after an event whose name begins with one of
+     * the prefixes, or after about a second. A step may come without a reason, but no event is missed. A client that does not
+     * read its responses gets no further step. */
+    void (*resume)(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefixes,
+                   size_t prefix_count);
 };
 
 /* --- for a managed machine's streaming query --- */
@@ -127,14 +128,22 @@ static inline void lockstep_send(struct lockstep_state *state)
 static inline int lockstep_wait(struct lockstep_state *state, struct lockstep_bytes cursor,
                                 struct lockstep_bytes prefix)
 {
-    state->call->resume(state->call, cursor, &prefix);
+    state->call->resume(state->call, cursor, &prefix, 1);
+    return 0;
+}
+
+/* The same for any of `count` prefixes, at least one. Other events cost the stream no step, however many prefixes there are. */
+static inline int lockstep_wait_any(struct lockstep_state *state, struct lockstep_bytes cursor,
+                                    const struct lockstep_bytes *prefixes, size_t count)
+{
+    state->call->resume(state->call, cursor, prefixes, count);
     return 0;
 }
 
 /* Ask for another step at once. Commands and other queries run between two steps. Returns 0. */
 static inline int lockstep_continue(struct lockstep_state *state, struct lockstep_bytes cursor)
 {
-    state->call->resume(state->call, cursor, NULL);
+    state->call->resume(state->call, cursor, NULL, 0);
     return 0;
 }
 

@@ -66,9 +66,10 @@ void backup_call_answered(struct call *call, int error, const struct backup_answ
 void change_answered(struct call *call, const struct node_change_result *result);
 
 /* watch.c */
-/* SV7: give the call a watcher from this cursor on, whose prefix is copied. `wake` is called for the first event, for any doubt about
- * the events, or by the first timed visit after pause_ms. false = there is no space. */
-bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms, void (*wake)(struct call *call));
+/* SV7: give the call a watcher from this cursor on, whose prefix is copied. `wake` is called for the first event that passes the filter,
+ * for any doubt about the events, or by the first timed visit after pause_ms. The filter must stay valid. false = there is no space. */
+bool watcher_sleep(struct call *call, struct history_cursor cursor, struct lockstep_bytes filter, unsigned pause_ms,
+                   void (*wake)(struct call *call));
 /* The same for a watcher that hands all events to `send`, which fails as grpc_call_claim() does. After EFULL it waits for
  * watcher_writable(). May end the call. cluster_id  of the cursor's position; 0 = not checked */
 typedef int watcher_sender(struct call *call, const struct pb_watch_response *response);

@@ -211,7 +211,7 @@ static void method_call_sleep(struct call *call, const char *event, log_position
     if (!method_call_begin_to_wait(call)) return;
     if (call_api(call)->stopping)
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
-    else if (!watcher_sleep(call, cursor, WAIT_CHECK_MS, method_call_wake))
+    else if (!watcher_sleep(call, cursor, (struct lockstep_bytes){0}, WAIT_CHECK_MS, method_call_wake))
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no space for another waiting call");
 }
 

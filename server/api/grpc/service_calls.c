@@ -56,7 +56,7 @@ struct service_call {
     bool is_step_due;
     uint64_t origin;
     raft_index index; /* of the previous step */
-    uint8_t *cursor;
+    uint8_t *cursor;  /* the filter of the prefixes follows */
     size_t cursor_bytes;
 
     size_t path_bytes;
@@ -402,15 +402,17 @@ static bool service_call_await_step(struct service_call *service_call, const str
 {
     struct pool_budget *budget = &service_call->call->connection->budget;
     pool_give(budget, service_call->cursor);
-    service_call->cursor = last->cursor.count > 0 ? pool_take(budget, last->cursor.count) : NULL;
-    if (service_call->cursor == NULL && last->cursor.count > 0) return false;
-    if (service_call->cursor != NULL) memcpy(service_call->cursor, last->cursor.at, last->cursor.count);
+    service_call->cursor = pool_take(budget, last->cursor.count + last->filter.count + 1);
+    if (service_call->cursor == NULL) return false;
+    memcpy(service_call->cursor, last->cursor.at, last->cursor.count);
+    const struct lockstep_bytes filter = {
+        memcpy(service_call->cursor + last->cursor.count, last->filter.at, last->filter.count), last->filter.count};
     service_call->cursor_bytes = last->cursor.count;
     service_call->origin = last->origin;
     service_call->is_step_due = last->next == STEP_NEXT_AT_ONCE;
     const struct history_cursor events = {.prefix = {last->text.at, last->text.count}, .position = last->position + 1};
     return last->next != STEP_NEXT_AFTER_EVENT ||
-           watcher_sleep(service_call->call, events, 0, service_call_wake); /* SV7 */
+           watcher_sleep(service_call->call, events, filter, 0, service_call_wake); /* SV7 */
 }
 
 static void service_call_stepped(struct call *call, const struct reply *answer)

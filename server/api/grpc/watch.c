@@ -9,6 +9,7 @@
 
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"
+#include "statemachine/runner/prefix_filter.h"
 
 enum {
     WATCH_EVENTS_MAX = 256,                         /* in a response */
@@ -29,6 +30,7 @@ struct watcher {
     struct call *call;
     watcher_sender *send; /* NULL = the call sleeps */
     void (*wake)(struct call *call);
+    struct lockstep_bytes filter; /* of watcher_sleep() */
     TAILQ_ENTRY(watcher) link;
     uint64_t cluster_id;
     uint64_t behind_ms;     /* the pauses between the timed visits in a row at which the node was not current */
@@ -215,15 +217,24 @@ static struct watcher *watchers_first_due(const struct watchers *all)
     return NULL;
 }
 
+/* Whether a sleeping call has an event, or may have lost one. */
+static bool watcher_has_news(struct watcher *watcher, const struct node_watch_view *view, int64_t *budget)
+{
+    struct history_item item;
+    int rc;
+    while ((rc = topics_next(view->topics, &watcher->subscriber, view->last, budget, &item)) == 1)
+        if (prefix_filter_passes(watcher->filter, (struct lockstep_bytes){item.name.bytes, item.name.count})) break;
+    return rc != 0;
+}
+
 /* SV7: a sleeping call is woken by an event, by a gap in the history, and by the node's stop. A timed visit wakes it after
  * its pause, or if the node may have missed events. */
 static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, const struct node_watch_view *view,
                                   bool is_timed, int64_t *budget)
 {
-    struct history_item item;
     bool is_due =
         is_timed ? api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch
-                 : topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0;
+                 : watcher_has_news(watcher, view, budget);
     if (is_due || api->stopping)
         watcher->wake(watcher->call);
     else if (is_timed)
@@ -299,10 +310,12 @@ static bool watcher_open(struct call *call, struct history_cursor cursor)
     return true;
 }
 
-bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms, void (*wake)(struct call *call))
+bool watcher_sleep(struct call *call, struct history_cursor cursor, struct lockstep_bytes filter, unsigned pause_ms,
+                   void (*wake)(struct call *call))
 {
     if (!watcher_open(call, cursor)) return false;
     call->watcher->wake = wake;
+    call->watcher->filter = filter;
     call->watcher->wake_ns = api_now_ns(call->connection->api) + (uint64_t)pause_ms * API_MS;
     return true;
 }

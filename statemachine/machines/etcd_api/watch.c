@@ -2,16 +2,18 @@
 /* watch.c - the method Watch. A step reads the stream's watches from the cursor, handles the client's request, sends each
  * watch the changes that it lacks, and writes the next cursor. The map holds nothing about a watch.
  * Rules, worded in README.md: ET3 watch-from-the-history; ET4 progress-after-events; ET5 compaction-with-grace. */
+#include <stdlib.h>
+
 #include "etcd.h"
 
-#define PROGRESS_NS (5 * ETCD_SECOND_NS)
-
 enum {
+    PROGRESS_S = 5,
     STEP_BYTES = 512 << 10,
     STEP_VISITS = 65536,
     REVISION_BYTES_MAX = LOCKSTEP_STEP_BYTES_MAX / 2, /* of the events of one watch */
     SMALL_REVISION_CHANGES = 32,                      /* so many of the largest events are below that limit */
     EVENT_OVERHEAD_BYTES = 32,
+    SHARED_CHANGES_PER_WATCH = 32, /* with more changes, each watch is faster on its own */
     NO_WATCH = -1,
 };
 _Static_assert(SMALL_REVISION_CHANGES * 2 * (ETCD_REQUEST_BYTES_MAX + 2 * ETCD_KEY_BYTES_MAX) < REVISION_BYTES_MAX,
@@ -47,12 +49,14 @@ enum etcd_watch_option {
     WATCH_PREVIOUS = 1 << 3,
     WATCH_FRAGMENT = 1 << 4,
     WATCH_AT_COMPACTION = 1 << 5, /* `next` was compacted when the watch began, so its events have no prev_kv */
-    WATCH_ENDED = 1 << 6,
+    WATCH_PREFIX = 1 << 6,        /* the end is the key with its last byte raised, and is not in the cursor */
+    WATCH_ENDED = 1 << 7,
 };
 
 /* A cursor is this struct, and then for each watch the members of struct etcd_watch before `span`, the key and the end. */
 struct etcd_cursor {
     int64_t next_id;
+    int64_t next; /* of the watches that lacked no change */
     uint32_t count;
     uint16_t first;          /* the watch that the next step serves first, so that none starves */
     uint16_t wants_progress; /* a progress request waits for its response */
@@ -60,14 +64,16 @@ struct etcd_cursor {
 
 struct etcd_watch {
     int64_t id;
-    int64_t next;          /* the first revision whose events are not sent */
-    uint64_t responded_ns; /* the stream's age at the watch's last response */
-    uint32_t options;
-    uint16_t key_bytes, end_bytes;
+    int64_t next;         /* the first revision whose events are not sent */
+    uint16_t responded_s; /* the stream's age at the watch's last response; wraps around */
+    uint16_t options;
+    uint16_t key_bytes, end_bytes; /* in the cursor */
     struct etcd_span span;
 };
 
 enum { WATCH_BYTES = offsetof(struct etcd_watch, span) };
+
+_Static_assert(LOCKSTEP_CURSOR_BYTES_MAX / WATCH_BYTES <= UINT16_MAX, "`first` can name every watch");
 
 struct etcd_stream {
     struct etcd *etcd;
@@ -83,16 +89,21 @@ static bool etcd_stream_read(struct etcd *etcd, struct etcd_stream *ret)
     const struct lockstep_bytes bytes = etcd->state->call->cursor;
     *ret = (struct etcd_stream){.etcd = etcd, .cursor_bytes = MAX(bytes.count, sizeof ret->cursor)};
     if (bytes.count > 0) memcpy(&ret->cursor, bytes.at, sizeof ret->cursor);
+    uint8_t *ends = etcd_allocate(etcd, ret->cursor_bytes);
     ret->watches = etcd_allocate(etcd, (ret->cursor.count + 1) * sizeof *ret->watches);
-    for (size_t i = 0, offset = sizeof ret->cursor; ret->watches != NULL && i < ret->cursor.count; i++) {
+    for (size_t i = 0, offset = sizeof ret->cursor; etcd->status == 0 && i < ret->cursor.count; i++) {
         struct etcd_watch *watch = &ret->watches[i];
         const uint8_t *at = (const uint8_t *)bytes.at + offset;
         memcpy(watch, at, WATCH_BYTES);
         watch->span.key = (struct lockstep_bytes){at + WATCH_BYTES, watch->key_bytes};
         watch->span.end = (struct lockstep_bytes){at + WATCH_BYTES + watch->key_bytes, watch->end_bytes};
         offset += (size_t)WATCH_BYTES + watch->key_bytes + watch->end_bytes;
+        if (!(watch->options & WATCH_PREFIX)) continue;
+        watch->span.end = (struct lockstep_bytes){memcpy(ends, watch->span.key.at, watch->key_bytes), watch->key_bytes};
+        ends += watch->key_bytes;
+        ends[-1]++;
     }
-    return ret->watches != NULL;
+    return etcd->status == 0;
 }
 
 static size_t etcd_common_bytes(struct lockstep_bytes a, struct lockstep_bytes b)
@@ -114,12 +125,15 @@ static struct lockstep_bytes etcd_span_prefix(struct etcd_span span)
 
 static void etcd_stream_resume(struct etcd_stream *stream, bool has_work)
 {
-    uint8_t *bytes = etcd_allocate(stream->etcd, stream->cursor_bytes);
-    if (stream->etcd->status != 0) return;
+    struct etcd *etcd = stream->etcd;
     struct etcd_cursor cursor = stream->cursor;
-    struct lockstep_bytes prefix = {"", 1}; /* without a watch, any rare prefix will do */
+    uint8_t *bytes = etcd_allocate(etcd, stream->cursor_bytes);
+    struct lockstep_bytes *prefixes = etcd_allocate(etcd, (cursor.count + 1) * sizeof *prefixes);
+    if (etcd->status != 0) return;
     uint8_t *to = bytes + sizeof cursor;
+    prefixes[0] = (struct lockstep_bytes){"", 1}; /* without a watch, any rare prefix will do */
     cursor.count = 0;
+    cursor.next = etcd->head.revision + 1;
     for (size_t i = 0; i < stream->cursor.count; i++) {
         const struct etcd_watch *watch = &stream->watches[i];
         if (watch->options & WATCH_ENDED) continue;
@@ -127,14 +141,17 @@ static void etcd_stream_resume(struct etcd_stream *stream, bool has_work)
         memcpy(to += WATCH_BYTES, watch->span.key.at, watch->key_bytes);
         if (watch->end_bytes > 0) memcpy(to + watch->key_bytes, watch->span.end.at, watch->end_bytes);
         to += watch->key_bytes + watch->end_bytes;
-        const struct lockstep_bytes own = etcd_span_prefix(watch->span);
-        prefix = (struct lockstep_bytes){own.at, cursor.count++ == 0 ? own.count : etcd_common_bytes(prefix, own)};
+        prefixes[cursor.count++] = watch->options & WATCH_PREFIX ? watch->span.key : etcd_span_prefix(watch->span);
     }
     memcpy(bytes, &cursor, sizeof cursor);
-    prefix.count = MIN(prefix.count, LOCKSTEP_EVENT_NAME_BYTES_MAX);
     const struct lockstep_bytes written = {bytes, (size_t)(to - bytes)};
-    (void)(has_work ? lockstep_continue(stream->etcd->state, written)
-                    : lockstep_wait(stream->etcd->state, written, prefix));
+    (void)(has_work ? lockstep_continue(etcd->state, written)
+                    : lockstep_wait_any(etcd->state, written, prefixes, MAX(cursor.count, 1)));
+}
+
+static uint16_t etcd_stream_age_s(const struct etcd *etcd)
+{
+    return (uint16_t)(etcd->state->call->age_ns / ETCD_SECOND_NS);
 }
 
 /* --- responses --- */
@@ -205,13 +222,17 @@ static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes 
     struct etcd_watch watch = {
         .id = request.numbers[CREATE_ID],
         .next = MAX(start, 1),
-        .responded_ns = etcd->state->call->age_ns,
-        .options =
-            etcd_watch_options(etcd, bytes, &request) | (start == etcd->head.compacted ? WATCH_AT_COMPACTION : 0),
+        .responded_s = etcd_stream_age_s(etcd),
+        .options = (uint16_t)etcd_watch_options(etcd, bytes, &request),
         .span = {etcd_truncate(span.key), etcd_truncate(span.end)},
     };
     watch.key_bytes = (uint16_t)watch.span.key.count;
     watch.end_bytes = (uint16_t)watch.span.end.count;
+    if (start == etcd->head.compacted) watch.options |= WATCH_AT_COMPACTION;
+    if (watch.end_bytes == watch.key_bytes && etcd_span_prefix(watch.span).count == watch.key_bytes) {
+        watch.options |= WATCH_PREFIX;
+        watch.end_bytes = 0;
+    }
     const size_t cursor_bytes = stream->cursor_bytes + WATCH_BYTES + watch.key_bytes + watch.end_bytes;
     const char *refusal = NULL;
     if (!etcd_span_has(span, span.key))
@@ -339,18 +360,18 @@ static void etcd_watch_send_events(struct etcd *etcd, struct etcd_watch *watch)
     }
     if (response_bytes > 0) {
         etcd_watch_send(etcd, watch->id, etcd->head.revision);
-        watch->responded_ns = etcd->state->call->age_ns;
+        watch->responded_s = etcd_stream_age_s(etcd);
     }
     if (!fits) etcd_watch_end_compacted(etcd, watch, entered + 1);
     watch->next = next;
-    watch->options &= ~(uint32_t)WATCH_AT_COMPACTION;
+    watch->options &= (uint16_t)~WATCH_AT_COMPACTION;
 }
 
 /* Returns whether the watch still lacks changes. */
 static bool etcd_watch_serve(struct etcd *etcd, struct etcd_watch *watch)
 {
     const struct etcd_head *head = &etcd->head;
-    const uint64_t age_ns = etcd->state->call->age_ns;
+    const uint16_t age_s = etcd_stream_age_s(etcd);
     if (watch->options & WATCH_ENDED) return false;
     if (watch->next <= head->freed) {
         etcd_watch_end_compacted(etcd, watch, etcd_watch_start_min(head));
@@ -359,11 +380,49 @@ static bool etcd_watch_serve(struct etcd *etcd, struct etcd_watch *watch)
     if (watch->next <= head->revision && !etcd_step_is_full(etcd)) etcd_watch_send_events(etcd, watch);
     if (watch->options & WATCH_ENDED) return false;
     if ((watch->options & WATCH_PROGRESS) && watch->next == head->revision + 1 &&
-        age_ns >= watch->responded_ns + PROGRESS_NS) {
+        (uint16_t)(age_s - watch->responded_s) >= PROGRESS_S) {
         etcd_watch_send(etcd, watch->id, head->revision);
-        watch->responded_ns = age_ns;
+        watch->responded_s = age_s;
     }
     return watch->next <= head->revision;
+}
+
+static int etcd_compare_keys(const void *a, const void *b)
+{
+    return etcd_compare_bytes(*(const struct lockstep_bytes *)a, *(const struct lockstep_bytes *)b);
+}
+
+static bool etcd_span_has_any(struct etcd_span span, const struct lockstep_bytes *sorted_keys, size_t count)
+{
+    size_t low = 0;
+    for (size_t high = count; low < high;) {
+        const size_t middle = low + (high - low) / 2;
+        if (etcd_compare_bytes(sorted_keys[middle], span.key) < 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low < count && etcd_span_has(span, sorted_keys[low]);
+}
+
+/* Read the changes since the previous step once for the whole stream, and move the watches past changes of other keys. */
+static void etcd_stream_skip_changes(struct etcd_stream *stream)
+{
+    struct etcd *etcd = stream->etcd;
+    const int64_t from = stream->cursor.next;
+    const size_t count_max = MIN(stream->cursor.count * SHARED_CHANGES_PER_WATCH, STEP_VISITS / 2);
+    if (stream->cursor.count < 2 || from <= etcd->head.freed || from > etcd->head.revision) return;
+    struct lockstep_bytes *keys = etcd_allocate(etcd, count_max * sizeof *keys);
+    struct etcd_walk walk = {.span = {{"", 1}, {"", 1}}, .next = {from, 0}};
+    size_t count = 0;
+    while (keys != NULL && count < count_max && etcd_walk_next(etcd, &walk)) keys[count++] = walk.key;
+    if (etcd->status != 0) return;
+    qsort(keys, count, sizeof *keys, etcd_compare_keys);
+    const int64_t next = count < count_max ? etcd->head.revision + 1 : walk.position.revision;
+    for (struct etcd_watch *watch = stream->watches; watch < stream->watches + stream->cursor.count; watch++)
+        if (watch->next == from && !(watch->options & WATCH_AT_COMPACTION) &&
+            !etcd_span_has_any(watch->span, keys, count))
+            watch->next = next;
 }
 
 /* ET4: no watch lacks changes now. As in etcd, a stream without watches gets no response. */
@@ -385,6 +444,7 @@ void etcd_serve_watch(struct etcd *etcd, struct lockstep_bytes bytes)
     if (request.chosen == REQUEST_CREATE) etcd_watch_create(&stream, request.bytes[REQUEST_CREATE]);
     if (request.chosen == REQUEST_CANCEL) etcd_watch_cancel(&stream, request.bytes[REQUEST_CANCEL]);
     if (request.chosen == REQUEST_PROGRESS) stream.cursor.wants_progress = true;
+    etcd_stream_skip_changes(&stream);
     const size_t count = stream.cursor.count, first = stream.cursor.first;
     bool has_work = false;
     stream.cursor.first = 0;

@@ -49,7 +49,7 @@ void service_follow(const struct member *m, struct sight now, struct lockstep_ca
         for (uint64_t i = random_below(r, LARGE_WRITES_MAX); i > 0; i--) call->write(call, copies, sizeof copies);
         sim_process_spend(random_below(r, 50 * SIM_MS)); /* so that the second chunk comes later than the first */
     }
-    call->resume(call, (struct lockstep_bytes){&now, sizeof now}, &(struct lockstep_bytes){"", 0});
+    call->resume(call, (struct lockstep_bytes){&now, sizeof now}, &(struct lockstep_bytes){"", 0}, 1);
 }
 
 /* --- the clients --- */

@@ -174,10 +174,10 @@ static uint64_t pair_count(void)
     return etcd_inside_totals(&etcd).keys;
 }
 
-static bool waits_for(const char *prefix)
+static bool waits_for(const char *prefixes)
 {
-    return etcd.resumption == ETCD_WAITS && buffer_count(&etcd.prefix) == strlen(prefix) &&
-           (prefix[0] == 0 || memcmp(buffer_bytes(&etcd.prefix), prefix, strlen(prefix)) == 0);
+    return etcd.resumption == ETCD_WAITS && buffer_count(&etcd.prefixes) == strlen(prefixes) &&
+           (prefixes[0] == 0 || memcmp(buffer_bytes(&etcd.prefixes), prefixes, strlen(prefixes)) == 0);
 }
 
 /* --- ET1, ET2: the store, and bad requests --- */
@@ -286,7 +286,6 @@ TEST(a_key_has_at_most_4000_bytes_and_a_bound_may_be_longer)
     CALL("Range", "1:'~' 2:*9000 4:3");
     ck_assert_int_eq(number_of(response(0), 4), 2);
     ck_assert_str_eq(watch("1:{1:*9000 3:1}"), "[0 created]");
-    ck_assert_uint_eq(buffer_count(&etcd.prefix), LOCKSTEP_EVENT_NAME_BYTES_MAX);
 }
 
 TEST(every_method_refuses_garbage)
@@ -429,7 +428,27 @@ TEST(a_watch_of_few_keys_jumps_over_other_changes)
     fill(3000, "");
     CALL("Put", "1:'a99/b'");
     ck_assert_str_eq(watch(""), "[99 +a99/b@32]");
-    ck_assert(waits_for("a"));
+    ck_assert_int_eq(etcd.resumption, ETCD_WAITS);
+}
+
+/* The same holds if each of these watches took a few visits. */
+TEST(the_watches_of_a_stream_read_new_changes_together)
+{
+    for (int i = 0; i < 3000; i++) CALL("Watch", "1:{1:'w%d/' 2:'w%d0'}", i, i);
+    fill(3000, "");
+    for (int i = 0; i < 3000; i++) CALL("Put", "1:'w%d0'", i);
+    CALL("Put", "1:'w2999/'");
+    CALL("Put", "1:'w7/\xff'");
+    ck_assert_str_eq(watch(""), "[7 +w7/\xff@3033][2999 +w2999/@3032]");
+    ck_assert_int_eq(etcd.resumption, ETCD_WAITS);
+}
+
+TEST(a_watch_gets_the_rest_of_a_revision_in_which_the_shared_reading_has_ended)
+{
+    (void)watch("1:{1:'k00099'}");
+    (void)watch("1:{1:'k00199'}");
+    fill(200, "");
+    ck_assert_str_eq(watch(""), "[0 +k00099@2][1 +k00199@3]");
 }
 
 static char event_names[2048];
@@ -446,11 +465,11 @@ TEST(each_change_wakes_the_streams_that_wait_for_its_prefix)
     (void)watch("1:{1:'pods/a/' 2:'pods/a0'}");
     ck_assert(waits_for("pods/a/"));
     (void)watch("1:{1:'pods/b' 2:'pods/d'}");
-    ck_assert(waits_for("pods/"));
+    ck_assert(waits_for("pods/a/ pods/"));
     (void)watch("2:{1:0}");
     ck_assert(waits_for("pods/"));
     (void)watch("1:{1:'pods/b' 2:'~'}");
-    ck_assert(waits_for(""));
+    ck_assert(waits_for("pods/ "));
     etcd.direct.replies.event = note_event;
     CALL("Txn", "2:{2:{1:'a'}} 2:{2:{1:'b'}}");
     CALL("DeleteRange", "1:'b'");
@@ -462,13 +481,13 @@ TEST(each_change_wakes_the_streams_that_wait_for_its_prefix)
 TEST(a_full_cursor_refuses_only_the_new_watch)
 {
     (void)watch("1:{1:'a'}");
-    for (int i = 0; i < 65; i++) (void)watch("1:{1:*4000}");
-    ck_assert_str_eq(shown, "[65 created]");
+    for (int i = 0; i < 260; i++) (void)watch("1:{1:*4000}");
+    ck_assert_str_eq(shown, "[260 created]");
     ck_assert_str_eq(watch("1:{1:*4000}"), "[-1 created cancelled]");
     ck_assert_mem_eq(field_of(response(0), 6).bytes, "etcd-api: this stream has too many watches", 42);
     CALL("Put", "1:'a'");
     ck_assert_str_eq(watch("2:{1:7}"), "[7 cancelled][0 +a@2]");
-    ck_assert_str_eq(watch("1:{1:*4000}"), "[66 created]");
+    ck_assert_str_eq(watch("1:{1:*4000}"), "[261 created]");
 }
 
 TEST(a_progress_request_is_answered_after_all_events)

@@ -124,6 +124,8 @@ TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
     ask_step(COUNTER "Follow", "", 1, 0);
     const struct step_chunk first = next_chunk();
     ck_assert(first.next == STEP_NEXT_AFTER_EVENT && first.position == 1);
+    ck_assert(first.text.count == 1 && prefix_filter_passes(first.filter, lockstep_text("total"))); /* SV7 */
+    ck_assert(!prefix_filter_passes(first.filter, lockstep_text("tip")));
     ask_step(COUNTER "Follow", "", 1, first.origin);
     ck_assert_int_eq(next_chunk().status, 0);
     entry_configuration(&rig, 77);

@@ -385,6 +385,38 @@ TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
     RIG_RUN_UNTIL(&rig, open_count() == 1);
 }
 
+TEST(stream_that_waits_for_many_prefixes_gets_no_step_for_other_events) /* SV7 */
+{
+    enum { PREFIXES = 5000 };
+    static char names[2 * PREFIXES][16];
+    static struct lockstep_bytes prefixes[PREFIXES];
+    static uint8_t filter[PREFIX_FILTER_BYTES_MAX];
+    for (int i = 0; i < 2 * PREFIXES; i++) snprintf(names[i], sizeof names[i], "pods/%d/", i);
+    for (int i = 0; i < PREFIXES; i++) prefixes[i] = lockstep_text(names[2 * i]);
+    const struct step_chunk asleep = {.next = STEP_NEXT_AFTER_EVENT,
+                                      .text = prefix_filter_write(prefixes, PREFIXES, filter),
+                                      .filter = {filter, prefix_filter_bytes(PREFIXES)}};
+    ck_assert_uint_eq(asleep.text.count, strlen("pods/"));
+    unsigned needless = 0;
+    for (int i = 0; i < 2 * PREFIXES; i++) {
+        const bool passes = prefix_filter_passes(asleep.filter, lockstep_text(names[i]));
+        ck_assert(passes || i % 2 == 1);
+        needless += passes && i % 2 == 1;
+    }
+    ck_assert_uint_lt(needless, PREFIXES / 200);
+
+    start(0, COUNTER "Follow", false);
+    give(asleep);
+    rig_add_event(&rig, "pods/1/a", word_of(""));
+    rig_add_event(&rig, "pods/2", word_of(""));
+    rig_settle(&rig);
+    ck_assert_uint_eq(open_count(), 0);
+    rig_add_event(&rig, "pods/3/a", word_of(""));
+    rig_add_event(&rig, "pods/2/a", word_of(""));
+    rig_settle(&rig);
+    ck_assert_uint_eq(open_count(), 1);
+}
+
 TEST(stream_whose_client_does_not_read_gets_no_step)
 {
     static uint8_t response[STEP_CHUNK_BYTES_MAX] = {0, 0, 0x07, 0xff, 0xfb};
