@@ -38,14 +38,16 @@ struct etcd_head {
     uint64_t cluster_id, term, time_ns; /* of the last command or tick */
     uint64_t clock_ns;                  /* ET7 */
     int64_t revision;
-    int64_t compacted;                 /* reads before this revision are refused; -1 = there was no compaction */
-    int64_t freed;                     /* changes up to this revision may be missing */
-    int64_t freeable;                  /* ticks free the changes before this revision; 0 = they have done so */
-    int64_t in_grace;                  /* becomes `freeable` at grace_end_ns; 0 = none */
-    uint64_t grace_end_ns;             /* by clock_ns */
-    uint64_t history_bytes;            /* the usage of ETCD_CHANGES and ETCD_OLD */
-    uint64_t lease_ids;                /* the number of ids that the machine has tried */
-    uint64_t import_run, import_phase; /* ET10: of the latest import */
+    int64_t compacted; /* reads before this revision are refused; -1 = there was no compaction */
+    int64_t freed;     /* changes up to this revision may be missing */
+    int64_t thinned;   /* the old versions of the changes up to this revision may be missing */
+    int64_t thinning_revision, thinning_index; /* the position of the change whose old version is freed next */
+    int64_t aged;                              /* ET5: the changes up to this revision have had their grace */
+    int64_t in_grace;                          /* becomes `aged` at grace_end_ns */
+    uint64_t grace_end_ns;                     /* by clock_ns */
+    uint64_t history_bytes;                    /* the usage of ETCD_CHANGES and ETCD_OLD */
+    uint64_t lease_ids;                        /* the number of ids that the machine has tried */
+    uint64_t import_run, import_phase;         /* ET10: of the latest import */
 };
 
 static inline bool etcd_is_importing(const struct etcd_head *head)
@@ -281,8 +283,12 @@ void etcd_put(struct etcd *etcd, struct lockstep_bytes key, struct lockstep_byte
 void etcd_delete(struct etcd *etcd, const struct etcd_version *old);
 /* Returns the number of deleted keys. field: add each to the response as this field; 0 = do not. */
 int64_t etcd_delete_span(struct etcd *etcd, struct etcd_span span, uint32_t field);
-/* Free the oldest change with its old version, if its revision is before this one. false = there is no such change. */
-bool etcd_free_oldest(struct etcd *etcd, int64_t revision);
+/* The revision of the oldest change; INT64_MAX = there is none. */
+int64_t etcd_oldest_revision(struct etcd *etcd);
+/* Free the oldest change with its old version, unless its revision is after this one. false = there is no such change. */
+bool etcd_free_oldest(struct etcd *etcd, int64_t revision_max);
+/* Free only the old version of the next change, if it has one. false = all changes have had their turn. */
+bool etcd_thin_oldest(struct etcd *etcd);
 
 /* --- head.c: the beginning and the end of a call; compaction; ticks --- */
 
@@ -291,7 +297,7 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
              void (*function)(struct etcd *etcd, struct lockstep_bytes request));
 /* ET9, ET10: go on far after a revision of another store. All earlier revisions count as compacted. */
 void etcd_revision_jump(struct etcd *etcd, int64_t revision);
-/* ET6: the most that the history may use. Only in a command or a tick. */
+/* ET6: the most that the aged history, or one revision's old versions, may use. Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
 {
     return etcd->before.quota_bytes / 4;

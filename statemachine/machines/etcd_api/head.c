@@ -31,8 +31,8 @@ void etcd_revision_jump(struct etcd *etcd, int64_t revision)
     const uint64_t since_ns = MAX(MAX(now_ns, head->time_ns), JUMP_EPOCH_NS) - JUMP_EPOCH_NS;
     const int64_t by_time = (int64_t)(since_ns / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN));
     head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, by_time));
-    head->compacted = head->freeable = head->revision;
-    head->freed = head->revision - 1;
+    head->compacted = head->revision;
+    head->freed = head->aged = head->in_grace = head->revision - 1;
 }
 
 static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
@@ -50,37 +50,71 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
     if (state->call != NULL) return;
     if (command->term == head->term && command->time_ns > head->time_ns) /* ET7 */
         head->clock_ns += MIN(command->time_ns - head->time_ns, CLOCK_STEP_NS_MAX);
+    if (head->clock_ns >= head->grace_end_ns) { /* ET5 */
+        head->aged = head->in_grace;
+        head->in_grace = head->revision;
+        head->grace_end_ns = head->clock_ns + GRACE_NS;
+    }
     head->term = command->term;
     head->time_ns = command->time_ns;
     etcd->before = lockstep_usage(state);
     etcd->history_bytes_before = head->history_bytes;
 }
 
+static uint64_t etcd_live_bytes(const struct etcd *etcd)
+{
+    return lockstep_usage(etcd->state).bytes - etcd->head.history_bytes;
+}
+
+/* The part of the quota that live data leaves for the history. */
+static uint64_t etcd_free_bytes(const struct etcd *etcd)
+{
+    return etcd->before.quota_bytes - MIN(etcd_live_bytes(etcd), etcd->before.quota_bytes);
+}
+
+static bool etcd_history_is_too_long(const struct etcd *etcd)
+{
+    return etcd->head.history_bytes > MIN(etcd_history_bytes_max(etcd), etcd_free_bytes(etcd) / 2);
+}
+
+/* ET5, ET6: free a little of a history that is too long. false = all the rest may stay for now.
+ * is_over_quota  lockstep would refuse the command (MS6) */
+static bool etcd_history_shorten(struct etcd *etcd, bool is_over_quota)
+{
+    const uint64_t free_bytes = etcd_free_bytes(etcd);
+    const uint64_t margin_bytes = MIN(2 * (etcd->before.quota_bytes / RESERVE_DIVISOR), free_bytes / 2);
+    if (etcd_free_oldest(etcd, etcd->head.aged)) return true;
+    if (etcd->head.history_bytes + margin_bytes > free_bytes && etcd_thin_oldest(etcd)) return true;
+    return is_over_quota && etcd_free_oldest(etcd, INT64_MAX);
+}
+
 /* ET6. Once the history is empty, a command that adds no live data has not raised the usage, so MS6 lets it pass.
  * After an operator has lowered the quota, each command frees only a bounded part of the excess. */
 static void etcd_keep_limits(struct etcd *etcd)
 {
-    const uint64_t quota_bytes = etcd->before.quota_bytes;
-    const uint64_t live_bytes = lockstep_usage(etcd->state).bytes - etcd->head.history_bytes;
-    const uint64_t free_bytes = quota_bytes - MIN(live_bytes, quota_bytes);
-    if (live_bytes > etcd->before.bytes - etcd->history_bytes_before && free_bytes <= quota_bytes / RESERVE_DIVISOR) {
+    const struct lockstep_usage *before = &etcd->before;
+    if (etcd_live_bytes(etcd) > before->bytes - etcd->history_bytes_before &&
+        etcd_free_bytes(etcd) <= before->quota_bytes / RESERVE_DIVISOR) {
         (void)etcd_refuse(etcd, ETCD_NO_SPACE);
         return;
     }
-    for (unsigned count = 0; etcd->head.history_bytes > MIN(etcd_history_bytes_max(etcd), free_bytes / 2); count++) {
-        if (count >= ETCD_TICK_CHANGES_MAX && live_bytes + etcd->head.history_bytes <= etcd->before.bytes) return;
-        if (!etcd_free_oldest(etcd, INT64_MAX)) return;
+    for (unsigned count = 0; etcd_history_is_too_long(etcd); count++) {
+        const bool is_over_quota = lockstep_usage(etcd->state).bytes > MAX(before->quota_bytes, before->bytes);
+        if ((count >= ETCD_TICK_CHANGES_MAX && !is_over_quota) || !etcd_history_shorten(etcd, is_over_quota)) return;
     }
 }
 
 /* When the next tick has work, or has to advance the clock for later work. */
-static uint64_t etcd_due_ns(const struct etcd *etcd)
+static uint64_t etcd_due_ns(struct etcd *etcd)
 {
     const struct etcd_head *head = &etcd->head;
     if (etcd_is_importing(head)) return LOCKSTEP_NEVER; /* ET10 */
-    if (head->freeable != 0) return head->time_ns + 1;
     uint64_t deadline_ns = etcd_leases_deadline_ns(etcd->state);
-    if (head->in_grace != 0) deadline_ns = MIN(deadline_ns, head->grace_end_ns);
+    const int64_t oldest = etcd_oldest_revision(etcd);
+    if (oldest < head->compacted || etcd_history_is_too_long(etcd)) {
+        if (oldest <= head->aged) return head->time_ns + 1;
+        deadline_ns = MIN(deadline_ns, head->grace_end_ns);
+    }
     if (deadline_ns == LOCKSTEP_NEVER) return LOCKSTEP_NEVER;
     return head->time_ns + MIN(deadline_ns - MIN(deadline_ns, head->clock_ns), TICK_NS);
 }
@@ -116,13 +150,6 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
 
 /* --- compaction --- */
 
-/* ET5: a compaction that comes during a grace period waits for the next period. */
-static void etcd_grace_begin(struct etcd_head *head)
-{
-    head->in_grace = MAX(head->compacted, 0);
-    head->grace_end_ns = head->clock_ns + GRACE_NS;
-}
-
 void etcd_serve_compact(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_head *head = &etcd->head;
@@ -134,22 +161,14 @@ void etcd_serve_compact(struct etcd *etcd, struct lockstep_bytes bytes)
         return;
     }
     head->compacted = revision;
-    if (head->in_grace == 0) etcd_grace_begin(head);
     etcd_write_header(etcd, head->revision, 0);
 }
 
 static void etcd_free_compacted(struct etcd *etcd)
 {
-    struct etcd_head *head = &etcd->head;
-    if (head->in_grace != 0 && head->clock_ns >= head->grace_end_ns) {
-        head->freeable = MAX(head->freeable, head->in_grace);
-        if (head->compacted > head->in_grace)
-            etcd_grace_begin(head);
-        else
-            head->in_grace = 0;
+    const int64_t revision_max = MIN(etcd->head.compacted - 1, etcd->head.aged);
+    for (unsigned count = 0; count < ETCD_TICK_CHANGES_MAX && etcd_free_oldest(etcd, revision_max); count++) {
     }
-    for (unsigned count = 0; head->freeable != 0 && count < ETCD_TICK_CHANGES_MAX; count++)
-        if (!etcd_free_oldest(etcd, head->freeable)) head->freeable = 0;
 }
 
 /* --- ticks --- */

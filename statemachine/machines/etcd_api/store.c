@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* store.c - the keys and their history: the tables ETCD_KEYS, ETCD_CHANGES, ETCD_OLD and ETCD_ATTACHED.
- * A change and the old version that it has replaced are written together and freed together. So the history is a queue,
- * and freeing it never touches a newest version.
+ * A change and the old version that it has replaced are written together, and the old version is freed no later than the
+ * change. So the history is a queue, and freeing it never touches a newest version.
  * Rules, worded in README.md: ET2 versions-in-the-map; ET6 bounded. */
 #include "etcd.h"
 
@@ -257,7 +257,8 @@ bool etcd_walk_next(struct etcd *etcd, struct etcd_walk *walk)
 {
     struct etcd_key from;
     const uint64_t misses = walk->misses;
-    if (misses >= WALK_MISSES_MIN && (misses & (misses - 1)) == 0) etcd_walk_jump(etcd, walk, misses);
+    if (misses >= WALK_MISSES_MIN && (misses & (misses - 1)) == 0 && walk->next.revision > etcd->head.thinned)
+        etcd_walk_jump(etcd, walk, misses);
     struct lockstep_range changes = etcd_range_changes(&from, walk->next);
     if (!lockstep_next(etcd->state, &changes)) return false;
     walk->position = etcd_key_position(changes.key);
@@ -293,17 +294,14 @@ static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind
         etcd->revision_bytes = 0;
     }
     const struct etcd_position position = {head->revision, etcd->change_count++};
-    if (etcd->revision_bytes > etcd_history_bytes_max(etcd)) {
-        /* ET6: this revision cannot be kept. Recording the rest would only need memory until the end of the call. */
-        head->compacted = head->freed = head->revision;
-        head->freeable = head->revision + 1;
-        return position;
-    }
     struct etcd_key key, change;
     change.bytes[0] = (uint8_t)kind;
     change.count = 1;
     etcd_history_add(etcd, etcd_key_change(&key, position), etcd_key_add(&change, name));
-    if (old != NULL) etcd_history_add(etcd, etcd_key_old_until(&key, name, position), old->stored);
+    if (old != NULL && etcd->revision_bytes > etcd_history_bytes_max(etcd))
+        head->compacted = head->thinned = head->revision; /* ET6: a copy would need memory until the end of the call */
+    else if (old != NULL)
+        etcd_history_add(etcd, etcd_key_old_until(&key, name, position), old->stored);
     name.count = MIN(name.count, LOCKSTEP_EVENT_NAME_BYTES_MAX);
     lockstep_emit(etcd->state, name, (struct lockstep_bytes){0});
     return position;
@@ -363,20 +361,65 @@ int64_t etcd_delete_span(struct etcd *etcd, struct etcd_span span, uint32_t fiel
     return count;
 }
 
-bool etcd_free_oldest(struct etcd *etcd, int64_t revision)
+/* --- freeing --- */
+
+/* The first change from this position on. false = there is none. */
+static bool etcd_change_find(struct etcd *etcd, struct etcd_position from, struct lockstep_range *ret)
+{
+    struct etcd_key key;
+    struct lockstep_range changes = etcd_range_changes(&key, from);
+    if (!lockstep_next(etcd->state, &changes)) return false;
+    *ret = (struct lockstep_range){.key = changes.key, .value = changes.value};
+    return true;
+}
+
+static void etcd_history_remove(struct etcd *etcd, struct lockstep_bytes key)
+{
+    struct lockstep_bytes value;
+    if (lockstep_get(etcd->state, key, &value) && lockstep_delete(etcd->state, key))
+        etcd->head.history_bytes -= etcd_pair_bytes(key, value);
+}
+
+/* Free a change's old version, and so compact the revisions before that change. Returns the change's position. */
+static struct etcd_position etcd_free_old_version(struct etcd *etcd, const struct lockstep_range *change)
 {
     struct etcd_head *head = &etcd->head;
     struct etcd_key key;
-    struct lockstep_range changes = etcd_range_changes(&key, (struct etcd_position){0, 0});
-    if (!lockstep_next(etcd->state, &changes)) return false;
-    const struct etcd_position position = etcd_key_position(changes.key);
-    if (position.revision >= revision) return false;
-    struct lockstep_bytes old_key = etcd_key_old_until(&key, etcd_after(changes.value, 1), position), old_value;
-    if (lockstep_get(etcd->state, old_key, &old_value) && lockstep_delete(etcd->state, old_key))
-        head->history_bytes -= etcd_pair_bytes(old_key, old_value);
-    (void)lockstep_delete(etcd->state, changes.key);
-    head->history_bytes -= etcd_pair_bytes(changes.key, changes.value);
-    head->freed = MAX(head->freed, position.revision);
+    const struct etcd_position position = etcd_key_position(change->key);
+    etcd_history_remove(etcd, etcd_key_old_until(&key, etcd_after(change->value, 1), position));
+    head->thinned = MAX(head->thinned, position.revision);
     head->compacted = MAX(head->compacted, MIN(position.revision + 1, head->revision));
+    return position;
+}
+
+int64_t etcd_oldest_revision(struct etcd *etcd)
+{
+    struct lockstep_range change;
+    return etcd_change_find(etcd, (struct etcd_position){0, 0}, &change) ? etcd_key_position(change.key).revision
+                                                                         : INT64_MAX;
+}
+
+bool etcd_free_oldest(struct etcd *etcd, int64_t revision_max)
+{
+    struct lockstep_range change;
+    if (!etcd_change_find(etcd, (struct etcd_position){0, 0}, &change) ||
+        etcd_key_position(change.key).revision > revision_max)
+        return false;
+    const int64_t revision = etcd_free_old_version(etcd, &change).revision;
+    etcd->head.freed = MAX(etcd->head.freed, revision);
+    etcd_history_remove(etcd, change.key);
+    return true;
+}
+
+bool etcd_thin_oldest(struct etcd *etcd)
+{
+    struct etcd_head *head = &etcd->head;
+    struct lockstep_range change;
+    if (!etcd_change_find(etcd, (struct etcd_position){head->thinning_revision, (uint32_t)head->thinning_index},
+                          &change))
+        return false;
+    const struct etcd_position position = etcd_free_old_version(etcd, &change);
+    head->thinning_revision = position.revision;
+    head->thinning_index = position.index + 1;
     return true;
 }

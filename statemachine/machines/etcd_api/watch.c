@@ -275,7 +275,7 @@ static void etcd_watch_cancel(struct etcd_stream *stream, struct lockstep_bytes 
 
 struct etcd_event {
     struct lockstep_bytes version, previous; /* each a KeyValue, or empty */
-    size_t bytes;                            /* in a response, at most */
+    size_t bytes; /* in a response, at most; above REVISION_BYTES_MAX if a version was freed */
 };
 
 /* The watch's event for the change at which the walk is. false = the watch does not want the change. */
@@ -288,11 +288,13 @@ static bool etcd_event_find(struct etcd *etcd, const struct etcd_watch *watch, c
     if (!walk->is_in_span || (watch->options & (is_deletion ? WATCH_NO_DELETE : WATCH_NO_PUT))) return false;
     *ret = (struct etcd_event){0};
     if (!is_deletion && etcd_find_before(etcd, walk->key, walk->next, &version)) ret->version = version.encoded;
-    bool is_compacted = (watch->options & WATCH_AT_COMPACTION) && revision == watch->next;
-    if ((watch->options & WATCH_PREVIOUS) && walk->kind != ETCD_CREATION && !is_compacted &&
-        etcd_find_before(etcd, walk->key, (struct etcd_position){revision, 0}, &version))
+    const bool is_compacted = (watch->options & WATCH_AT_COMPACTION) && revision == watch->next;
+    const bool has_previous = (watch->options & WATCH_PREVIOUS) && walk->kind != ETCD_CREATION && !is_compacted;
+    if (has_previous && etcd_find_before(etcd, walk->key, (struct etcd_position){revision, 0}, &version))
         ret->previous = version.encoded;
     ret->bytes = EVENT_OVERHEAD_BYTES + (is_deletion ? walk->key.count : ret->version.count) + ret->previous.count;
+    const bool lacks_version = (!is_deletion && ret->version.count == 0) || (has_previous && ret->previous.count == 0);
+    if (lacks_version && revision <= etcd->head.thinned) ret->bytes = REVISION_BYTES_MAX + 1;
     return true;
 }
 
@@ -317,7 +319,8 @@ static bool etcd_revision_fits(struct etcd *etcd, const struct etcd_watch *watch
 {
     const int64_t revision = from->position.revision;
     struct etcd_walk walk = {.span = watch->span, .next = {revision, from->position.index + SMALL_REVISION_CHANGES}};
-    if (!etcd_walk_next(etcd, &walk) || walk.position.revision != revision) return true;
+    if (revision > etcd->head.thinned && (!etcd_walk_next(etcd, &walk) || walk.position.revision != revision))
+        return true;
     struct etcd_event event;
     size_t bytes = 0;
     walk.next = from->position;
@@ -362,7 +365,7 @@ static void etcd_watch_send_events(struct etcd *etcd, struct etcd_watch *watch)
         etcd_watch_send(etcd, watch->id, etcd->head.revision);
         watch->responded_s = etcd_stream_age_s(etcd);
     }
-    if (!fits) etcd_watch_end_compacted(etcd, watch, entered + 1);
+    if (!fits) etcd_watch_end_compacted(etcd, watch, MAX(entered + 1, etcd_watch_start_min(&etcd->head)));
     watch->next = next;
     watch->options &= (uint16_t)~WATCH_AT_COMPACTION;
 }

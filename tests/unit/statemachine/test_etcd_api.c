@@ -253,7 +253,7 @@ TEST(every_revision_can_be_read_counted_and_watched)
     random_seed(&random, unit_seed(1));
     for (int next = 2; next <= MODEL_REVISIONS; next++) model_change(&random, next);
     CALL("Compact", "1:%d", COMPACTION);
-    (void)etcd_inside_wait(&etcd, 11000);
+    (void)etcd_inside_wait(&etcd, 20000);
     for (uint64_t round = 0; round < unit_rounds(2000); round++) {
         size_t from = random_below(&random, MODEL_KEYS);
         size_t to = random_chance(&random, 1, 3) ? from + 1 : random_between(&random, from + 1, MODEL_KEYS);
@@ -530,7 +530,7 @@ TEST(a_compaction_counts_at_once_but_spares_open_watches)
     for (int i = 0; i < 3; i++) CALL("Put", "1:'a'");
     CALL("Compact", "1:4");
     ck_assert_str_eq(TRY("Range", "1:'a' 4:3"), COMPACTED);
-    (void)etcd_inside_wait(&etcd, 9999);
+    (void)etcd_inside_wait(&etcd, 19999);
     ck_assert_str_eq(watch("1:{1:'a' 3:3}"), "[1 created][1 cancelled compacted=4][0 +a@2 +a@3<a@2 +a@4<a@3]");
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_uint_eq(pair_count(), 4); /* the head, the key, and the change at revision 4 with its old version */
@@ -538,16 +538,16 @@ TEST(a_compaction_counts_at_once_but_spares_open_watches)
     ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
 }
 
-TEST(each_compaction_has_its_grace_and_then_is_freed_in_steps)
+TEST(each_change_has_its_grace_and_then_is_freed_in_steps)
 {
     (void)watch("1:{1:'a'}");
-    CALL("Compact", "1:1");
-    (void)etcd_inside_wait(&etcd, 9000);
+    CALL("LeaseGrant", "1:600"); /* its ticks keep the clock running */
+    (void)etcd_inside_wait(&etcd, 9999);
     fill(3000, "");
     CALL("Put", "1:'a'");
     CALL("Compact", "1:32");
     const uint64_t before = pair_count();
-    (void)etcd_inside_wait(&etcd, 10999);
+    (void)etcd_inside_wait(&etcd, 10000);
     ck_assert_uint_eq(pair_count(), before);
     ck_assert_uint_eq(etcd_inside_wait(&etcd, 1), 1);
     ck_assert_uint_eq(pair_count(), before - 1024);
@@ -556,32 +556,84 @@ TEST(each_compaction_has_its_grace_and_then_is_freed_in_steps)
     ck_assert_str_eq(watch(""), "[0 cancelled compacted=32]");
 }
 
-TEST(without_compaction_the_history_keeps_to_a_quarter_of_the_quota)
+/* Put a value so many times, ten in a second. */
+static void overwrite_slowly(int count, const char *fields)
 {
-    etcd_inside_set_quota(&etcd, 400000);
-    for (int i = 0; i < 1000; i++) CALL("Put", "1:'a' 2:*1000");
-    ck_assert_uint_gt(etcd_inside_totals(&etcd).bytes, 100000);
-    ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 101500);
-    CALL("Range", "1:'a' 4:921");
-    ck_assert_int_eq(number_of(field_of(response(0), 2), 3), 921);
-    ck_assert_str_eq(TRY("Range", "1:'a' 4:900"), COMPACTED);
+    for (int i = 0; i < count; i++) {
+        CALL("Put", "%s", fields);
+        (void)etcd_inside_wait(&etcd, 100);
+    }
 }
 
-TEST(the_history_leaves_half_of_the_free_space)
+/* The machine's clock runs only with commands and ticks. */
+static void end_the_grace(void)
+{
+    for (int i = 0; i < 20; i++) {
+        (void)etcd_inside_wait(&etcd, 1000);
+        CALL("Txn", " ");
+    }
+}
+
+TEST(without_compaction_the_history_keeps_to_a_quarter_of_the_quota)
+{
+    etcd_inside_set_quota(&etcd, 4000000);
+    overwrite_slowly(2000, "1:'a' 2:*1000");
+    ck_assert_uint_gt(etcd_inside_totals(&etcd).bytes, 1000000);
+    ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 1001500);
+    CALL("Range", "1:'a' 4:1201");
+    ck_assert_int_eq(number_of(field_of(response(0), 2), 3), 1201);
+    ck_assert_str_eq(TRY("Range", "1:'a' 4:1100"), COMPACTED);
+}
+
+TEST(the_history_leaves_half_of_the_free_space_after_its_grace)
 {
     etcd_inside_set_quota(&etcd, 400000);
     fill(3, "2:*100000");
-    for (int i = 0; i < 1000; i++) CALL("Put", "1:'a' 2:*1000");
-    ck_assert_uint_gt(etcd_inside_totals(&etcd).bytes, 349000);
+    for (int i = 0; i < 200; i++) CALL("Put", "1:'a' 2:*1000");
+    ck_assert_uint_gt(etcd_inside_totals(&etcd).bytes, 390000);
+    ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 396000); /* so the alert quota_reached is not raised */
+    (void)etcd_inside_wait(&etcd, 20000);
     ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 351500);
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
+}
+
+TEST(a_lack_of_space_cancels_only_the_watches_that_need_a_freed_version)
+{
+    etcd_inside_set_quota(&etcd, 400000);
+    fill(36, "2:*10000");
+    (void)watch("1:{1:'quiet' 6:1}");
+    (void)watch("1:{1:'busy'}");
+    (void)watch("1:{1:'k00000'}");
+    (void)watch("1:{1:'k00000' 6:1}");
+    (void)watch("1:{1:'gone'}");
+    (void)watch("1:{1:'k00001' 2:'k00003' 6:1}");
+    for (int i = 0; i < 20; i++) CALL("Put", "1:'other'"); /* after these misses, a walk would jump over the deletion */
+    CALL("Txn", "2:{2:{1:'k000015'}} 2:{3:{1:'k00000'}} 2:{3:{1:'k00002'}}");
+    CALL("Put", "1:'gone'");
+    CALL("DeleteRange", "1:'gone'");
+    for (int i = 0; i < 400; i++) CALL("Put", "1:'busy' 2:*%d", i < 390 ? 0 : 10000);
+    ck_assert_str_eq(watch(""),
+                     "[1 cancelled compacted=425][2 -k00000@23][3 cancelled compacted=425][4 cancelled compacted=425]"
+                     "[5 cancelled compacted=425]");
+    CALL("Put", "1:'quiet'");
+    ck_assert_str_eq(watch(""), "[0 +quiet@426]");
+}
+
+TEST(a_deletion_in_a_nearly_full_store_keeps_its_old_versions)
+{
+    etcd_inside_set_quota(&etcd, 400000);
+    fill(36, "2:*10000");
+    (void)watch("1:{1:'k00000' 6:1}");
+    CALL("DeleteRange", "1:'k00000' 2:'k00009'");
+    ck_assert_str_eq(watch(""), "[0 -k00000@3<k00000@2]");
 }
 
 /* Run with the quota as it was, and after an operator has lowered the quota far below the usage. */
 TEST_LOOP(a_full_store_refuses_only_what_adds_live_data, 0, 2)
 {
     etcd_inside_set_quota(&etcd, 400000);
-    CALL("LeaseGrant", "1:5 2:1");
-    CALL("LeaseGrant", "1:9 2:2");
+    CALL("LeaseGrant", "1:25 2:1");
+    CALL("LeaseGrant", "1:99 2:2");
     int count = 0;
     while (TRY("Put", "1:'k%03d' 2:*1000 3:%d", count, 1 + count % 2)[0] == 0) count++;
     ck_assert_str_eq(etcd.why, NO_SPACE);
@@ -589,17 +641,19 @@ TEST_LOOP(a_full_store_refuses_only_what_adds_live_data, 0, 2)
     const struct application_totals full = etcd_inside_totals(&etcd);
     ck_assert_uint_gt(full.bytes + full.margin_bytes, full.quota_bytes); /* so the alert quota_reached is raised */
     for (int i = 0; i < 200; i++) CALL("Put", "1:'k200' 2:*990 6:1");
+    end_the_grace();
     for (int i = 0; i < 3; i++) CALL("Put", "1:'k200' 2:*200 6:1"); /* small, so that some history stays to compact */
     const int64_t newest = revision();
     CALL("Compact", "1:%" PRId64, newest);
     if (_i == 1) etcd_inside_set_quota(&etcd, 1000);
     CALL("LeaseKeepAlive", "1:1");
     CALL("DeleteRange", "1:'k000' 2:'k010'");
-    (void)etcd_inside_wait(&etcd, 5000);
+    (void)etcd_inside_wait(&etcd, 25000);
     ck_assert_int_eq(key_count(), 164);
     ck_assert_str_eq(TRY("LeaseGrant", "1:9"), _i == 1 ? NO_SPACE : "");
     CALL("LeaseRevoke", "1:2");
     CALL("Put", "1:'a'");
+    if (_i == 1) end_the_grace(); /* the changes of the deletions keep the space that their keys had */
     ck_assert_uint_le(etcd_inside_totals(&etcd).bytes, etcd_inside_totals(&etcd).quota_bytes);
 }
 
@@ -607,10 +661,13 @@ TEST_LOOP(a_full_store_refuses_only_what_adds_live_data, 0, 2)
 TEST(above_the_quota_a_deletion_frees_as_much_history_as_it_needs)
 {
     fill(20000, "");
+    end_the_grace();
     etcd_inside_set_quota(&etcd, 1500000);
     CALL("DeleteRange", "1:'k00000' 2:'k01900'");
     ck_assert_uint_gt(pair_count(), 30000); /* the rest of the excess is left to later commands */
     for (int i = 0; i < 30; i++) CALL("Txn", " ");
+    ck_assert_uint_eq(pair_count(), 1 + 18100 + 1900); /* the deletion's changes have their grace */
+    end_the_grace();
     ck_assert_uint_eq(pair_count(), 1 + 18100);
     CALL("DeleteRange", "1:'k01900' 2:'k02000'");
 }
@@ -624,20 +681,22 @@ TEST(a_txn_cannot_copy_the_whole_store)
     ck_assert_ptr_nonnull(strstr(TRY("Txn", " "), "too many bytes with ignore_value"));
 }
 
-TEST(a_deletion_that_exceeds_the_history_is_compacted_at_once)
+TEST(a_deletion_of_over_a_quarter_of_the_quota_keeps_only_some_old_versions)
 {
-    etcd_inside_set_quota(&etcd, 800000);
+    etcd_inside_set_quota(&etcd, 1600000);
     fill(5000, "");
     (void)watch("1:{1:'k04999'}");
+    (void)watch("1:{1:'k04999' 6:1}");
+    (void)watch("1:{1:'k00000' 6:1}");
     CALL("DeleteRange", ALL_KEYS);
     ck_assert_int_eq(number_of(response(0), 2), 5000);
-    ck_assert_str_eq(watch(""), "[0 cancelled compacted=53]");
-    ck_assert_str_eq(watch("1:{1:'k04999' 3:52}"), "[1 created][1 cancelled compacted=53]");
+    ck_assert_str_eq(watch(""), "[0 -k04999@52][1 cancelled compacted=53][2 -k00000@52<k00000@2]");
     ck_assert_str_eq(TRY("Range", "1:'k04999' 4:51"), COMPACTED);
     CALL("Put", "1:'k00000'");
     CALL("Range", ALL_KEYS " 4:52");
     ck_assert_int_eq(number_of(response(0), 4), 0);
-    (void)etcd_inside_wait(&etcd, 1);
+    CALL("Compact", "1:53");
+    (void)etcd_inside_wait(&etcd, 20001);
     ck_assert_uint_eq(pair_count(), 3);
 }
 
