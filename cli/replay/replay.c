@@ -94,21 +94,21 @@ static int source_find(struct cli *cli, struct archive_path *ret)
     return EXIT_OK;
 }
 
-/* Choose the stretch that has the point. If a folder is damaged, the stretch ends before the damage. */
-static int source_choose_range(struct past *past, const char *path, struct backup_until point, bool *ret_is_damaged,
+/* Choose the stretch that has the point. If a folder has a corrupt file, the stretch ends before that file. */
+static int source_choose_range(struct past *past, const char *path, struct backup_until point, bool *ret_is_corrupt,
                                char why[BACKUP_WHY_BYTES])
 {
     struct backup_plan *plan = &past->plan;
     int rc =
         backup_plan_open(plan, disk_posix(), path, (struct backup_until){BACKUP_UNTIL_END, 0}, why, BACKUP_WHY_BYTES);
-    *ret_is_damaged =
+    *ret_is_corrupt =
         (rc == LOCKSTEP_EGONE || rc == LOCKSTEP_ECORRUPT) && plan->is_folder && plan->summary.base.index != 0;
-    if (rc == 0 || *ret_is_damaged) rc = backup_plan_choose_range(plan, point, &past->range, why, BACKUP_WHY_BYTES);
-    if (rc != 0 || !plan->is_folder || (point.kind == BACKUP_UNTIL_END && !*ret_is_damaged)) return rc;
+    if (rc == 0 || *ret_is_corrupt) rc = backup_plan_choose_range(plan, point, &past->range, why, BACKUP_WHY_BYTES);
+    if (rc != 0 || !plan->is_folder || (point.kind == BACKUP_UNTIL_END && !*ret_is_corrupt)) return rc;
     backup_plan_begin_before(plan, &past->range, point);
     rc = backup_plan_read(plan, &(struct backup_sink){0}, why, BACKUP_WHY_BYTES);
     if (rc != LOCKSTEP_ECORRUPT || plan->summary.base.index <= past->range.from.index) return rc;
-    *ret_is_damaged = true;
+    *ret_is_corrupt = true;
     past->range.to = plan->summary.base;
     plan->end.index = past->range.to.index;
     return 0;
@@ -124,8 +124,8 @@ static int source_open(struct past *past, struct cli *cli)
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
     if (past->replay.shows_progress) show_progress(&past->replay.shown_ns, "checking", 0, 1, "");
-    bool is_damaged;
-    const int rc = source_choose_range(past, path.text, point, &is_damaged, why);
+    bool is_corrupt;
+    const int rc = source_choose_range(past, path.text, point, &is_corrupt, why);
     show_progress_end(&past->replay.shown_ns);
     if (rc != 0) return offline_fail(cli, rc, why);
     const struct machine_under_test *substitute = past->replay.substitute;
@@ -143,7 +143,7 @@ static int source_open(struct past *past, struct cli *cli)
         past_print(
             past, "note", 0, NULL,
             "the folder has more commands beyond a gap; see 'lockstep backup verify --list', and choose with --until");
-    if (is_damaged)
+    if (is_corrupt)
         past_print(past, "note", 0, NULL,
                    "a file of the folder is corrupt or missing; 'lockstep backup verify' names it");
     if (past->first == past->end)

@@ -191,7 +191,7 @@ class Sources(ReplayCase):
         log.unlink()
         self.assertRegex(self.replay("--shard", 1, code=1), r"beyond a gap(.*\n)*.*already broken in the snapshot")
 
-    def test_the_commands_before_a_damaged_file_can_be_replayed(self):
+    def test_the_commands_before_a_corrupt_file_can_be_replayed(self):
         self.start()
         end_backup, positions = self.follow("--every", "100ms"), []
         for _ in range(3):
@@ -202,8 +202,8 @@ class Sources(ReplayCase):
                 intact = set(self.folder.glob("*/log-*[0-9]"))
         end_backup()
         later = sorted(set(self.folder.glob("*/log-*[0-9]")) - intact)
-        for damage in (lambda: later[-1].write_bytes(b"cut"), lambda: later[0].write_bytes(b"cut"), later[0].unlink):
-            damage()
+        for corrupt in (lambda: later[-1].write_bytes(b"cut"), lambda: later[0].write_bytes(b"cut"), later[0].unlink):
+            corrupt()
             self.assertRegex(self.replay("--until", positions[0] + 1, lines=["? k", "= 1"]), r"corrupt or missing(.*\n)*1 of 1")
             self.assertRegex(self.replay(), r"corrupt or missing(.*\n)*.*the invariant holds")
 
