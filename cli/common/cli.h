@@ -133,6 +133,7 @@ struct command {
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
     X(command_import_etcd)                                                                                             \
+    X(command_export_etcd)                                                                                             \
     X(command_recover)                                                                                                 \
     X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \

@@ -94,26 +94,32 @@ static void create_on_signal(int number)
     raise(number);
 }
 
+int backup_path_check(const struct cli *cli, const char *path)
+{
+    const char *what = cli->command->name;
+    if (path == NULL) return cli_fail(cli, EXIT_USAGE, what, "give --to FILE", "--to is missing");
+    const char *colon = strrchr(path, ':');
+    uint64_t port;
+    if (colon == NULL || strchr(path, '/') != NULL || !text_parse_u64(colon + 1, &port)) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, what, "name the members with --from; for such a file, write ./ before its name",
+                    "--to names the new file, but '%.60s' looks like an address", path);
+}
+
 static int create_run(struct cli *cli)
 {
     static struct backup_summary summary;
     const char *path = cli->values[CREATE_TO], *what = cli->command->name;
     bool is_offline = cli->word_count > 0;
-    if (path == NULL) return cli_fail(cli, EXIT_USAGE, what, "give --to FILE", "--to is missing");
+    int code = backup_path_check(cli, path);
+    if (code != EXIT_OK) return code;
     if (is_offline && (cli->to != NULL || cli->values[CREATE_STALE] != NULL))
         return cli_fail(cli, EXIT_USAGE, what, "omit the directory", "--from and --stale are for a running cluster");
     if (!is_offline && cli->values[CREATE_JOURNAL] != NULL)
         return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal is for a stopped node");
-    const char *colon = strrchr(path, ':');
-    uint64_t port;
-    if (colon != NULL && strchr(path, '/') == NULL && text_parse_u64(colon + 1, &port))
-        return cli_fail(cli, EXIT_USAGE, what,
-                        "name the members with --from; for such a file, write ./ before its name",
-                        "--to names the backup's file, but '%.60s' looks like an address", path);
     bool has_shards = false;
-    int code = is_offline || cli->values[CREATE_STALE] != NULL || cli->values[CREATE_ALONE] != NULL
-                   ? EXIT_OK
-                   : backup_ask_for_shards(cli, &has_shards);
+    code = is_offline || cli->values[CREATE_STALE] != NULL || cli->values[CREATE_ALONE] != NULL
+               ? EXIT_OK
+               : backup_ask_for_shards(cli, &has_shards);
     if (code != EXIT_OK) return code;
     if (has_shards && strcmp(path, "-") == 0)
         return cli_fail(cli, EXIT_USAGE, what, "name a new folder",

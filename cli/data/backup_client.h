@@ -34,6 +34,9 @@ int backup_link_fail(const struct backup_link *link, int error, const char *why)
 
 /* --- backup.c --- */
 
+/* Check the value of --to, which names a new file. ret  EXIT_OK, or EXIT_USAGE after writing the error */
+int backup_path_check(const struct cli *cli, const char *path);
+
 /* Open a file without a name in $TMPDIR or /var/tmp, which only this user can read. Returns its descriptor, or -1 with errno. */
 int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX]);
 #define BACKUP_TEMPORARY_ADVICE "set TMPDIR to a folder with space for the backup"

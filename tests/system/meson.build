@@ -52,6 +52,8 @@ system_tests = {
   'etcd_bench': ['etcd_import', 'Bench'],
   'etcd_clients': ['etcd_clients'],
   'etcd_compare': ['etcd_compare', 'Short'],
+  'etcd_export': ['etcd_export', 'Export'],
+  'etcd_export_disturbed': ['etcd_export', 'Disturbed'],
   'etcd_faults': ['etcd_faults', 'Faults'],
   'etcd_guide': ['guide', 'Etcd'],
   'etcd_import': ['etcd_import', 'Import', 'Guide'],
@@ -137,7 +139,7 @@ longest_tests = ['clients', 'clients_faults', 'entities_guide', 'kit_entities', 
 sanitized_tests = {
   # Each parser of the program gets input, and each kind of machine runs until its node ends in order.
   'address,undefined': ['backups', 'calls', 'confinement', 'entities_commands', 'entities_http', 'entities_replies', 'entities_status',
-    'etcd_compare', 'grpc', 'hostile', 'json', 'kit', 'machine_crash', 'managed', 'replay', 'restart', 'shards', 'shared_memory', 'status_output',
+    'etcd_compare', 'etcd_export', 'grpc', 'hostile', 'json', 'kit', 'machine_crash', 'managed', 'replay', 'restart', 'shards', 'shared_memory', 'status_output',
     'support', 'tail_hostile', 'tls_library', 'watch'],
   # Each thread of a node and of its machine has work, also while the node starts and ends.
   'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],

@@ -182,13 +182,15 @@ class Import(Base):
 
 
 class Guide(GuideCase):
-    def test_the_guide_shows_what_an_import_does(self):
+    def test_the_guide_shows_what_an_import_and_an_export_do(self):
         source = etcd.Etcd(f"{self.directory}/etcd", flags=FAST)
         self.addCleanup(source.close)
         self.start_local("lockstep local --machine etcd-api")
         target = self.environment["LOCKSTEP_ENDPOINTS"]
-        self.follow((command.replace("127.0.0.1:2379", source.endpoint).replace("127.0.0.1:7401", target), shown)
-                    for command, shown in steps("docs/etcd.md", "Moving from etcd"))
+        restore = " ".join(map(str, etcd.restore_command()))
+        self.follow((command.replace("127.0.0.1:2379", source.endpoint).replace("127.0.0.1:7401", target)
+                     .replace("etcdutl snapshot restore", restore), shown)
+                    for heading in ("Moving from etcd", "Moving back to etcd") for command, shown in steps("docs/etcd.md", heading))
         self.stop_local()
 
 

@@ -18,7 +18,7 @@ VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\
 VARYING_WITH_UPGRADES = re.compile(VARYING.pattern + r"|position \d+, and the same bytes up to position \d+| +\d+\.0(?=  )"
                                    r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b")
 PROGRESS = re.compile(  # of a command that takes over a second
-    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: import etcd: [\d,]+ of [\d,]+ keys)\n", re.MULTILINE)
+    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: \w+ etcd: [\d,]+ of [\d,]+ keys)\n", re.MULTILINE)
 REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
 
 

@@ -24,22 +24,40 @@ def program(version=None):
     return debian.unpacked(f"etcd-{version or 'host'}", "etcd-server", version and RELEASES[version]) / "bin" / "etcd"
 
 
-class Etcd:
-    """A running etcd cluster that has a leader. The caller must call close()."""
+def restore_command(version=None):
+    """Return the command that makes a data directory from a snapshot. etcd 3.4 has no etcdutl."""
+    tool = program(version).with_name("etcdutl")
+    return [tool if tool.exists() else "etcdctl", "snapshot", "restore"]
 
-    def __init__(self, directory, version=None, members=1, flags=()):
+
+class Etcd:
+    """A running etcd cluster that has a leader, and the data of `snapshot` if that is given. The caller must call close()."""
+
+    def __init__(self, directory, version=None, members=1, flags=(), snapshot=None):
         directory = pathlib.Path(directory)
         directory.mkdir(parents=True, exist_ok=True)
         peers = {f"e{i + 1}": f"http://127.0.0.1:{free_port()}" for i in range(members)}
         self.endpoints = [f"127.0.0.1:{free_port()}" for _ in peers]
-        self.endpoint, self.output = self.endpoints[0], directory / "etcd.log"
-        self.popens = [process.start([
-            program(version), f"--name={name}", f"--data-dir={directory / name}", f"--listen-client-urls=http://{endpoint}",
-            f"--advertise-client-urls=http://{endpoint}", f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}",
-            "--initial-cluster=" + ",".join(map("=".join, peers.items())), *flags], self.output)
-            for (name, peer), endpoint in zip(peers.items(), self.endpoints)]
-        until(lambda: self.output.read_text().count("ready to serve client requests") >= members, settings.timeout(30),
-              self.output.read_text)
+        self.endpoint, self.output, self.commands = self.endpoints[0], directory / "etcd.log", []
+        for (name, peer), endpoint in zip(peers.items(), self.endpoints):
+            member = [f"--name={name}", f"--data-dir={directory / name}", f"--initial-advertise-peer-urls={peer}",
+                      "--initial-cluster=" + ",".join(map("=".join, peers.items()))]
+            if snapshot:
+                code, _, errors = process.run([*restore_command(version), snapshot, *member], settings.timeout(300))
+                assert code == 0, errors
+            self.commands.append([program(version), *member, f"--listen-client-urls=http://{endpoint}",
+                                  f"--advertise-client-urls=http://{endpoint}", f"--listen-peer-urls={peer}", *flags])
+        self.start()
+
+    def start(self):
+        """Also starts the members again after close()."""
+        self.output.write_text("")
+        self.popens = [process.start(command, self.output) for command in self.commands]
+
+        def ready():
+            assert all(popen.poll() is None for popen in self.popens), self.output.read_text()
+            return self.output.read_text().count("ready to serve client requests") >= len(self.popens)
+        until(ready, settings.timeout(120), self.output.read_text)
 
     def close(self):
         for popen in self.popens:
