@@ -143,9 +143,7 @@ void json_id(struct json *json, const char *key, uint64_t id)
 
 void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count)
 {
-    size_t valid = 0;
-    for (size_t size; valid < count && (size = text_utf8_bytes(bytes + valid, count - valid)) > 0;) valid += size;
-    if (valid == count) {
+    if (text_is_utf8(bytes, count)) {
         json_value_begin(json, key);
         json_put_string(json, bytes, count);
         return;

@@ -261,6 +261,13 @@ bool text_is_utf16(const char *text, size_t bytes)
     return memcmp(text, "\xff\xfe", 2) == 0 || memcmp(text, "\xfe\xff", 2) == 0 || (text[0] == 0) != (text[1] == 0);
 }
 
+bool text_is_utf8(const uint8_t *at, size_t count)
+{
+    size_t valid = 0;
+    for (size_t size; valid < count && (size = text_utf8_bytes(at + valid, count - valid)) > 0;) valid += size;
+    return valid == count;
+}
+
 size_t text_utf8_write(char *to, uint32_t code)
 {
     if (code < 0x80) {

@@ -70,6 +70,7 @@ struct text_error text_split_error(const char *text);
 
 /* The size of the UTF-8 character that begins these bytes; 0 = they are not UTF-8. capacity > 0. */
 size_t text_utf8_bytes(const uint8_t *at, size_t capacity);
+bool text_is_utf8(const uint8_t *at, size_t count);
 /* Write a code point as UTF-8, and return its size: 1 to 4 bytes. */
 size_t text_utf8_write(char *to, uint32_t code);
 

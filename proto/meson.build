@@ -52,6 +52,7 @@ proto_sources = files(
   'tls/socket.c',
   'transcode_load.c',
   'unpack.c',
+  'validator.c',
 )
 transcode_directory = get_option('prefix') / get_option('libdir') / 'lockstep'
 lib_proto = static_library('proto', proto_sources, descriptor_source,

@@ -48,7 +48,7 @@ FOLDERS = {
     "statemachine/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h"],
     **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "proto/api/", "statemachine/tree.h", "statemachine/background/", "statemachine/entities/entities.h"] +
        [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]] for height, layer in enumerate(ENTITY_LAYERS)},
-    "statemachine/runner": ["base/", "lockstep/", "proto/api/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h",
+    "statemachine/runner": ["base/", "lockstep/", "proto/api/", "proto/descriptors.h", "proto/validator.h", "proto/log/entry.h", "storage/configuration.h",
                             "storage/directory/version_file.h", "statemachine/runtime.h", "statemachine/entities/records/record.h"],
     "statemachine/managed": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/background/"],
     "sdk/sandbox": ["lockstep/"],

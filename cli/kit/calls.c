@@ -150,6 +150,17 @@ const struct service_method *interaction_method(const struct machine_under_test 
     return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
 }
 
+bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction)
+{
+    const uint8_t *bytes = buffer_bytes(&interaction->payload);
+    const size_t count = buffer_count(&interaction->payload);
+    const struct call_view view = call_view_of(bytes, count);
+    struct step step = {.request = {view.request, view.request_bytes}};
+    if (method->kind != LOCKSTEP_METHOD_COMMAND) (void)step_read(bytes, count, &step);
+    return validator_accepts(method->request_validator, (struct word){step.request.at, step.request.count},
+                             &(struct validator_mistake){0});
+}
+
 /* A response that has no JSON becomes a string of hexadecimal digits. */
 static bool call_response_write(const struct machine_under_test *machine, const struct service_method *method,
                                 struct word response, struct buffer *to, char why[WHY_BYTES])

@@ -28,6 +28,8 @@ void call_payload_write(const struct service_method *method, struct word request
 /* The method that the interaction calls; NULL = the interaction is no call. */
 const struct service_method *interaction_method(const struct machine_under_test *machine,
                                                 const struct interaction *interaction);
+/* Whether a node would pass the request of this call on to the machine. */
+bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction);
 /* Add a line of JSON for each response of the result. false = the result breaks a rule of services, and `why` says how. */
 bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
                           struct kit_message result, struct buffer *to, char why[WHY_BYTES]);

@@ -10,7 +10,6 @@
 
 #include "base/text.h"
 #include "cli/kit/calls.h"
-#include "proto/descriptors.h"
 
 enum hazard {
     HAZARD_CLOCK,
@@ -24,7 +23,6 @@ enum hazard {
     HAZARD_MATH,
     HAZARD_STATICS,
     HAZARD_UNSERVED,
-    HAZARD_RECURSION,
     HAZARDS
 };
 
@@ -63,9 +61,6 @@ static const struct {
                         "make them const, or a part of the state", ""},
     [HAZARD_UNSERVED] = {"unserved", false, "lacks methods of its .proto file",
                          "add them to the table, or their clients get UNIMPLEMENTED", ""},
-    [HAZARD_RECURSION] = {"recursion", false, "uses protobuf-c, and has recursive requests",
-                          "deep nesting overflows the stack, so limit their size, or read them with lockstep/wire.h",
-                          ""},
 };
 static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
@@ -94,7 +89,7 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 struct lint {
     char symbols[HAZARDS][256]; /* "" = no diagnostic */
     bool has_runtime[RUNTIMES];
-    bool is_sandboxed, uses_protobuf_c;
+    bool is_sandboxed;
 };
 
 static bool symbol_is_among(const char *symbol, const char *patterns)
@@ -171,7 +166,6 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
         lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
-        lint->uses_protobuf_c |= symbol_is_among(name.text, "protobuf_c_message_unpack");
         if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
             !symbol_is_among(name.text, COMPILER_VARIABLES) && !symbol_is_of_runtime(lint, name.text, true))
             lint_add(lint, HAZARD_STATICS, name.text);
@@ -180,45 +174,6 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
             if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add(lint, hazard, name.text);
     }
-}
-
-/* --- the descriptors of a service, which are untrusted --- */
-
-enum { NESTING_MAX = 100 }; /* the limit of libprotobuf */
-
-static struct word lint_span(struct lockstep_bytes bytes)
-{
-    return (struct word){bytes.at, bytes.count};
-}
-
-/* Whether messages can be nested deeper than `levels` in a message of this type.
- * shallow  the descriptors that were searched without success, so that none is searched twice */
-static bool message_nests_deeply(struct word set, struct word type, unsigned levels, struct buffer *shallow)
-{
-    const struct descriptor found = descriptors_find_symbol(set, type);
-    if (found.kind != DESCRIBES_MESSAGE) return false;
-    if (levels == 0) return true;
-    for (size_t i = 0; i < ITEM_COUNT(const char *, *shallow); i++)
-        if (ITEMS(const char *, *shallow)[i] == found.element.text) return false;
-    struct lockstep_wire wire = lockstep_wire_of(found.element.text, found.element.bytes);
-    for (struct word field; descriptor_next(&wire, DESCRIPTOR_MESSAGE_FIELD, &field);) {
-        const struct word name = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME); /* begins with a dot */
-        if (name.bytes > 1 &&
-            message_nests_deeply(set, (struct word){name.text + 1, name.bytes - 1}, levels - 1, shallow))
-            return true;
-    }
-    kit_append(shallow, BYTES_OF(found.element.text));
-    return false;
-}
-
-/* Add to a text, separated by commas, the methods with a request in which a message can contain itself. */
-static void lint_list_recursive(const struct service_table *service, char *list, size_t capacity)
-{
-    struct buffer shallow = {0};
-    for (const struct service_method *row = service->methods; row < service->methods + service->method_count; row++)
-        if (message_nests_deeply(lint_span(service->descriptors), lint_span(row->request_type), NESTING_MAX, &shallow))
-            text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", method_short_name(row));
-    buffer_close(&shallow);
 }
 
 /* --- diagnostics --- */
@@ -243,8 +198,6 @@ static struct lint lint_machine(const struct machine_under_test *machine)
     if (machine->service == NULL) return lint;
     if (machine->transcoder == NULL) lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
     service_table_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
-    if (lint.uses_protobuf_c)
-        lint_list_recursive(machine->service, lint.symbols[HAZARD_RECURSION], sizeof lint.symbols[0]);
     return lint;
 }
 

@@ -345,8 +345,9 @@ static bool probe_responses(struct rerun *r)
         const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
         struct buffer ignored = {0};
         char why[WHY_BYTES];
-        bool is_right = method == NULL || call_responses_write(r->recorded, method,
-                                                               interaction_result(&r->interactions[at]), &ignored, why);
+        if (method == NULL || !interaction_is_well_formed(method, &r->interactions[at])) continue; /* SV25 */
+        bool is_right =
+            call_responses_write(r->recorded, method, interaction_result(&r->interactions[at]), &ignored, why);
         buffer_close(&ignored);
         if (!is_right) return rerun_report(r, at, why);
     }

@@ -6,6 +6,7 @@
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <xxhash.h>
 
 #include "base/text.h"
@@ -233,8 +234,30 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
     if (rc != 0) return rc;
     const char *mistake = service_kind_mistake(method);
     if (mistake != NULL) return SERVICE_FAIL("its method %s %s", method->path, mistake);
+    method->request_validator =
+        validator_of_type(table->validator, (struct word){method->request_type.at, method->request_type.count});
     table->method_count++;
     return 0;
+}
+
+/* A table with a copy of the descriptors, and with space for the methods; NULL = there is no memory. */
+static struct service_table *service_table_allocate(struct encoded_table head, const uint8_t *descriptors)
+{
+    const size_t descriptors_at = sizeof(struct service_table) + head.method_count * sizeof(struct service_method);
+    const size_t validator_at = roundup(descriptors_at + head.descriptors_bytes, 8);
+    char *first = calloc(1, validator_at);
+    if (first == NULL) return NULL;
+    /* Only the copy is measured, because the runner could change the original meanwhile. */
+    struct word set = {memcpy(first + descriptors_at, descriptors, head.descriptors_bytes), head.descriptors_bytes};
+    struct service_table *table = realloc(first, validator_at + validator_bytes(set));
+    if (table == NULL) {
+        free(first);
+        return NULL;
+    }
+    set.text = (char *)table + descriptors_at;
+    table->descriptors = (struct lockstep_bytes){set.text, set.bytes};
+    table->validator = validator_make(set, (char *)table + validator_at);
+    return table;
 }
 
 int service_table_read(const uint8_t *bytes, size_t count, struct service_table **ret, char *why, size_t why_capacity)
@@ -244,12 +267,8 @@ int service_table_read(const uint8_t *bytes, size_t count, struct service_table 
     if (head.method_count == 0 || head.method_count > LOCKSTEP_METHODS_MAX ||
         head.descriptors_bytes > LOCKSTEP_DESCRIPTORS_BYTES_MAX || service_encoded_bytes(head) != count)
         return SERVICE_FAIL("the table of its service is corrupt; look for wild writes with `lockstep machine test`");
-    size_t table_bytes = sizeof(struct service_table) + head.method_count * sizeof(struct service_method);
-    struct service_table *table = calloc(1, table_bytes + head.descriptors_bytes);
+    struct service_table *table = service_table_allocate(head, bytes + count - head.descriptors_bytes);
     if (table == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "no memory for its service; free some");
-    uint8_t *descriptors = (uint8_t *)table + table_bytes;
-    memcpy(descriptors, bytes + count - head.descriptors_bytes, head.descriptors_bytes);
-    table->descriptors = (struct lockstep_bytes){descriptors, head.descriptors_bytes};
     table->hash = XXH3_64bits(bytes, count);
     int rc = 0;
     for (size_t i = 0; rc == 0 && i < head.method_count; i++)
@@ -277,14 +296,13 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
 /* A value in JSON for a field; NULL = the field is a list, a message or an enum. */
 static const char *service_example_value(struct word field)
 {
-    enum { LABEL_REPEATED = 3, TYPE_BOOL = 8, TYPE_STRING = 9, TYPE_BYTES = 12 };
-    if (descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == LABEL_REPEATED ||
+    if (descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == DESCRIPTOR_LABEL_REPEATED ||
         descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME).bytes > 0)
         return NULL;
     switch (descriptor_value(field, DESCRIPTOR_FIELD_TYPE)) {
-    case TYPE_BOOL: return "true";
-    case TYPE_STRING: return "\"a\"";
-    case TYPE_BYTES: return "\"YQ==\"";
+    case DESCRIPTOR_TYPE_BOOL: return "true";
+    case DESCRIPTOR_TYPE_STRING: return "\"a\"";
+    case DESCRIPTOR_TYPE_BYTES: return "\"YQ==\"";
     default: return "1";
     }
 }

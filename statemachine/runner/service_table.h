@@ -6,6 +6,7 @@
 #define LOCKSTEP_STATEMACHINE_RUNNER_SERVICE_TABLE_H
 
 #include "lockstep/service.h"
+#include "proto/validator.h"
 
 enum {
     SERVICE_HTTP_PATHS_BYTES_MAX = 512, /* of a method */
@@ -25,12 +26,14 @@ struct service_method {
     bool streams_requests, streams_responses;
     struct lockstep_bytes request_type, response_type; /* "bank.v1.Account"; within the descriptors */
     struct lockstep_bytes http_rule; /* the option google.api.http, within the descriptors; may be empty */
+    struct validator request_validator;
 };
 
 /* One allocation, which free() releases. */
 struct service_table {
     uint64_t hash; /* of the encoded bytes: equal for equal tables */
     struct lockstep_bytes descriptors;
+    struct validator validator;
     size_t method_count;
     struct service_method methods[]; /* in the machine's order */
 };

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_service_table.c - reads the table of a service (service_table_read), and searches descriptors. The input is
- * taken as a table and as a set of descriptors; then it corrupts the table of the test machine. A table that is accepted
+/* fuzz_service_table.c - reads the table of a service (service_table_read), searches descriptors, and validates requests. The input is
+ * taken as a table, as a set of descriptors, and as a message of each set; then it corrupts the table of the test machine. A table that is accepted
  * must keep the promises of service_table.h. */
 #include "statemachine/runner/service_table.h"
 
@@ -25,6 +25,16 @@ static void method_check(const struct service_table *table, const struct service
         lk_assert(found.kind == DESCRIBES_MESSAGE);
         lk_assert(descriptors_find_file(set, descriptor_field(found.file, DESCRIPTOR_NAME), &found.file));
     }
+}
+
+static void validator_check(struct word set, struct word message)
+{
+    const size_t bytes = validator_bytes(set);
+    void *memory = malloc(bytes + 1);
+    if (memory == NULL) abort();
+    lk_assert(bytes <= 12 * set.bytes);
+    (void)validator_accepts(validator_make(set, memory), message, &(struct validator_mistake){0});
+    free(memory);
 }
 
 static void table_check(const uint8_t *bytes, size_t count)
@@ -54,6 +64,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     const struct word set = {(const char *)bytes, count}, end = {set.text + count - count % 8, count % 8};
     (void)descriptors_find_symbol(set, end);
     (void)descriptors_find_file(set, end, &(struct word){NULL, 0});
+    validator_check(set, set);
 
     /* Most bytes of a table are padding, so every second change is made in the descriptors, which are at its end. */
     uint8_t *table = malloc(right_bytes);
@@ -66,6 +77,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         table[right_bytes - 1 - number / 2 % range] = bytes[i + 2];
     }
     table_check(table, right_bytes);
+    const size_t set_bytes = lockstep_machine.service->descriptors.count;
+    validator_check(word_of_bytes(table + right_bytes - set_bytes, set_bytes), set);
     free(table);
     return 0;
 }

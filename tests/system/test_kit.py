@@ -496,13 +496,10 @@ class Services(KitCase):
             self.finds("my_shop.so my_shop.txt", *row)
         self.assertIn("line 1: the response of Deposit is wrong", self.machine("run my_shop.so", 1, self.DEPOSIT, "text"))
 
-    def test_check_finds_a_forgotten_method_and_a_recursive_request_also_through_imports(self):
-        self.file("tree.proto").write_text('syntax = "proto3"; import "google/protobuf/empty.proto";'
-                                           "message Tree { google.protobuf.Empty leaf = 1; repeated Tree branches = 2; }")
-        self.build_changed(("proto", "service MyShop {", 'import "tree.proto"; service MyShop { rpc Close(Tree) returns (Tree);'),
-                           ("proto", "int64 cents = 2;", "int64 cents = 2; Tree tree = 3;"))
+    def test_check_finds_a_forgotten_method(self):
+        self.build_changed(("proto", "service MyShop {", "service MyShop { rpc Close(AccountRequest) returns (AccountBalance);"))
         report = json.loads(self.machine("check my_shop.so -o json"))
-        self.assertEqual({found["name"]: found["symbols"] for found in report["diagnostics"]}, {"unserved": "Close", "recursion": "Deposit"})
+        self.assertEqual({found["name"]: found["symbols"] for found in report["diagnostics"]}, {"unserved": "Close"})
         self.assertEqual([(method["kind"], method["streams_responses"]) for method in report["methods"]],
                          [("command", False), ("query", False), ("query", True)])
         self.assertIn("MyShop/Folow is not in the descriptors", self.build_changed(("c", "/Follow", "/Folow"), code=2))

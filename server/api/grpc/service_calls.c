@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_calls.c - calls of the machine's own service. Thread: loop. Owns: their waiting messages, and the cursors of streams.
- * No message is decoded here. A call has one command or step in the node at a time, unless it is pipelined:
+ * A message is checked here, but not decoded. A call has one command or step in the node at a time, unless it is pipelined:
  *
  *   a message, an event, space to send ──> service_call_advance() ──> in the node ──> answered ──> READY, or the call ends
  *                                             │  ^                     │
@@ -9,7 +9,7 @@
  *
  * The node's callbacks may not ask the node, so they only queue the call, and service_calls_serve() goes on.
  * Rules, worded in README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
- * SV10 streams-of-commands; SV11 once-by-key. */
+ * SV10 streams-of-commands; SV11 once-by-key; SV25 well-formed-requests. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -31,7 +31,8 @@ static_assert((int)STEP_PREFIX_BYTES == GRPC_PREFIX_BYTES, "the responses of a s
 struct service_call_message {
     STAILQ_ENTRY(service_call_message) link;
     size_t request_bytes;
-    uint32_t work; /* of a command that is ahead; else WORK_NONE */
+    uint32_t work;       /* of a command that is ahead; else WORK_NONE */
+    bool is_well_formed; /* false also before the check */
     uint8_t bytes[];
 };
 
@@ -140,6 +141,16 @@ static void service_call_fail_memory(struct service_call *service_call)
         call_fail_quota(call, QUOTA_MEMORY);
 }
 
+/* SV25 */
+static void service_call_fail_malformed(struct call *call, struct validator_mistake mistake)
+{
+    char field[128], text[API_ERROR_TEXT_BYTES_MAX];
+    text_printable(field, sizeof field, mistake.field.text, mistake.field.bytes);
+    snprintf(text, sizeof text, "the request%s%s %s; encode it by the service's .proto file",
+             field[0] != 0 ? "'s field " : "", field, mistake.text);
+    call_finish_with(call, GRPC_INVALID_ARGUMENT, text, &call_not_appended, 1);
+}
+
 /* SV4: try again later if that can help, and can do no harm. */
 static void service_call_delay(struct service_call *service_call, const struct reply *reply)
 {
@@ -150,6 +161,25 @@ static void service_call_delay(struct service_call *service_call, const struct r
 }
 
 /* --- asking the node --- */
+
+/* The call's method in the active version, which may be newer than the call; NULL = there is none. */
+static const struct service_method *service_call_method(const struct service_call *service_call)
+{
+    return service_table_find(node_service(service_call_api(service_call)->node),
+                              (struct lockstep_bytes){service_call->path, service_call->path_bytes}, false);
+}
+
+/* SV25: false = the message is malformed, and *ret says why. */
+static bool service_call_validate(const struct service_call *service_call, struct service_call_message *message,
+                                  struct validator_mistake *ret)
+{
+    if (message->is_well_formed) return true;
+    const struct service_method *method = service_call_method(service_call);
+    const struct word request = word_of_bytes(message->bytes + service_call->path_bytes + 1, message->request_bytes);
+    message->is_well_formed =
+        validator_accepts(method != NULL ? method->request_validator : (struct validator){0}, request, ret);
+    return message->is_well_formed;
+}
 
 static int service_call_propose(struct service_call *service_call, const struct service_call_message *message)
 {
@@ -162,12 +192,8 @@ static int service_call_propose(struct service_call *service_call, const struct 
                                          .payload = message->bytes,
                                          .payload_bytes =
                                              (uint32_t)(service_call->path_bytes + 1 + message->request_bytes)};
-    const struct service_method *method;
-    if (service_call->streams_requests && /* F7: the stream may be older than the active version */
-        service_call_find(service_call_api(service_call),
-                          (struct grpc_text){service_call->path, service_call->path_bytes}, &method) &&
-        method != NULL)
-        service_call->needs_operate = method->needs_operate;
+    const struct service_method *method = service_call->streams_requests ? service_call_method(service_call) : NULL;
+    if (method != NULL) service_call->needs_operate = method->needs_operate; /* F7 */
     /* The line names only the method, because the request may be secret. */
     int rc = service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", NULL, 0) : 0;
     if (rc != 0) return rc;
@@ -189,7 +215,9 @@ static size_t service_call_propose_ahead(struct service_call *service_call)
     if (service_call->ahead_count == 0) service_call->last_ahead = STAILQ_FIRST(&service_call->messages);
     for (struct service_call_message *message; (message = STAILQ_NEXT(service_call->last_ahead, link)) != NULL;) {
         if (service_call->ahead_count == SERVICE_CALL_AHEAD_MAX || call_is_full(call)) break;
-        if (service_call_propose(service_call, message) != 0) break;
+        /* A malformed message waits until it is the first, and then ends the call. */
+        service_call->is_pipelined = service_call_validate(service_call, message, &(struct validator_mistake){0});
+        if (!service_call->is_pipelined || service_call_propose(service_call, message) != 0) break;
         quota_note_request(call->connection);
         message->work = call->work;
         call->work = first_work;
@@ -275,7 +303,7 @@ static size_t service_call_advance(struct service_call *service_call)
         call_fail_key(call);
         return 0;
     }
-    const struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
+    struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
     if (!service_call->streams_requests &&
         (service_call->message_count > 1 || (service_call->message_count == 0 && call->half_closed))) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
@@ -290,6 +318,11 @@ static size_t service_call_advance(struct service_call *service_call)
     }
     if (service_call->streams_responses && call_is_full(call)) return 0;
     size_t bytes = service_call->cursor_bytes + (message != NULL ? message->request_bytes : 0);
+    struct validator_mistake mistake;
+    if (message != NULL && !service_call_validate(service_call, message, &mistake)) {
+        service_call_fail_malformed(call, mistake);
+        return bytes;
+    }
     watcher_end(call);
     service_call->has_asked_message = message != NULL;
     if (message != NULL) quota_note_request(call->connection);
@@ -502,6 +535,7 @@ static void service_call_message_came(struct call *call, const uint8_t *bytes, s
     }
     message->request_bytes = n;
     message->work = WORK_NONE;
+    message->is_well_formed = false;
     memcpy(message->bytes, service_call->path, service_call->path_bytes + 1);
     if (n > 0) memcpy(message->bytes + service_call->path_bytes + 1, bytes, n);
     STAILQ_INSERT_TAIL(&service_call->messages, message, link);

@@ -12,6 +12,12 @@ test('proto_methods', executable('test_proto_methods', 'test_methods.c', depende
   suite: 'unit', env: test_env, timeout: 30)
 test('proto_pb', executable('test_proto_pb', 'test_pb.c', link_with: lib_transcode, dependencies: [dep_proto, dep_protobuf, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
+validator_set = custom_target(input: 'validator.proto', output: 'validator.pb', depend_files: 'validator_proto2.proto',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--include_imports', '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
+validator_descriptors = custom_target(input: ['../../../proto/embed.py', validator_set], output: 'validator_descriptors.c',
+  capture: true, command: [python, '@INPUT@', 'validator_descriptors'])
+test('proto_validator', executable('test_proto_validator', 'test_validator.c', validator_descriptors, link_with: lib_transcode,
+  dependencies: [dep_proto, dep_protobuf, dep_unit]), suite: 'unit', env: test_env, timeout: 60)
 test('proto_wire', executable('test_wire', 'test_wire.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 60)
 test('proto_grpc_hostile', executable('test_grpc_hostile', 'test_grpc_hostile.c', dependencies: [dep_proto, dep_unit],

@@ -703,7 +703,7 @@ TEST(an_open_stream_needs_operate_once_an_upgrade_asks_for_that) /* F7 */
     rig_call(client, 0, COUNTER "AddEach", "", 0, true);
     RIG_RUN_UNTIL(&rig, client->calls[0].messages == 1);
     service->methods[1].needs_operate = true;
-    ck_assert_int_eq(grpc_client_message(client->calls[0].call, (const uint8_t *)"y", 1), 0);
+    ck_assert_int_eq(grpc_client_message(client->calls[0].call, (const uint8_t *)"xy", 2), 0);
     RIG_RUN_UNTIL(&rig, client->calls[0].ends + client->calls[0].messages == 2);
     expect_lack(&client->calls[0], "operate");
     rig.node.service = NULL;

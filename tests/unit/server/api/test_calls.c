@@ -38,9 +38,10 @@ static void finish(void)
 
 TEST_FIXTURE(begin, finish);
 
+/* The request "xx" has a number in the unknown field 15. */
 static struct client_call *start(unsigned index, const char *path, bool more)
 {
-    rig_call(client, index, path, "x", 1, more);
+    rig_call(client, index, path, "xx", 2, more);
     rig_settle(&rig);
     return &client->calls[index];
 }
@@ -84,7 +85,7 @@ TEST_LOOP(request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3) /* SV4 
     RIG_RUN_UNTIL(&rig, open_count() == 1);
     ck_assert(newest()->may_forward);
     ck_assert_uint_eq(newest()->command.kind, COMMAND_CALL);
-    ck_assert_mem_eq(newest()->bytes, COUNTER "Add\0x", newest()->command.payload_bytes);
+    ck_assert_mem_eq(newest()->bytes, COUNTER "Add\0xx", newest()->command.payload_bytes);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert(call->ends == 1 && call->status == GRPC_OK && call->messages == 1);
@@ -136,7 +137,7 @@ static void expect_key(const char *key)
 
 TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* SV11 */
 {
-    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
     expect_key("7f3a");
     fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
     RIG_RUN_UNTIL(&rig, open_count() == 1);
@@ -154,7 +155,7 @@ TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
     const struct grpc_pair key = {grpc_text("idempotency-key"), grpc_text("7f3a")};
     uint64_t expiry_ns = node_sessions(&rig.node)->expiry_ns;
     ck_assert_int_eq(grpc_client_start(client->grpc, COUNTER "Add", 2 * expiry_ns, &key, 1, call, &call->call), 0);
-    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"x", 1), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"xx", 2), 0);
     rig_settle(&rig);
     rig_wait(&rig, (unsigned)(expiry_ns / 2 / API_MS));
     fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
@@ -176,7 +177,7 @@ static const struct {
 /* SV11 */
 TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof key_answers / sizeof *key_answers)
 {
-    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
     rig.node.answered_count++;
     rig.node.owner.proposed(rig.node.owner.context, newest()->tag, &key_answers[_i].reply);
     rig_settle(&rig);
@@ -188,7 +189,7 @@ TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof
 
 TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 4) /* SV11 */
 {
-    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
     struct reply reply = rig_reply(_i < 2 ? 0 : LOCKSTEP_OVER_QUOTA, word_of("over the quota"));
     reply.is_repeated = _i % 2 == 1;
     fake_reply(&rig.node, reply);
@@ -205,17 +206,17 @@ TEST(key_that_cannot_count_is_refused) /* SV11 */
     char key[KEY_TEXT_BYTES_MAX + 2] = "", batch[32];
     memset(key, 'k', KEY_TEXT_BYTES_MAX + 1);
     snprintf(batch, sizeof batch, "\n%c%s", (int)strlen(session_of_a_key), session_of_a_key);
-    start_with_key(0, COUNTER "Add", key, 1, "x");
-    start_with_key(1, COUNTER "Add", "", 1, "x");
-    start_with_key(2, COUNTER "Add", "twice", 2, "x");
-    start_with_key(3, COUNTER "AddEach", "stream", 1, "x");
+    start_with_key(0, COUNTER "Add", key, 1, "xx");
+    start_with_key(1, COUNTER "Add", "", 1, "xx");
+    start_with_key(2, COUNTER "Add", "twice", 2, "xx");
+    start_with_key(3, COUNTER "AddEach", "stream", 1, "xx");
     start_with_key(4, rpc_path(RPC_PROPOSE_STREAM), "stream", 1, "");
     start_with_key(5, rpc_path(RPC_PROPOSE), "session", 1, session_1);
     start_with_key(6, rpc_path(RPC_PROPOSE), "", 0, session_of_a_key);
     start_with_key(7, rpc_path(RPC_PROPOSE_STREAM), "", 0, batch);
     for (unsigned i = 0; i <= 7; i++) ck_assert_int_eq(client->calls[i].status, GRPC_INVALID_ARGUMENT);
     ck_assert_uint_eq(rig.node.asked_count, 0);
-    start_with_key(8, COUNTER "Add", key + 1, 1, "x");
+    start_with_key(8, COUNTER "Add", key + 1, 1, "xx");
     expect_key(key + 1);
     start_with_key(9, rpc_path(RPC_PROPOSE), "plain", 1, "");
     expect_key("plain");
@@ -269,7 +270,7 @@ TEST_LOOP(client_cannot_write_a_call_itself_nor_any_other_kind_without_a_method,
 TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
 {
     struct client_call *call = start(0, COUNTER "AddEach", true);
-    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"xy", 2), 0);
     grpc_client_half_close(call->call);
     for (unsigned done = 1; done <= 2; done++) {
         rig_settle(&rig);
@@ -285,7 +286,7 @@ static struct client_call *start_pipeline(unsigned count)
 {
     service->methods[1].is_pipelined = true;
     struct client_call *call = start(0, COUNTER "AddEach", true);
-    while (--count > 0) ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    while (--count > 0) ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"xy", 2), 0);
     grpc_client_half_close(call->call);
     rig_settle(&rig);
     return call;
@@ -321,6 +322,32 @@ TEST_LOOP(pipelined_stream_ends_rather_than_change_its_order, 0, 2) /* SV10 */
     fake_answer(&rig.node, 2, 0);
 }
 
+TEST_LOOP(malformed_request_does_not_reach_the_node, 0, 2) /* SV25 */
+{
+    rig_call(client, 0, _i == 0 ? COUNTER "Add" : COUNTER "Get", "\n\1\xff", 3, false);
+    rig_settle(&rig);
+    ck_assert_uint_eq(rig.node.asked_count, 0);
+    ck_assert_int_eq(client->calls[0].status, GRPC_INVALID_ARGUMENT);
+    ck_assert_str_eq(client->calls[0].outcome, "not-appended");
+    ck_assert_ptr_nonnull(strstr(client->calls[0].message, "the request's field text is not UTF-8"));
+}
+
+TEST_LOOP(malformed_message_ends_a_stream_after_the_earlier_answers, 0, 2) /* SV25 */
+{
+    service->methods[1].is_pipelined = _i == 1;
+    struct client_call *call = start(0, COUNTER "AddEach", true);
+    const char *const messages[] = {"xy", "\n\1", "xy"};
+    for (size_t i = 0; i < 3; i++)
+        ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)messages[i], 2), 0);
+    for (unsigned done = 0; done < 2; done++) {
+        rig_settle(&rig);
+        ck_assert_uint_eq(open_count(), _i == 1 ? 2 - done : 1);
+        fake_answer(&rig.node, 1, 0);
+    }
+    rig_settle(&rig);
+    ck_assert(call->messages == 2 && open_count() == 0 && call->ends == 1 && call->status == GRPC_INVALID_ARGUMENT);
+}
+
 TEST_LOOP(stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_node, 0, 2) /* SV10 */
 {
     const bool is_answered = _i == 1;
@@ -329,7 +356,7 @@ TEST_LOOP(stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_
     rig_settle(&rig);
     struct pool *memory = &LIST_FIRST(&rig.api->connections)->quota->memory;
     memory->bytes_max = memory->bytes / 7 * 8;
-    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"xy", 2), 0);
     RIG_RUN_UNTIL(&rig, call->ends == 1);
     ck_assert_int_eq(call->status, is_answered ? GRPC_RESOURCE_EXHAUSTED : GRPC_UNAVAILABLE);
     ck_assert_str_eq(call->outcome, is_answered ? "not-appended" : "");
@@ -341,7 +368,7 @@ TEST(large_response_does_not_stop_the_streams_of_its_connection)
     static uint8_t part[STEP_CHUNK_BYTES_MAX];
     enum { TOTAL_BYTES = 2 * API_CONN_SEND_BYTES_MAX };
     struct client_call *stream = start(0, COUNTER "AddEach", true);
-    ck_assert_int_eq(grpc_client_message(stream->call, (const uint8_t *)"y", 1), 0);
+    ck_assert_int_eq(grpc_client_message(stream->call, (const uint8_t *)"xy", 2), 0);
     start(1, COUNTER "Get", false);
     struct fake_asked *asked = &rig.node.asked[rig.node.answered_count];
     const uint64_t command_tag = asked[0].tag;
@@ -472,7 +499,8 @@ TEST_LOOP(stop_ends_a_stream_that_sleeps_or_is_about_to, 0, 2)
 TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
 {
     enum { CALLS = 32 };
-    static const uint8_t request[64 << 10];
+    static uint8_t request[64 << 10];
+    memset(request, 'x', sizeof request);
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
     for (unsigned i = 0; i < CALLS; i++) rig_call(client, i, COUNTER "Add", request, sizeof request, false);
     struct client_call *last = start(CALLS, COUNTER "Unknown", false);

@@ -1,0 +1,222 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* validator.c - see validator.h. A type is known by the hash of its full name. The fields of all types are in one array,
+ * sorted by type and number, so the fields of a type are a range of that array. */
+#include "proto/validator.h"
+
+#include <stdlib.h>
+
+#include "base/text.h"
+#include "proto/descriptors.h"
+
+enum { WIRE_GROUP_BEGIN = 3, WIRE_GROUP_END = 4 };
+
+enum content {
+    CONTENT_ANY,
+    CONTENT_TEXT,
+    CONTENT_MESSAGE,
+    CONTENT_GROUP,
+    CONTENT_VARINTS,
+    CONTENT_FIXED32S,
+    CONTENT_FIXED64S
+};
+
+struct validator_field {
+    uint64_t owner; /* the type that has the field */
+    uint32_t number;
+    enum content content;
+    struct word name;
+    uint64_t type;          /* of a message or a group */
+    struct validator inner; /* the fields of that type */
+};
+
+/* --- preparing --- */
+
+/* The hash of a scope's name, followed by a dot and this name. The outermost scope is 0. Source: FNV-1a. */
+static uint64_t validator_hash(uint64_t scope, struct word name)
+{
+    for (size_t i = 0; name.bytes > 0 && i <= name.bytes; i++)
+        scope = (scope ^ (i == 0 ? '.' : (uint8_t)name.text[i - 1])) * 0x100000001b3;
+    return scope;
+}
+
+static enum content validator_content_of(struct word field, bool is_proto3)
+{
+    const bool may_be_packed = descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == DESCRIPTOR_LABEL_REPEATED;
+    switch (descriptor_value(field, DESCRIPTOR_FIELD_TYPE)) {
+    case DESCRIPTOR_TYPE_BYTES: return CONTENT_ANY;
+    case DESCRIPTOR_TYPE_STRING: return is_proto3 ? CONTENT_TEXT : CONTENT_ANY;
+    case DESCRIPTOR_TYPE_MESSAGE: return CONTENT_MESSAGE;
+    case DESCRIPTOR_TYPE_GROUP: return CONTENT_GROUP;
+    case DESCRIPTOR_TYPE_FLOAT:
+    case DESCRIPTOR_TYPE_FIXED32:
+    case DESCRIPTOR_TYPE_SFIXED32: return may_be_packed ? CONTENT_FIXED32S : CONTENT_ANY;
+    case DESCRIPTOR_TYPE_DOUBLE:
+    case DESCRIPTOR_TYPE_FIXED64:
+    case DESCRIPTOR_TYPE_SFIXED64: return may_be_packed ? CONTENT_FIXED64S : CONTENT_ANY;
+    default: return may_be_packed ? CONTENT_VARINTS : CONTENT_ANY;
+    }
+}
+
+struct validator_maker {
+    struct validator_field *fields; /* NULL: only count */
+    size_t count;
+    bool is_proto3;
+};
+
+static void validator_add_field(struct validator_maker *maker, uint64_t owner, struct word field)
+{
+    const enum content content = validator_content_of(field, maker->is_proto3);
+    const uint32_t number = (uint32_t)descriptor_value(field, DESCRIPTOR_FIELD_NUMBER);
+    struct word type = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME);
+    if (content == CONTENT_ANY || number == 0) return;
+    (void)word_split(&type, '.'); /* the name begins with a dot */
+    if (maker->fields != NULL)
+        maker->fields[maker->count] = (struct validator_field){.owner = owner,
+                                                               .number = number,
+                                                               .content = content,
+                                                               .name = descriptor_field(field, DESCRIPTOR_NAME),
+                                                               .type = validator_hash(0, type)};
+    maker->count++;
+}
+
+/* Add the types that a file or a type declares. */
+static void validator_add_types(struct validator_maker *maker, struct word parent, uint64_t scope, unsigned depth)
+{
+    const uint32_t number = depth == 0 ? DESCRIPTOR_FILE_MESSAGE : DESCRIPTOR_MESSAGE_NESTED;
+    struct lockstep_wire types = lockstep_wire_of(parent.text, parent.bytes);
+    for (struct word type, field; depth < VALIDATOR_NESTING_MAX && descriptor_next(&types, number, &type);) {
+        const uint64_t owner = validator_hash(scope, descriptor_field(type, DESCRIPTOR_NAME));
+        struct lockstep_wire fields = lockstep_wire_of(type.text, type.bytes);
+        while (descriptor_next(&fields, DESCRIPTOR_MESSAGE_FIELD, &field)) validator_add_field(maker, owner, field);
+        validator_add_types(maker, type, owner, depth + 1);
+    }
+}
+
+/* Returns the number of fields. to  NULL: only count */
+static size_t validator_add_files(struct word set, struct validator_field *to)
+{
+    struct validator_maker maker = {.fields = to};
+    struct lockstep_wire files = lockstep_wire_of(set.text, set.bytes);
+    for (struct word file; descriptor_next(&files, DESCRIPTOR_SET_FILE, &file);) {
+        maker.is_proto3 = word_is(descriptor_field(file, DESCRIPTOR_FILE_SYNTAX), "proto3");
+        validator_add_types(&maker, file, validator_hash(0, descriptor_field(file, DESCRIPTOR_FILE_PACKAGE)), 0);
+    }
+    return maker.count;
+}
+
+static int validator_compare(const void *one, const void *other)
+{
+    const struct validator_field *a = one, *b = other;
+    if (a->owner != b->owner) return a->owner < b->owner ? -1 : 1;
+    return (a->number > b->number) - (a->number < b->number);
+}
+
+/* The number of fields that are sorted before this owner and number. */
+static size_t validator_rank(struct validator sorted, uint64_t owner, uint64_t number)
+{
+    size_t low = 0, high = sorted.count;
+    while (low < high) {
+        const size_t middle = (low + high) / 2;
+        const struct validator_field *field = &sorted.fields[middle];
+        if (field->owner < owner || (field->owner == owner && field->number < number))
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low;
+}
+
+static struct validator validator_range(struct validator whole, uint64_t owner)
+{
+    const size_t first = validator_rank(whole, owner, 0);
+    return (struct validator){whole.fields + first, validator_rank(whole, owner, UINT64_MAX) - first};
+}
+
+size_t validator_bytes(struct word set)
+{
+    return validator_add_files(set, NULL) * sizeof(struct validator_field);
+}
+
+struct validator validator_make(struct word set, void *memory)
+{
+    struct validator_field *fields = memory;
+    const struct validator whole = {fields, validator_add_files(set, fields)};
+    qsort(fields, whole.count, sizeof *fields, validator_compare);
+    for (size_t i = 0; i < whole.count; i++) fields[i].inner = validator_range(whole, fields[i].type);
+    return whole;
+}
+
+struct validator validator_of_type(struct validator whole, struct word name)
+{
+    return validator_range(whole, validator_hash(0, name));
+}
+
+/* --- checking. These functions return the text of a mistake, or NULL. --- */
+
+#define BROKEN "is not in protobuf's wire format"
+
+static const struct validator_field *validator_find(struct validator type, uint64_t number)
+{
+    static const struct validator_field unknown = {.content = CONTENT_ANY};
+    const size_t rank = type.count > 0 ? validator_rank(type, type.fields->owner, number) : 0;
+    return rank < type.count && type.fields[rank].number == number ? &type.fields[rank] : &unknown;
+}
+
+static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
+                                          unsigned depth, struct word *ret_name);
+
+static const char *validator_check_content(const struct validator_field *field, struct lockstep_wire content,
+                                           unsigned depth, struct word *ret_name)
+{
+    const size_t count = (size_t)(content.end - content.at);
+    uint64_t ignored;
+    switch (field->content) {
+    case CONTENT_TEXT: return text_is_utf8(content.at, count) ? NULL : "is not UTF-8";
+    case CONTENT_MESSAGE: return validator_check_fields(field->inner, &content, 0, depth + 1, ret_name);
+    case CONTENT_FIXED32S: return count % 4 == 0 ? NULL : BROKEN;
+    case CONTENT_FIXED64S: return count % 8 == 0 ? NULL : BROKEN;
+    case CONTENT_VARINTS:
+        while (content.at != content.end)
+            if (!lockstep_wire_take_varint(&content, &ignored)) return BROKEN;
+        return NULL;
+    default: return NULL;
+    }
+}
+
+/* Check a message up to its end, or the group with this number up to its last tag. *ret_name is empty at first. */
+static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
+                                          unsigned depth, struct word *ret_name)
+{
+    if (depth > VALIDATOR_NESTING_MAX) return "is nested more than 100 levels deep";
+    while (wire->at != wire->end) {
+        const struct validator_field *field;
+        const char *mistake;
+        struct lockstep_wire after_tag = *wire;
+        struct lockstep_wire_field value;
+        uint64_t tag;
+        if (lockstep_wire_next(wire, &value) == 1) {
+            if (value.type != LOCKSTEP_WIRE_BYTES) continue;
+            field = validator_find(type, value.number);
+            mistake = validator_check_content(field, lockstep_wire_of(value.bytes, value.count), depth, ret_name);
+        } else { /* lockstep/wire.h knows no groups */
+            if (!lockstep_wire_take_varint(&after_tag, &tag) || tag >> 3 == 0 || tag > UINT32_MAX) return BROKEN;
+            *wire = after_tag;
+            if ((tag & 7) != WIRE_GROUP_BEGIN) return tag == (group << 3 | WIRE_GROUP_END) ? NULL : BROKEN;
+            field = validator_find(type, tag >> 3);
+            mistake = validator_check_fields(field->content == CONTENT_GROUP ? field->inner : (struct validator){0},
+                                             wire, tag >> 3, depth + 1, ret_name);
+        }
+        if (mistake == NULL) continue;
+        if (ret_name->bytes == 0) *ret_name = field->name;
+        return mistake;
+    }
+    return group == 0 ? NULL : BROKEN;
+}
+
+bool validator_accepts(struct validator type, struct word message, struct validator_mistake *ret)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.text, message.bytes);
+    ret->field = word_of("");
+    ret->text = validator_check_fields(type, &wire, 0, 0, &ret->field);
+    return ret->text == NULL;
+}
