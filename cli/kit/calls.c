@@ -26,6 +26,8 @@ static const char *method_kind_text(const struct service_method *method)
 
 void methods_print(const struct machine_under_test *machine, FILE *to, Output__Checked *output)
 {
+    static const char *const streams[2][2] = {{"", ", streams responses"},
+                                              {", streams requests", ", streams in both directions"}};
     const struct service_table *service = machine->service;
     if (service == NULL) return;
     for (const struct service_method *method = service->methods; method < service->methods + service->method_count;
@@ -40,9 +42,7 @@ void methods_print(const struct machine_under_test *machine, FILE *to, Output__C
             continue;
         }
         fprintf(to, "%-10s %s%s%s%s\n", method_kind_text(method), method->path,
-                method->streams_requests    ? ", streams in both directions"
-                : method->streams_responses ? ", streams responses"
-                                            : "",
+                streams[method->streams_requests][method->streams_responses],
                 method->http_paths[0] != 0 ? "; also " : "", method->http_paths);
     }
 }

@@ -172,7 +172,7 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     if (reply->is_partial) return;
     child_step_split(word_of_buffer(&child->responses), &parts);
     const struct word text = {chunk.text.at, chunk.text.count};
-    if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE)
+    if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE && chunk.next != STEP_NEXT_WITH_REQUEST)
         kit_message_put(&parts, chunk.next == STEP_NEXT_AT_ONCE ? CHILD_STEP_CONTINUES : CHILD_STEP_WAITS, text,
                         NO_BYTES);
     kit_message_put(&child->output, chunk.status == 0 || chunk.is_refusal ? chunk.status : CHILD_UNANSWERED,

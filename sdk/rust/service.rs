@@ -7,8 +7,8 @@ use std::ops::Deref;
 
 /// The API that every node serves as gRPC, and as JSON over HTTP.
 ///
-/// lockstep decodes no message, so any protobuf crate fits. A handler gets the bytes of the request, and must check them. The
-/// handler then gives the bytes of the response to [`View::reply`], or refuses with a [`status`].
+/// lockstep decodes no message, so any protobuf crate fits. A node refuses malformed requests, and a handler gets the bytes of the
+/// others. The handler gives the bytes of the response to [`View::reply`], or refuses with a [`status`].
 pub struct Service {
     /// The file that `protoc --include_imports --descriptor_set_out` writes, from `include_bytes!`.
     pub descriptors: &'static [u8],
@@ -32,7 +32,8 @@ enum Handler {
 }
 
 impl Method {
-    /// A method that goes through the log, and may change the state. If both sides stream, each message is one command.
+    /// A method that goes through the log, and may change the state. Whichever side streams, each message of the client is one
+    /// command with one response. If only the requests stream, the client gets the last response.
     pub const fn command(path: &'static str, handler: fn(&State, request: &[u8]) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_COMMAND, Handler::Command(handler))
     }
@@ -57,8 +58,11 @@ impl Method {
         Self::new(path, ffi::LOCKSTEP_METHOD_NODE_QUERY, Handler::NodeQuery(handler))
     }
 
-    /// A query with a stream of responses. The handler runs for each message of the client, and with `None` whenever the previous
+    /// A query of which either side streams. The handler runs for each message of the client, and with `None` whenever the previous
     /// [`Step`] has asked for another. The stream ends after a step that asks for no other, once the client has closed its side.
+    ///
+    /// If only the requests stream, each step has a message and one response, and the client gets the last response.
+    /// [`Step::resume`] then only leaves the cursor for the next message.
     pub const fn streaming_query(path: &'static str, handler: fn(&Step, request: Option<&[u8]>) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_QUERY, Handler::Stream(handler))
     }

@@ -98,8 +98,8 @@ static void step_add_bytes(struct lockstep_call *call, const void *bytes, size_t
 static void step_send(struct lockstep_call *call)
 {
     struct step_run *step = step_run_of(call);
-    if (!step->streams && step->complete_bytes > 0)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a unary query");
+    if (!step->streams_responses && step->complete_bytes > 0)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a query that has only one");
     if (!step_has_begun_response(step)) step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
     if (step->result.status != 0) return;
     uint8_t *prefix = step->responses.memory + step->complete_bytes;
@@ -115,7 +115,7 @@ static void step_fail(struct lockstep_call *call, int32_t status, const char *me
     if (step->result.status != 0) return;
     step->result.status = status;
     step->result.is_refusal = true;
-    if (!step->streams) step->complete_bytes = 0;
+    if (!step->streams_responses) step->complete_bytes = 0;
     step_keep_text(step, lockstep_text(message != NULL ? message : ""));
 }
 
@@ -125,7 +125,7 @@ static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor
     struct step_run *step = step_run_of(call);
     const size_t filter_bytes = prefix_filter_bytes(prefix_count);
     uint8_t *to = NULL;
-    if (!step->streams)
+    if (!step->streams_requests && !step->streams_responses)
         step_abort(step, LOCKSTEP_GRPC_INTERNAL,
                    "the machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
     else if (cursor.count > LOCKSTEP_CURSOR_BYTES_MAX)
@@ -137,7 +137,9 @@ static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor
     if (cursor.count > 0) memcpy(to, cursor.at, cursor.count);
     step->result.cursor = (struct lockstep_bytes){to, cursor.count};
     step->result.filter = (struct lockstep_bytes){to + cursor.count, filter_bytes};
-    step->result.next = prefix_count > 0 ? STEP_NEXT_AFTER_EVENT : STEP_NEXT_AT_ONCE;
+    step->result.next = !step->streams_responses ? STEP_NEXT_WITH_REQUEST
+                        : prefix_count > 0       ? STEP_NEXT_AFTER_EVENT
+                                                 : STEP_NEXT_AT_ONCE;
     /* A shorter prefix misses no event. */
     step_keep_text(step, prefix_count > 0 ? prefix_filter_write(prefixes, prefix_count, to + cursor.count)
                                           : lockstep_text(""));
@@ -149,7 +151,8 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
                        const char *client)
 {
     struct step_run *step = &runner->step;
-    step->streams = method->streams_responses;
+    step->streams_requests = method->streams_requests;
+    step->streams_responses = method->streams_responses;
     step->face = (struct lockstep_call){.size = sizeof step->face,
                                         .method = (uint32_t)(method - runner->service->methods),
                                         .has_request = asked->has_request,
@@ -167,7 +170,8 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     int rc = runner->table.serve(runner->machine, &step->face);
     runner_enter(runner, CALL_NONE);
     if (rc != 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's serve() returned an error");
-    if (step_has_begun_response(step) || (!step->streams && step->complete_bytes == 0)) step_send(&step->face);
+    if (step_has_begun_response(step) || (!step->streams_responses && step->complete_bytes == 0))
+        step_send(&step->face);
 }
 
 void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes)

@@ -75,7 +75,7 @@ struct query_run {
 /* A step of a service's query. */
 struct step_run {
     struct lockstep_call face; /* must be first: the machine gets a pointer to this member */
-    bool streams;
+    bool streams_requests, streams_responses;
     bool is_pending;          /* SV9: chunks are still to be passed on; later queries wait */
     raft_index index;         /* the last entry that the step has seen */
     struct step_chunk result; /* its offset is that of the next chunk */

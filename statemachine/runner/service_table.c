@@ -196,13 +196,7 @@ static const char *service_kind_mistake(const struct service_method *method)
     case LOCKSTEP_METHOD_COMMAND:
     case LOCKSTEP_METHOD_OPERATOR_COMMAND:
     case LOCKSTEP_METHOD_PIPELINED_COMMAND:
-        return method->streams_requests != method->streams_responses
-                   ? "is a command, so it must stream in both directions or in neither"
-                   : NULL;
-    case LOCKSTEP_METHOD_QUERY:
-        return method->streams_requests && !method->streams_responses
-                   ? "streams its requests, so it must stream its responses, too"
-                   : NULL;
+    case LOCKSTEP_METHOD_QUERY: return NULL;
     case LOCKSTEP_METHOD_NODE_QUERY:
         return method->streams_requests || method->streams_responses ? "is a node query, so it must be unary" : NULL;
     }
@@ -244,7 +238,7 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
 static struct service_table *service_table_allocate(struct encoded_table head, const uint8_t *descriptors)
 {
     const size_t descriptors_at = sizeof(struct service_table) + head.method_count * sizeof(struct service_method);
-    const size_t validator_at = roundup(descriptors_at + head.descriptors_bytes, 8);
+    const size_t validator_at = roundup(descriptors_at + head.descriptors_bytes, sizeof(uint64_t));
     char *first = calloc(1, validator_at);
     if (first == NULL) return NULL;
     /* Only the copy is measured, because the runner could change the original meanwhile. */

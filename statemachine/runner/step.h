@@ -27,7 +27,7 @@ struct step {
     uint64_t origin; /* from the previous step's chunk; 0 = this is the first step */
 };
 
-enum step_next { STEP_NEXT_NONE, STEP_NEXT_AT_ONCE, STEP_NEXT_AFTER_EVENT };
+enum step_next { STEP_NEXT_NONE, STEP_NEXT_WITH_REQUEST, STEP_NEXT_AT_ONCE, STEP_NEXT_AFTER_EVENT };
 
 struct step_chunk {
     uint32_t offset, total_bytes; /* of the responses */

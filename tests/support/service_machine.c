@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_machine.c - a plain machine with every kind of method. Its state is a total.
- *   Add, AddEach  add `number`, emit the event "total", and answer the total. The text "refuse": refuse with the code `number`.
+ *   Add...        add `number`, emit the event "total", and answer the total. The text "refuse": refuse with the code `number`.
  *   Get           answers the total. The texts in counter_get() make it answer much, or misbehave.
  *   Follow        sends each total from `number` on, one in a step. The text "large": with 2 MiB of text each.
- *   Talk          answers each message with the number of its messages so far.
+ *   Talk, Count   answers each message with the number of its messages so far.
  *   Node          answers the node's name. The text "crash" crashes it. */
 #include <stdlib.h>
 
@@ -15,7 +15,7 @@
 #define VERSION "1"
 #endif
 
-enum { ADD, ADD_EACH, GET, FOLLOW, TALK, NODE };
+enum { ADD, ADD_EACH, GET, FOLLOW, TALK, NODE, ADD_ALL, ADD_ONCE, COUNT };
 
 struct note {
     struct lockstep_bytes text;
@@ -113,7 +113,7 @@ static int counter_serve(void *machine, struct lockstep_call *call)
     if (call->method == NODE && note_says(note, "crash")) abort();
     if (call->method == GET) return counter_get(total, note, call);
     if (call->method == FOLLOW) counter_follow(total, note, call);
-    if (call->method == TALK) counter_talk(note, call);
+    if (call->method == TALK || call->method == COUNT) counter_talk(note, call);
     if (call->method == NODE)
         call->write(call, reply, (size_t)(lockstep_wire_put_bytes(reply, 1, name.at, name.count) - reply));
     return 0;
@@ -153,6 +153,9 @@ static const struct lockstep_method methods[] = {
     [FOLLOW] = {.path = "/test.v1.Counter/Follow", .kind = LOCKSTEP_METHOD_QUERY},
     [TALK] = {.path = "/test.v1.Counter/Talk", .kind = LOCKSTEP_METHOD_QUERY},
     [NODE] = {.path = "/test.v1.Counter/Node", .kind = LOCKSTEP_METHOD_NODE_QUERY},
+    [ADD_ALL] = {.path = "/test.v1.Counter/AddAll", .kind = LOCKSTEP_METHOD_COMMAND},
+    [ADD_ONCE] = {.path = "/test.v1.Counter/AddOnce", .kind = LOCKSTEP_METHOD_COMMAND},
+    [COUNT] = {.path = "/test.v1.Counter/Count", .kind = LOCKSTEP_METHOD_QUERY},
 };
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, service_machine_descriptors);
 

@@ -36,6 +36,9 @@ class Counter:
     def talk(self, name, notes):
         return self.method("stream_stream", name)(iter(notes), timeout=6 * CALL_SECONDS)
 
+    def upload(self, name, notes):
+        return self.method("stream_unary", name)(iter(notes), timeout=6 * CALL_SECONDS)
+
 
 class Calls(Case):
     def begin(self, nodes=3, sections=(), **options):
@@ -67,6 +70,20 @@ class Calls(Case):
         large = counter.follow(1, "large")
         self.assertEqual([(note.number, len(note.text)) for _, note in zip(range(6), large)],
                          [(number, 2 << 20) for number in range(1, 7)])
+
+    def test_only_one_side_of_a_method_may_stream(self):  # SV6, SV10
+        self.begin(nodes=1)
+        upload = self.counter.upload
+        self.assertEqual(upload("AddAll", [Note(text="x" * 100_000, number=1)] * 50).number, 50)
+        self.assertEqual(upload("Count", [Note()] * 3).number, 3)
+        self.assertEqual([upload(name, []) for name in ("AddAll", "Count")], [Note(), Note()])
+        self.fails(Status.NOT_FOUND, "nö", upload, "AddAll", [Note(number=1), Note(text="refuse", number=5), Note(number=1)])
+        for _ in range(2):
+            once = self.counter.method("unary_stream", "AddOnce")(Note(number=1), timeout=6 * CALL_SECONDS, metadata=[("idempotency-key", "a")])
+            self.assertEqual(list(once), [Note(number=52)])
+        for name, answer in ("AddAll", '{"number":"53"}'), ("Count", '{"number":"1"}'), ("AddOnce", '{"result":{"number":"54"}}'):
+            _, out, _ = process.run(["curl", "-s", f"{self.node.client_endpoint}/test.v1.Counter/{name}", "-d", '{"number":1}'], settings.timeout(60))
+            self.assertEqual(out.strip(), answer)
 
     def test_a_refusal_or_a_mistake_costs_only_its_own_call(self):  # SV2, SV5
         self.begin(nodes=1)

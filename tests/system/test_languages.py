@@ -208,7 +208,7 @@ class Crate(LanguageCase):
             lockstep_machine.load(lockstep_machine.definition, &table, NULL, 0);
             for (uint32_t i = 0; i < table.service->method_count; i++) printf("%u", table.service->methods[i].kind); }"""
         self.assertEqual(self.shell(f"cc -I{INCLUDE} -include stdio.h -include lockstep/service.h -xc - -xnone counter.so "
-                                    "-o kinds && LD_LIBRARY_PATH=. ./kinds", source=source), "1542322")
+                                    "-o kinds && LD_LIBRARY_PATH=. ./kinds", source=source), "1542322112")
 
     def test_a_node_serves_each_kind_of_method_by_grpc_and_as_json(self):
         node = self.start("counter.so")
@@ -223,6 +223,7 @@ class Crate(LanguageCase):
         with self.assertRaisesRegex(grpc.RpcError, "panic: on purpose"):
             counter.call("Get", "panic")
         self.assertEqual([counter.call(name).text for name in ("Get", "Node")], ["abcc", "1"])
+        self.assertEqual([counter.upload(name, [Note(text="d"), Note(text="e")]).text for name in ("AddAll", "Count")], ["abccde", "de"])
 
     def test_a_panic_is_a_fault_with_its_message(self):
         for line, message in (("panic", "panic: on purpose"), ("panic long", "panic: long long"), ("panic twice", "has a fault: panic"),

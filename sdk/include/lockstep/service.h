@@ -1,19 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service.h - a machine's own protobuf service, which every node serves as gRPC and as JSON over HTTP. C11 and C++20.
  *
- * A plain or a managed machine sets `service` in its table. lockstep never decodes a message: use protobuf-c, or
- * lockstep/wire.h. docs/service.md is the guide.
+ * A plain or a managed machine sets `service` in its table. lockstep never decodes a message: use protobuf-c, protobuf's
+ * library for C++, or lockstep/wire.h. docs/service.md is the guide.
+ *
+ * The called node refuses a request with a wrong wire format, a proto3 string that is not UTF-8, or over 100 levels of nesting.
+ * During an upgrade, that node may know only the previous version's fields, so a handler must still refuse what it cannot decode.
  *
  * Commands. A call of a command goes through the log. A managed machine's handler gets the request, and adds the response with
  * lockstep_reply(), or refuses with lockstep_reject() and a status. A plain machine's apply() gets a command of the kind
- * LOCKSTEP_CALL, and answers OK with the response, or REJECT with a status and a text. If the method streams in both
- * directions, each message is one command with one response, and a refusal ends the call.
+ * LOCKSTEP_CALL, and answers OK with the response, or REJECT with a status and a text. Whichever side streams, each
+ * message of the client is one command with one response, and a refusal ends the call.
  *
  * Queries. A query runs in steps, at the node that the client has called. A unary query has one step. A streaming query gets
  * a step for each message of the client, and whenever the previous step has asked for another. The machine keeps nothing
  * about a stream: a step leaves a cursor, which the next step gets. A step with a request is linearizable, and no step sees an
  * older state than the previous one. A stream ends after a step that asks for no other, once the client has closed its side.
- * An upgrade, a restore and the loss of the node end a stream with UNAVAILABLE, so a cursor never meets another version. */
+ * An upgrade, a restore and the loss of the node end a stream with UNAVAILABLE, so a cursor never meets another version.
+ *
+ * If only the requests stream, each message is a command or a step with one response, and the client gets the last of these
+ * responses when it has closed its side. Without any message, the client gets an empty response. */
 #ifndef LOCKSTEP_SERVICE_H
 #define LOCKSTEP_SERVICE_H
 
@@ -52,9 +58,9 @@ enum lockstep_grpc_status {
 };
 
 enum lockstep_method_kind {
-    /* May change the state, and needs the permission `write`. Unary, or streaming in both directions. */
+    /* May change the state, and needs the permission `write`. */
     LOCKSTEP_METHOD_COMMAND = 1,
-    /* Needs the permission `read`. Unary, with a stream of responses, or streaming in both directions. */
+    /* Needs the permission `read`. */
     LOCKSTEP_METHOD_QUERY = 2,
     /* A unary query about the called node. It runs at once on that node's state, also without a quorum, and gets `node`. */
     LOCKSTEP_METHOD_NODE_QUERY = 3,
@@ -104,14 +110,14 @@ struct lockstep_call {
 
     /* Add bytes to the present response. In a managed machine, lockstep_reply() does this. */
     void (*write)(struct lockstep_call *call, const void *bytes, size_t count);
-    /* Complete the present response, even an empty one. The end of a step completes a response that has bytes, and a unary
-     * query's only response. */
+    /* Complete the present response, even an empty one. The end of a step completes a response that has bytes, and the one
+     * response of a step whose method does not stream its responses. */
     void (*send)(struct lockstep_call *call);
     /* End the call with a status and a text, after its complete responses. A managed machine returns lockstep_reject(). */
     void (*fail)(struct lockstep_call *call, int32_t status, const char *message);
     /* Ask for another step of a stream: at once if `prefix_count` is 0; otherwise after an event whose name begins with one of
      * the prefixes, or after about a second. A step may come without a reason, but no event is missed. A client that does not
-     * read its responses gets no further step. */
+     * read its responses gets no further step. If only the requests stream, this only leaves the cursor for the next message. */
     void (*resume)(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefixes,
                    size_t prefix_count);
 };

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* wire.h - reads and writes protobuf's wire format field by field, without allocating. C11 and C++20; pure; any thread.
  *
- * There is no recursion: a nested message is a field whose bytes the caller can read in the same way. So this header suits
- * recursive messages, for which protobuf-c has no limit of depth, and frequent messages, which protobuf-c would copy.
+ * There is no recursion: a nested message is a field whose bytes the caller can read in the same way. This header suits
+ * large or frequent messages, which protobuf-c would copy.
  * A writer computes the size first.
  * Source: the protobuf project's encoding document. */
 #ifndef LOCKSTEP_WIRE_H

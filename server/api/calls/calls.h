@@ -42,8 +42,9 @@ struct call {
     struct key_id key; /* SV11; zero: the call has no idempotency key */
     bool unary, has_default_deadline, key_is_brief, may_forward, may_wait;
     bool asked, half_closed; /* the first message has come; and the last */
-    bool may_be_applied;     /* an earlier copy of the command may be in the log */
-    bool asks_again;         /* the next command was granted before, but the node did not take it */
+    bool
+        may_be_applied; /* an earlier copy of the command, or an earlier command without a response, may be in the log */
+    bool asks_again;    /* the next command was granted before, but the node did not take it */
     struct audit_entry audit;
     struct watcher *watcher; /* of a watch; or of a call that sleeps until an event */
     union {                  /* the method's part */

@@ -85,7 +85,7 @@ static struct route route_of(const struct api *api, struct grpc_text path)
     return (struct route){&method_service_call,
                           method != NULL ? method->path : "an unknown method",
                           service_call_permission(method),
-                          method != NULL && !method->streams_responses,
+                          method != NULL && !method->streams_requests && !method->streams_responses,
                           NULL,
                           method};
 }

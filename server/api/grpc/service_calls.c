@@ -51,9 +51,11 @@ struct service_call {
     unsigned ahead_count;
     struct service_call_message *last_ahead;
 
+    /* The chunks of the present step so far. A method with only one response keeps its newest here until the call ends. */
+    struct grpc_outbox responses;
+
     /* A query. */
-    struct grpc_outbox responses; /* the chunks of the present step so far */
-    int chunk_error;              /* ENOMEM, EPROTO: the chunks are dropped */
+    int chunk_error; /* ENOMEM, EPROTO: the chunks are dropped */
     bool is_step_due;
     uint64_t origin;
     raft_index index; /* of the previous step */
@@ -67,6 +69,11 @@ struct service_call {
 static struct api *service_call_api(const struct service_call *service_call)
 {
     return service_call->call->connection->api;
+}
+
+static bool service_call_is_unary(const struct service_call *service_call)
+{
+    return !service_call->streams_requests && !service_call->streams_responses;
 }
 
 static void service_call_make_ready(struct service_call *service_call)
@@ -84,6 +91,19 @@ static void service_call_wake(struct call *call)
 }
 
 /* --- the end of a call --- */
+
+/* End a call whose requests are all answered. */
+static void service_call_succeed(struct service_call *service_call)
+{
+    struct call *call = service_call->call;
+    if (!service_call->streams_responses && service_call->message_count > 0) {
+        call_send(call, &service_call->responses);
+    } else if (!service_call->streams_responses && !call_reply(call, word_of(""))) {
+        call_fail_quota(call, QUOTA_MEMORY);
+        return;
+    }
+    call_finish_with(call, GRPC_OK, "", &call_repeated, service_call->is_repeated);
+}
 
 /* SV5: end the call with the machine's refusal. */
 static void service_call_refuse(struct call *call, int32_t code, struct lockstep_bytes why)
@@ -312,8 +332,7 @@ static size_t service_call_advance(struct service_call *service_call)
     if (message == NULL && !service_call->is_step_due) {
         bool has_all_requests =
             call->half_closed || (!service_call->streams_requests && service_call->message_count > 0);
-        if (has_all_requests && call->watcher == NULL)
-            call_finish_with(call, GRPC_OK, "", &call_repeated, service_call->is_repeated);
+        if (has_all_requests && call->watcher == NULL) service_call_succeed(service_call);
         return 0;
     }
     if (service_call->streams_responses && call_is_full(call)) return 0;
@@ -354,15 +373,16 @@ static void service_call_drop_message(struct service_call *service_call)
     pool_give(&service_call->call->connection->budget, message);
 }
 
-/* The command or step is done, and its responses are queued. */
+/* The command or step is done. */
 static void service_call_go_on(struct service_call *service_call)
 {
-    if (!service_call->streams_responses) {
-        call_finish_with(service_call->call, GRPC_OK, "", &call_repeated, service_call->is_repeated);
+    if (service_call_is_unary(service_call)) {
+        service_call_succeed(service_call);
         return;
     }
     if (service_call->has_asked_message) {
         call_consumed(service_call->call, STAILQ_FIRST(&service_call->messages)->request_bytes);
+        connection_touch(service_call->call->connection); /* the credit must go out, also without a response */
         service_call_drop_message(service_call);
     }
     if (service_call->ahead_count > 0) {
@@ -384,6 +404,7 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
 {
     struct service_call *service_call = call->service_call;
     uint8_t *to;
+    grpc_outbox_close(&service_call->responses);
     service_call->is_repeated = outcome->is_repeated || outcome->error == LOCKSTEP_EREPLIED;
     if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
         service_call_refuse(call, outcome->code,
@@ -401,7 +422,10 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     } else {
         if (outcome->body_bytes > 0) memcpy(to, outcome->body, outcome->body_bytes);
         grpc_outbox_commit(&service_call->responses, outcome->body_bytes);
-        call_send(call, &service_call->responses);
+        if (service_call->streams_responses)
+            call_send(call, &service_call->responses);
+        else
+            call->may_be_applied = true; /* no response tells the client of this command yet */
         service_call_go_on(service_call);
     }
 }
@@ -468,7 +492,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
         call_finish(call, GRPC_INTERNAL, "the machine's process gave a corrupt answer");
         return;
     }
-    call_send(call, &service_call->responses);
+    if (service_call->streams_responses) call_send(call, &service_call->responses);
     service_call->index = answer->index;
     if (last.status != 0 && last.is_refusal) {
         service_call_refuse(call, last.status, last.text);
@@ -477,7 +501,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
         text_printable(text, sizeof text, last.text.at, last.text.count);
         call_finish(call, (unsigned)last.status <= GRPC_UNAUTHENTICATED ? (enum grpc_status)last.status : GRPC_INTERNAL,
                     text);
-    } else if (service_call->streams_responses && !service_call_await_step(service_call, &last)) {
+    } else if (!service_call_is_unary(service_call) && !service_call_await_step(service_call, &last)) {
         call_finish(call, GRPC_UNAVAILABLE, "this node has no space for the stream; ask another node");
     } else {
         service_call_go_on(service_call);

@@ -17,6 +17,9 @@ lockstep_state::machine! {
             Method::node_query("/test.v1.Counter/Node", |view, _, node| view.reply(note(&[b'0' + !node.is_empty() as u8]))),
             Method::streaming_query("/test.v1.Counter/Follow", follow),
             Method::streaming_query("/test.v1.Counter/Talk", spell),
+            Method::command("/test.v1.Counter/AddAll", add),
+            Method::command("/test.v1.Counter/AddOnce", add),
+            Method::streaming_query("/test.v1.Counter/Count", join),
         ],
     },
 }
@@ -66,4 +69,11 @@ fn spell(step: &Step, request: Option<&[u8]>) -> Result {
             step.resume(rest)
         }
     }
+}
+
+/// Answer with the texts of all requests so far.
+fn join(step: &Step, request: Option<&[u8]>) -> Result {
+    let all = [step.cursor(), text(request.unwrap())?].concat();
+    step.send(note(&all));
+    step.resume(all)
 }

@@ -78,7 +78,6 @@ TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
          LOCKSTEP_METHOD_QUERY},
         {COUNTER "Get", "/metrics", "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
         {"/lockstep.v1.Lockstep/Locate", NULL, "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
-        {COUNTER "Follow", NULL, "in both directions or in neither", LOCKSTEP_METHOD_COMMAND},
         {COUNTER "Talk", NULL, "must be unary", LOCKSTEP_METHOD_NODE_QUERY},
         {COUNTER "Get", NULL, "no valid kind", 0},
     };

@@ -281,6 +281,17 @@ TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
     ck_assert(call->messages == 2 && call->ends == 1 && call->status == GRPC_OK);
 }
 
+TEST(stream_with_one_response_does_not_deny_its_earlier_commands) /* SV10 */
+{
+    struct client_call *call = start(0, COUNTER "AddAll", true);
+    fake_answer(&rig.node, 1, 0);
+    rig_settle(&rig);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert(call->messages == 0 && call->status == GRPC_INVALID_ARGUMENT);
+    ck_assert_str_eq(call->outcome, "");
+}
+
 /* Start a pipelined stream with `count` messages. */
 static struct client_call *start_pipeline(unsigned count)
 {
