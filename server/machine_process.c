@@ -112,11 +112,6 @@ static void machine_process_load(struct channel_board *board, const char *direct
     rc = plugin_load(&file, name, setup->machine, ret, why, sizeof why);
     free(file.bytes);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, why);
-    if (!setup->checks_libraries || ret->foreign_library == NULL) return;
-    snprintf(why, sizeof why,
-             "it needs %s, which could change while the version stays the same; link that library statically",
-             ret->foreign_library);
-    machine_process_fail(board, CAUSE_FILE, LOCKSTEP_EINVAL, why);
 }
 
 struct memory_limit {

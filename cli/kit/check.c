@@ -17,8 +17,8 @@ enum hazard {
     HAZARD_HOST,
     HAZARD_THREADS,
     HAZARD_FILES,
-    HAZARD_LIBRARY,
     HAZARD_DESCRIPTORS,
+    HAZARD_LIBRARY,
     HAZARD_OUTPUT,
     HAZARD_MATH,
     HAZARD_STATICS,
@@ -46,10 +46,10 @@ static const struct {
     [HAZARD_FILES] = {"files", true, "uses files or the network", "leave the world outside to a client or a worker",
                       "open open64 openat* fopen* opendir stat stat64 access read pread* socket connect getaddrinfo "
                       "dlopen _ZNSt13basic_filebuf*"},
-    [HAZARD_LIBRARY] = {"library", true, "needs a library that may differ between nodes",
-                        "link it statically; an upgrade refuses this file", ""},
     [HAZARD_DESCRIPTORS] = {"descriptors", true, "has descriptors that JSON and reflection cannot use",
                             "make them with protoc --include_imports", ""},
+    [HAZARD_LIBRARY] = {"library", false, "needs a shared library, which is outside the file's version",
+                        "keep the same release of that library on all nodes, or link it statically", ""},
     [HAZARD_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
                        "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
                        "write syslog _ZSt4cout _ZSt4cerr"},
@@ -204,6 +204,7 @@ static struct lint lint_machine(const struct machine_under_test *machine)
 void lint_warn(const struct plugin_file *plugin)
 {
     struct lint lint = lint_file(&plugin->file);
+    lint_add(&lint, HAZARD_LIBRARY, plugin->foreign_library);
     lint_add(&lint, HAZARD_UNSERVED, plugin->unserved);
     for (enum hazard i = 0; i < HAZARDS; i++)
         if (lint.symbols[i][0] != 0)
@@ -272,8 +273,8 @@ const struct command command_machine_check = {
     .words = "FILE.so",
     .text = "check a machine for nondeterministic library calls",
     .details =
-        "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads,\n"
-        "files and foreign libraries are errors (exit 1). Output, libm and static variables are warnings.\n"
+        "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads\n"
+        "and files are errors (exit 1). Shared libraries, output, libm and static variables are warnings.\n"
         "The symbols of Rust's standard library and of Go's runtime are left out; a note says what they hide.\n"
         "A service's methods are listed, and compared with its .proto file.\n"
         "'lockstep machine test' includes this check, and finds mistakes that no symbol shows.\n",

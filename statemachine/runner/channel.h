@@ -68,7 +68,6 @@ struct runner_setup {
     bool without_hash;      /* X8: hash() is never called */
     bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
-    bool checks_libraries;  /* U6 */
     bool tries_upgrade;     /* MS7 */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };

@@ -118,8 +118,7 @@ static const void *dynamic_table(const struct link_map *map, int tag)
                                            : at); /* the loader does not relocate a read-only section */
 }
 
-/* The first library that the plugin needs and that might change under the same SHA-256. SV15: lockstep itself needs
- * libprotobuf-c, so every host has that library. */
+/* The first library that the plugin needs and that might change under the same SHA-256, besides those of C, C++ and protobuf-c. */
 static const char *find_foreign_library(const struct link_map *map)
 {
     static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
@@ -279,11 +278,10 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
     if (handle == NULL) {
         const char *error = load_error(copy);
-        return text_fail(
-            LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
-            strstr(error, "cannot open shared object") != NULL
-                ? "link that library statically, because a confined machine finds only the system's libraries"
-                : "name a .so file for this computer, such as `lockstep machine build SOURCE` makes");
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
+                         strstr(error, "cannot open shared object") != NULL
+                             ? "install that library among the system's libraries, or link it statically"
+                             : "name a .so file for this computer, such as `lockstep machine build SOURCE` makes");
     }
     int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
@@ -346,6 +344,9 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
+        if (plugin.foreign_library != NULL)
+            text_printable(ret->about.foreign_library, sizeof ret->about.foreign_library, plugin.foreign_library,
+                           strlen(plugin.foreign_library));
         const struct lockstep_runtime *runtime = runtime_of(&plugin.machine);
         const struct lockstep_managed *managed = runtime_definition(&plugin.machine, RUNTIME_MANAGED);
         ret->about.runtime = runtime->version;
@@ -371,7 +372,7 @@ static void description_terminate(struct description *description)
     struct plugin_file *about = &description->about;
     about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
     about->example[sizeof about->example - 1] = about->unserved[sizeof about->unserved - 1] = 0;
-    description->why[sizeof description->why - 1] = 0;
+    about->foreign_library[sizeof about->foreign_library - 1] = description->why[sizeof description->why - 1] = 0;
     runtime_version_clean(&about->runtime);
 }
 

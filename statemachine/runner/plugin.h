@@ -13,7 +13,7 @@
 
 struct plugin {
     struct lockstep_machine machine; /* members beyond the plugin's `size` are NULL */
-    /* U6: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
+    /* SV15: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
      * process ends. */
     const char *foreign_library;
     struct link_map *map; /* the loader's record of the file */
@@ -22,7 +22,7 @@ struct plugin {
 /* A machine's file, and the facts that a process may know without loading the file. */
 struct plugin_file {
     struct version_file file;
-    char name[64], version[64];
+    char name[64], version[64], foreign_library[64]; /* "" = none */
     struct runtime_version runtime;
     bool is_managed, has_convert, has_service;
     char example[256];  /* of a first command or call; "" = none is known */

@@ -543,7 +543,6 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .keeps_events = !child->plan.is_dry_run,
         .without_hash = child_fails_hash(apply, child),
         .is_dry_run = child->plan.is_dry_run,
-        .checks_libraries = child->plan.runs_candidate,
         .tries_upgrade = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);

@@ -163,7 +163,7 @@ TEST(each_load_has_static_variables_of_its_own)
     ck_assert_ptr_ne(variables[0], variables[1]);
 }
 
-TEST(a_library_besides_those_of_c_is_named) /* U6 */
+TEST(a_library_besides_those_of_c_is_named) /* SV15 */
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("foreign"), NULL, &plugin, why, sizeof why), 0);
