@@ -57,6 +57,7 @@ check_tools() {
             need protobuf-c-compiler command -v protoc-gen-c
             need libprotobuf-c-dev cc $flags -E -include protobuf-c/protobuf-c.h -xc /dev/null
         fi
+        if uses protobuf_cxx; then need libprotobuf-dev prints_a_path cc -print-file-name=libprotobuf.so; fi
     else
         need clang command -v clang
         need lld clang $wasm -nostdlib -Wl,--version
@@ -74,15 +75,32 @@ check_tools() {
 
 # ---- a service ----
 
+# Print the names of the headers that the sources include, also through other headers, and also if they do not exist yet.
+list_headers() {
+    for source; do
+        case $source in *.proto) ;; *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;; esac
+    done
+}
+
+# Print the folder in which the name of a .proto file begins: the file's own, unless the path ends with the file's package,
+# as shop/v1/item.proto does with shop.v1.
+proto_root() {
+    folder=$(dirname "$1") package_path=$(sed -n 's/^package  *\([A-Za-z0-9_.]*\).*/\1/p' "$1" | tr . /)
+    case /$folder in */"$package_path") folder=${folder%"$package_path"} ;; esac
+    realpath -s "${folder:-.}"
+}
+
 # Make descriptors.inc from the .proto files among the arguments, and from their imports.
 generate_descriptors() {
+    for flag in $flags; do
+        case $flag in -I?*) realpath -sm -- "${flag#-I}" ;; esac
+    done | sed 's/^/-I/' >"$work/protoc.arguments"
     for source; do
-        shift
-        case $source in *.proto) set -- "$@" "$(realpath -s "$source")" ;; esac
-    done
-    protoc -I"${1%/*}" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" "$@" ||
+        case $source in *.proto) printf -- '-I%s\n%s\n' "$(proto_root "$source")" "$(realpath -s "$source")" ;; esac
+    done >>"$work/protoc.arguments"
+    protoc "@$work/protoc.arguments" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" ||
         refuse "protoc has failed; see its messages above. A type of another file needs a line such as" \
-            'import "google/protobuf/timestamp.proto";'
+            'import "google/protobuf/timestamp.proto"; name the folders in which imports begin with --flags -IFOLDER'
     if protoc --decode_raw <"$work/descriptors" | grep -q '^ *72295728 {'; then # the number of that option
         echo "warning: the google.api.http rules are ignored; send POST to /PACKAGE.SERVICE/METHOD, or to a method's" \
             "http_paths, with the whole request as the body" >&2
@@ -90,16 +108,53 @@ generate_descriptors() {
     od -An -v -tu1 "$work/descriptors" | sed 's/[0-9][0-9]*/&,/g' >"$work/descriptors.inc"
 }
 
-# Generate and compile protobuf-c's code for each file in the descriptors.
-generate_messages() {
-    echo 'syntax = "proto3"; message File { string name = 1; } message Set { repeated File file = 1; }' >"$work/set.proto"
-    files=$(protoc -I"$work" --decode=Set set.proto <"$work/descriptors" | sed -n 's/^  name: "\(.*\)\.proto"$/\1/p')
+# Write the descriptors as text, by a type that leaves most of them as bytes. The numbers are those of descriptor.proto.
+decode_descriptors() {
+    cat >"$work/set.proto" <<'END'
+syntax = "proto2";
+message Set { repeated File file = 1; }
+message File {
+  repeated bytes name = 1; repeated bytes package = 2; repeated bytes import = 3; repeated Type type = 4; repeated bytes enum = 5;
+  repeated bytes service = 6; repeated bytes extension = 7; repeated bytes options = 8; repeated int32 public = 10;
+  repeated bytes syntax = 12;
+}
+message Type {
+  repeated bytes name = 1; repeated Field field = 2; repeated Type type = 3; repeated bytes enum = 4; repeated bytes range = 5;
+  repeated bytes extension = 6; repeated bytes options = 7; repeated bytes oneof = 8; repeated bytes reserved = 9;
+  repeated bytes reserved_name = 10;
+}
+message Field {
+  repeated bytes name = 1; repeated int32 number = 3; repeated int32 label = 4; repeated int32 type = 5; repeated bytes type_name = 6;
+  repeated bytes default = 7; repeated bytes options = 8; repeated int32 oneof = 9; repeated bytes json_name = 10;
+}
+END
+    protoc -I"$work" --decode=Set set.proto <"$work/descriptors" >"$work/descriptors.txt"
+    files=$(sed -n 's/^  name: "\(.*\)\.proto"$/\1/p' "$work/descriptors.txt")
+}
+
+# Generate and compile protobuf-c's code for each file. protobuf-c gets simpler descriptors than reflection and JSON do:
+# - Fields that set.proto does not name are dropped. So an optional field of proto3 remains as a oneof with one member.
+# - A string (9) becomes bytes (12), because a C string would end at its first zero. A map must then be a plain list of entries.
+# - Services and extensions are dropped. The code for them is useless here, and does not compile for an `rpc Return`.
+generate_c() {
+    flags="-Wno-missing-braces $flags" # the generated macro __INIT lacks them for a oneof
+    sed -E '/^ *([0-9]+|service|extension): /d; /^ {4,}options: "8\\001"$/d; s/^( *type): 9$/\1: 12/' "$work/descriptors.txt" |
+        protoc -I"$work" --encode=Set set.proto >"$work/descriptors.simple"
     for file in $files; do
         count=$((count + 1))
-        protoc --descriptor_set_in="$work/descriptors" --c_out="$work" "$file.proto" ||
-            refuse "protobuf-c cannot translate $file.proto; if a field is optional, write it as" \
-                "oneof maybe_cents { int64 cents = 2; }"
+        protoc --descriptor_set_in="$work/descriptors.simple" --c_out="$work" "$file.proto" ||
+            refuse "protobuf-c cannot translate $file.proto; write the machine in C++, and include $file.pb.h"
         compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"
+    done
+}
+
+# The same for protobuf's own library, which already contains the well-known types.
+generate_cxx() {
+    for file in $files; do
+        case $file in google/protobuf/*) continue ;; esac
+        count=$((count + 1))
+        protoc --descriptor_set_in="$work/descriptors" --cpp_out="$work" "$file.proto"
+        compile_native_cxx "$work/$file.pb.cc" -o "$work/$count.o"
     done
 }
 
@@ -159,6 +214,7 @@ link_native() {
     fi
     if uses cxx; then linker=c++; else linker=cc; fi
     if uses protobuf_c; then libraries=-lprotobuf-c; else libraries=; fi
+    if uses protobuf_cxx; then libraries="$libraries -lprotobuf"; fi
     $linker -shared "$work"/*.o "$work/sdk/liblockstep-machine.a" -o "$work/machine.so" -Wl,--as-needed $flags $libraries -lm
 }
 
@@ -210,13 +266,21 @@ done
 # Only entities can run in the sandbox.
 mode=native
 if [ "$wanted" = auto ] && grep -Eiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
-if uses proto && grep -q '\.pb-c\.h' -- "$@"; then languages="$languages protobuf_c"; fi
+if uses proto; then
+    headers=$(list_headers "$@")
+    case $headers in *.pb-c.h*) languages="$languages protobuf_c" ;; esac
+    case $headers in *.pb.h*) languages="$languages protobuf_cxx" ;; esac
+fi
 if ! uses proto && [ -f "${1%.*}.proto" ] && grep -q '"descriptors\.inc"' -- "$@"; then
     refuse "the service's definition is missing; also name ${1%.*}.proto"
 fi
 check_tools
-if uses proto; then generate_descriptors "$@"; fi
-if uses protobuf_c; then generate_messages; fi
+if uses proto; then
+    generate_descriptors "$@"
+    decode_descriptors
+fi
+if uses protobuf_c; then generate_c; fi
+if uses protobuf_cxx; then generate_cxx; fi
 for source; do
     count=$((count + 1))
     "compile_${mode}_$(language_of "$source")" "$source" -o "$work/$count.o"

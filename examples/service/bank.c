@@ -13,22 +13,32 @@
 
 /* --- messages --- */
 
-static void *message_allocate(void *state, size_t bytes)
+/* Millions of tiny fields could make protobuf-c take any memory and time, so a decoded message has a limit. */
+enum { MESSAGE_MEMORY_BYTES_MAX = 128 << 20 };
+
+struct message_memory {
+    struct lockstep_state *state;
+    size_t bytes;
+};
+
+static void *message_allocate(void *context, size_t bytes)
 {
-    return lockstep_scratch(state, bytes);
+    struct message_memory *memory = context;
+    memory->bytes += bytes;
+    return memory->bytes <= MESSAGE_MEMORY_BYTES_MAX ? lockstep_scratch(memory->state, bytes) : NULL;
 }
 
-static void message_free(void *state, void *memory)
+static void message_free(void *context, void *memory)
 {
-    (void)state, (void)memory; /* lockstep frees scratch memory when the call returns */
+    (void)context, (void)memory; /* lockstep frees scratch memory when the call returns */
 }
 
-/* NULL = the bytes are no such message. The limit is needed, because a decoded message can be 60 times as large. */
+/* NULL = the bytes are no such message. A string may contain zeros, so it is decoded like bytes, into `data` and `len`. */
 static void *message_decode(struct lockstep_state *state, const ProtobufCMessageDescriptor *type,
                             struct lockstep_bytes bytes)
 {
-    ProtobufCAllocator allocator = {message_allocate, message_free, state};
-    return bytes.count <= 4096 ? protobuf_c_message_unpack(type, &allocator, bytes.count, bytes.at) : NULL;
+    ProtobufCAllocator allocator = {message_allocate, message_free, &(struct message_memory){state, 0}};
+    return protobuf_c_message_unpack(type, &allocator, bytes.count, bytes.at);
 }
 
 static struct lockstep_bytes message_encode(struct lockstep_state *state, const ProtobufCMessage *message)
@@ -39,19 +49,20 @@ static struct lockstep_bytes message_encode(struct lockstep_state *state, const 
 
 /* --- accounts --- */
 
-static bool account_name_is_valid(const char *name)
+static bool account_name_is_valid(ProtobufCBinaryData name)
 {
-    size_t length = strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789");
-    return length >= 1 && length <= 32 && name[length] == 0;
+    for (size_t i = 0; i < name.len; i++)
+        if ((name.data[i] < 'a' || name.data[i] > 'z') && (name.data[i] < '0' || name.data[i] > '9')) return false;
+    return name.len >= 1 && name.len <= 32;
 }
 
-static struct lockstep_bytes account_key(struct lockstep_state *state, const char *name)
+static struct lockstep_bytes account_key(struct lockstep_state *state, ProtobufCBinaryData name)
 {
-    return lockstep_format(state, "account/%s", name);
+    return lockstep_format(state, "account/%.*s", (int)name.len, (const char *)name.data);
 }
 
 /* An account that does not exist has 0 cents. */
-static Bank__V1__AccountBalance account_read(struct lockstep_state *state, char *name)
+static Bank__V1__AccountBalance account_read(struct lockstep_state *state, ProtobufCBinaryData name)
 {
     Bank__V1__AccountBalance account = BANK__V1__ACCOUNT_BALANCE__INIT;
     struct lockstep_bytes value;

@@ -505,8 +505,51 @@ class Services(KitCase):
         self.assertIn("MyShop/Folow is not in the descriptors", self.build_changed(("c", "/Follow", "/Folow"), code=2))
 
     def test_a_mistake_in_the_proto_file_gets_advice(self):
-        self.assertIn("write it as oneof", self.build_changed(("proto", "int64 cents", "optional int64 cents"), code=2))
-        self.assertIn('import "google/protobuf/', self.build_changed(("proto", "optional int64", "google.protobuf.Timestamp"), code=2))
+        self.assertIn('import "google/protobuf/', self.build_changed(("proto", "int64 cents", "google.protobuf.Timestamp cents"), code=2))
+
+    def test_a_proto_file_may_have_optional_fields_maps_and_any_method_name_and_its_header_may_be_included_indirectly(self):
+        self.file("messages.h").write_text('#include "my_shop.pb-c.h"\n')
+        self.build_changed(("c", '"my_shop.pb-c.h"', '"messages.h"'), ("c", "request->cents < 1", "request->_cents_case == 0"),
+                           ("proto", "int64 cents = 2;", "optional int64 cents = 2; map<string, string> notes = 3;"),
+                           ("proto", "service MyShop {", "service MyShop { rpc Return(AccountRequest) returns (AccountBalance);"))
+        self.machine("run my_shop.so", 0, 'Deposit {"name":"a","cents":0,"notes":{"b":"c"}}\n= {"name":"a"}\nDeposit {"name":"a"}\n= refused...\n')
+
+    def test_the_template_decodes_zeros_and_large_requests_but_not_with_endless_memory(self):
+        self.build_changed(("proto", "int64 cents = 2;", "int64 cents = 2; bytes note = 3; List list = 4; message List { repeated int64 items = 1; }"))
+        merged = "Deposit % 0a0161 1001" + " 22020801" * 20000  # protobuf-c copies the whole list for each of these fields
+        out = self.machine("run my_shop.so -o json", 0, 'Deposit {"name":"ann\\u0000x","cents":5}\n'
+                           f'Deposit {{"name":"ann","cents":5,"note":"{"A" * 1_500_000}"}}\n{merged}\n')
+        for result, words in zip(out.splitlines(), ("name must have", '"cents":"5"', "is malformed"), strict=True):
+            self.assertIn(words, result)
+
+    def test_a_machine_in_cxx_uses_protobufs_library_and_can_be_upgraded(self):  # SV15
+        self.file("note.proto").write_text('syntax = "proto3"; import "google/protobuf/empty.proto"; message Note { optional string text = 1; }'
+                                           "service Notes { rpc Read(google.protobuf.Empty) returns (Note); }")
+        self.file("note.cpp").write_text("""#include <lockstep/service.h>
+            #include "note.pb.h"
+            static int note_read(lockstep_state *state, lockstep_bytes) {
+                Note note;
+                note.set_text("");
+                const std::string bytes = note.SerializeAsString();
+                return lockstep_reply(state, {bytes.data(), bytes.size()});
+            }
+            static const lockstep_method methods[] = {{"/Notes/Read", LOCKSTEP_METHOD_QUERY, note_read}};
+            static const unsigned char descriptors[] = {
+            #include "descriptors.inc"
+            };
+            static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
+            LOCKSTEP_MANAGED("note", "1", .service = &service);""")
+        self.machine("build note.cpp note.proto '--flags=-O0 -g0'")
+        warning = "warning: the machine needs a shared library, which is outside the file's version (libprotobuf.so"
+        self.assertIn(warning, self.machine("check note.so"))
+        self.machine("test note.so - --rounds 1", 0, 'Read\n= {"text":""}\n')
+        self.file("next.so").write_bytes(self.file("note.so").read_bytes() + b"\n")
+        node = self.cluster(nodes=1, machine=str(self.file("note.so"))).start().ready()
+        self.assertIn(warning, self.machine(f"upgrade next.so --to {node.client_endpoint}"))
+
+    def test_a_response_is_not_blamed_for_a_request_that_a_node_refuses(self):  # SV25
+        self.build_changed(("c", "if (!account_name_is_valid(request->name))", "if (false)"))
+        self.machine("test my_shop.so - --rounds 1", 0, "Deposit % 0a01ff 1001\n")
 
     def test_a_query_that_writes_is_told_to_become_a_command(self):
         self.build_changed(("c", "LOCKSTEP_METHOD_COMMAND", "LOCKSTEP_METHOD_QUERY"))
