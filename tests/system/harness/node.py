@@ -46,6 +46,10 @@ def openapi():
     return installed("tests/system/openapi")
 
 
+def published():
+    return installed("tests/system/published")
+
+
 def copy_if_changed(source, target):
     """Copying truncates the target first, and another test may be running that file."""
     if not (os.path.exists(target) and filecmp.cmp(source, target, shallow=False)):
@@ -80,3 +84,4 @@ if __name__ == "__main__":  # before the tests, so that none of them waits for t
     browser()
     etcd_client()
     openapi()
+    published()
