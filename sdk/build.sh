@@ -101,7 +101,7 @@ generate_descriptors() {
     protoc "@$work/protoc.arguments" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" ||
         refuse "protoc has failed; see its messages above. A type of another file needs a line such as" \
             'import "google/protobuf/timestamp.proto"; name the folders in which imports begin with --flags -IFOLDER'
-    if protoc --decode_raw <"$work/descriptors" | grep -q '^ *72295728 {'; then # the number of that option
+    if protoc --decode_raw <"$work/descriptors" | grep '^ *72295728 {' >/dev/null; then # that option's number
         echo "warning: the google.api.http rules are ignored; send POST to /PACKAGE.SERVICE/METHOD, or to a method's" \
             "http_paths, with the whole request as the body" >&2
     fi
