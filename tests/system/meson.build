@@ -110,7 +110,6 @@ system_tests = {
   'sandbox': ['sandbox'],
   'service': ['service'],
   'service_guide': ['guide', 'Service'],
-  'service_published': ['published'],
   'service_stubs': ['stubs'],
   'sessions': ['sessions'],
   'shard_clients': ['shard_clients'],

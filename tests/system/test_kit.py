@@ -514,6 +514,15 @@ class Services(KitCase):
                            ("proto", "service MyShop {", "service MyShop { rpc Return(AccountRequest) returns (AccountBalance);"))
         self.machine("run my_shop.so", 0, 'Deposit {"name":"a","cents":0,"notes":{"b":"c"}}\n= {"name":"a"}\nDeposit {"name":"a"}\n= refused...\n')
 
+    def test_files_keep_the_folders_of_their_package_and_may_import_from_other_folders(self):
+        for name, text in (("api/shop/v1/item", 'package shop.v1;\nimport "money.proto"; message Item { Money price = 1; }'),
+                           ("api/shop/v1/cart", 'package shop.v1;\nimport "shop/v1/item.proto"; message Cart { Item item = 1; }'),
+                           ("vendor/money", "message Money {}")):
+            self.file(name).parent.mkdir(parents=True, exist_ok=True)
+            self.file(f"{name}.proto").write_text(f'syntax = "proto3";\n{text}')
+        self.file("cart.c").write_text('#include "shop/v1/cart.pb-c.h"\n#include "my_shop.c"\n')
+        self.machine("build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto my_shop.proto '--flags=-O0 -Ivendor'")
+
     def test_the_template_decodes_zeros_and_large_requests_but_not_with_endless_memory(self):
         self.build_changed(("proto", "int64 cents = 2;", "int64 cents = 2; bytes note = 3; List list = 4; message List { repeated int64 items = 1; }"))
         merged = "Deposit % 0a0161 1001" + " 22020801" * 20000  # protobuf-c copies the whole list for each of these fields

@@ -84,4 +84,3 @@ if __name__ == "__main__":  # before the tests, so that none of them waits for t
     browser()
     etcd_client()
     openapi()
-    published()
