@@ -81,8 +81,8 @@ static const struct {
 };
 enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
-/* Variables that compilers add. */
-#define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV*"
+/* Variables that compilers add, and protoc. */
+#define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV* *_2eproto* *_default_instance_*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
 #define SANDBOX_SYMBOL "lockstep_sandbox"
 

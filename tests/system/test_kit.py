@@ -550,7 +550,7 @@ class Services(KitCase):
             LOCKSTEP_MANAGED("note", "1", .service = &service);""")
         self.machine("build note.cpp note.proto '--flags=-O0 -g0'")
         warning = "warning: the machine needs a shared library, which is outside the file's version (libprotobuf.so"
-        self.assertIn(warning, self.machine("check note.so"))
+        self.assertEqual([found["name"] for found in json.loads(self.machine("check note.so -o json"))["diagnostics"]], ["library"])
         self.machine("test note.so - --rounds 1", 0, 'Read\n= {"text":""}\n')
         self.file("next.so").write_bytes(self.file("note.so").read_bytes() + b"\n")
         node = self.cluster(nodes=1, machine=str(self.file("note.so"))).start().ready()
