@@ -60,7 +60,7 @@ struct grpc_call {
     bool half_closed; /* the client sends no more messages */
     bool was_full;    /* the owner waits for call_writable */
     bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
-    bool is_post, is_grpc, timeout_bad, path_long, has_key;
+    bool is_post, is_grpc, timeout_bad, path_long, has_key, has_bad_header;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
     uint8_t seconds; /* how long the present message has been incomplete */
@@ -249,9 +249,12 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
     if (call == NULL) return 0;
     call->stream.header_bytes += bytes;
     if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0; /* refused when all headers have arrived */
+    if (!nghttp2_check_header_name(name_bytes, name_count) || !nghttp2_check_header_value(value_bytes, value_count))
+        call->has_bad_header = true;
     switch (name_count) { /* by length first, so that each name costs a single comparison */
     case 5:
         if (!grpc_text_equals(name, ":path")) return 0;
+        call->has_bad_header |= call->path_bytes > 0 || call->path_long; /* a proxy may have checked the other path */
         call->path_long = value_count > PATH_BYTES_MAX;
         if (call->path_long) return 0;
         memcpy(call->path, value.at, value_count);
@@ -288,6 +291,9 @@ static void request_complete(struct grpc_call *call)
     struct grpc_conn *conn = call->conn;
     if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) {
         end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the header list is over 8192 bytes; send less metadata");
+    } else if (call->has_bad_header) {
+        end_by_codec(call, GRPC_INTERNAL,
+                     "the request has two paths, or a header with a character that HTTP/2 forbids");
     } else if (!call->is_post) {
         server_call_refuse(call, "405");
     } else if (!call->is_grpc) {
@@ -558,6 +564,9 @@ static void server_configure(void *codec, nghttp2_session_callbacks *callbacks, 
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, server_on_data);
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, server_on_frame_sent);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, server_on_close);
+    /* HTTP's rules are stricter than other gRPC servers, and clients break them: Go's client for etcd 3.5.0 sends its list of
+     * endpoints as :authority. So server_on_header() checks what a call depends on, and nothing reads the authority. */
+    nghttp2_option_set_no_http_messaging(option, 1);
     nghttp2_option_set_max_continuations(option, 8);
     /* A client resets all its calls at once if their deadlines pass together, so this rate is allowed. A hostile
      * client resets without end. */

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""grpcurl, Traefik and Patroni, unchanged, on a cluster of etcd-api. `./dev test long programs` runs these tests."""
+"""grpcurl, Traefik, CoreDNS and Patroni, unchanged, on a cluster of etcd-api. `./dev test long programs` runs these tests."""
+import contextlib
 import glob
 import json
 import os
 import pathlib
 import shutil
+import socket
 import tempfile
 import urllib.error
 import urllib.request
@@ -95,6 +97,30 @@ class Traefik(ProgramCase):
         self.nodes.settled()
         self.etcdctl("put", rule, "Path(`/third`)")
         wait_for_route("third")
+
+
+class CoreDns(ProgramCase):
+    """Version 1.8.4 has etcd's Go client 3.5.0, whose :authority is no host name."""
+    client = "coredns"
+
+    def test_a_key_becomes_an_address(self):
+        port, config = free_port(), self.nodes.directory / "Corefile"
+        config.write_text(f"""example:{port} {{
+            bind 127.0.0.1
+            etcd {{
+                endpoint {" ".join(f"https://{endpoint}" for endpoint in self.nodes.endpoints())}
+                tls {self.identity.certificate} {self.identity.key} {self.identity.ca}
+            }}
+        }}""")
+        self.etcdctl("put", "/skydns/example/www", '{"host":"192.0.2.7"}')
+        self.background("coredns", [conda.program("coredns"), "-conf", config])
+
+        def answer():
+            with socket.socket(type=socket.SOCK_DGRAM) as resolver, contextlib.suppress(TimeoutError):
+                resolver.settimeout(1)
+                resolver.sendto(b"id\0\0\0\1\0\0\0\0\0\0" b"\3www\7example\0" b"\0\1\0\1", ("127.0.0.1", port))
+                return resolver.recv(512)
+        until(lambda: (answer() or b"").endswith(socket.inet_aton("192.0.2.7")), SECONDS, "CoreDNS knows www.example")
 
 
 class Database:

@@ -43,7 +43,7 @@ static size_t header(uint8_t *to, const char *name, const char *value)
 }
 
 struct request {
-    const char *method, *path, *content_type, *extra_name, *extra_value;
+    const char *method, *path, *authority, *content_type, *extra_name, *extra_value;
 };
 
 static size_t header_block(uint8_t *to, struct request r)
@@ -51,7 +51,7 @@ static size_t header_block(uint8_t *to, struct request r)
     size_t n = header(to, ":method", r.method != NULL ? r.method : "POST");
     n += header(to + n, ":scheme", "http");
     n += header(to + n, ":path", r.path != NULL ? r.path : "/echo");
-    n += header(to + n, ":authority", "a");
+    n += header(to + n, ":authority", r.authority != NULL ? r.authority : "a");
     n += header(to + n, "content-type", r.content_type != NULL ? r.content_type : "application/grpc");
     if (r.extra_name != NULL) n += header(to + n, r.extra_name, r.extra_value);
     return n;
@@ -190,6 +190,34 @@ TEST(another_method_is_405)
     size_t n;
     ck_assert_ptr_nonnull(frame_said(HEADERS, 0, &n));
     ck_assert_ptr_null(frame_said(RST_STREAM, 0, &n)); /* the request was complete */
+    pair_close(&pair);
+}
+
+static const struct {
+    struct request request;
+    bool is_served;
+} odd_requests[] = {
+    {{.authority = "#initially=[127.0.0.1:2379;127.0.0.1:2380]"}, true},
+    {{.authority = "/run/etcd.sock"}, true},
+    {{.authority = ""}, true},
+    {{.extra_name = "host", .extra_value = "another name"}, true},
+    {{.extra_name = "te", .extra_value = "trailers, deflate"}, true},
+    {{.extra_name = "user-agent", .extra_value = " with spaces "}, true},
+    {{.extra_name = ":path", .extra_value = "/other"}, false},
+    {{.extra_name = "Idempotency-Key", .extra_value = "would be ignored"}, false},
+    {{.extra_name = "idempotency-key", .extra_value = "two\r\nlines"}, false},
+};
+
+TEST_LOOP(odd_headers_are_served_unless_their_meaning_is_in_doubt, 0, sizeof odd_requests / sizeof *odd_requests)
+{
+    size_t n;
+    set_up();
+    request(1, 0, odd_requests[_i].request);
+    frame(DATA, END_STREAM, 1, "\0\0\0\0\3abc", 8);
+    ck_assert_int_eq(feed(), 0);
+    listen_to_server();
+    ck_assert_uint_eq(pair.at_server[0].messages, odd_requests[_i].is_served);
+    ck_assert_ptr_nonnull(frame_said(HEADERS, 0, &n));
     pair_close(&pair);
 }
 
