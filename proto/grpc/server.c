@@ -38,6 +38,7 @@ enum {
     HEADERS_AHEAD_BYTES_MAX = 256 << 10,
     FRAME_HEADER_BYTES = 9, /* 3 bytes length, type, flags, 4 bytes stream */
     RESET_PAYLOAD_BYTES = 4,
+    DATA_FRAME_BYTES_MAX = 16384,
 };
 
 /* Progress of a call's answer. */
@@ -60,6 +61,7 @@ struct grpc_call {
     bool half_closed; /* the client sends no more messages */
     bool was_full;    /* the owner waits for call_writable */
     bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
+    bool takes_turns; /* with the other calls, frame by frame */
     bool is_post, is_grpc, timeout_bad, path_long, has_key, has_bad_header;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
@@ -449,13 +451,22 @@ static void submit_headers(struct grpc_call *call)
                            nghttp2_submit_response(conn->session.http2, call->stream.id, nv, 2, &provider));
 }
 
+/* The waiting bytes that count against a further reply of this call. Replies in the owner's memory may be far larger than the
+ * connection's limit, so they hold back only the calls that make more of such replies. */
+static size_t server_waiting_bytes(const struct grpc_call *call)
+{
+    const struct grpc_conn *conn = call->conn;
+    return call->is_paced ? conn->queued_bytes : MIN(conn->queued_bytes, conn->session.messages.bytes);
+}
+
 static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
 {
     const struct grpc_conn *conn = call->conn;
     size_t all = bytes + GRPC_PREFIX_BYTES;
     if (call->stream.outbox.bytes > 0 && call->stream.outbox.bytes + all > conn->limits.call_send_bytes_max)
         return false;
-    return conn->queued_bytes == 0 || conn->queued_bytes + all <= conn->limits.conn_send_bytes_max;
+    if (conn->queued_bytes + all <= conn->limits.conn_send_bytes_max) return true;
+    return server_waiting_bytes(call) == 0 || server_waiting_bytes(call) + all <= conn->limits.conn_send_bytes_max;
 }
 
 /* If the reply does not fit, the owner gets call_writable later. */
@@ -486,12 +497,23 @@ int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
     return grpc_outbox_claim(&call->stream.outbox, &call->conn->session.messages, bytes_max, ret);
 }
 
+/* By default, nghttp2 sends all that one stream has before it goes on to the next stream (RFC 9218, 4.2). */
+static void server_call_take_turns(struct grpc_call *call)
+{
+    static const nghttp2_extpri incremental = {.urgency = NGHTTP2_EXTPRI_DEFAULT_URGENCY, .inc = 1};
+    struct grpc_session *session = &call->conn->session;
+    call->takes_turns = true;
+    grpc_session_submitted(
+        session, nghttp2_session_change_extpri_stream_priority(session->http2, call->stream.id, &incremental, 1));
+}
+
 /* So many bytes were added to the call's outbox. */
 static void server_call_queued(struct grpc_call *call, size_t bytes)
 {
     struct grpc_conn *conn = call->conn;
     lk_assert(call->opened);
     conn->queued_bytes += bytes;
+    if (call->stream.outbox.bytes > DATA_FRAME_BYTES_MAX && !call->takes_turns) server_call_take_turns(call);
     if (call->answer == ANSWER_NONE) {
         call->answer = ANSWER_READY;
         TAILQ_INSERT_TAIL(&conn->ready, call, ready_link);
@@ -686,10 +708,10 @@ int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 static void server_tell_writable(struct grpc_conn *conn)
 {
     if (!conn->call_full) return;
-    const bool conn_has_space = conn->queued_bytes <= conn->limits.conn_send_bytes_max / 2;
     bool left = false;
     for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link)) {
         if (!call->was_full || !call->opened) continue;
+        const bool conn_has_space = server_waiting_bytes(call) <= conn->limits.conn_send_bytes_max / 2;
         if (conn_has_space ? call->stream.outbox.bytes > conn->limits.call_send_bytes_max / 2
                            : !call->is_paced || !server_has_few_replies(call)) {
             left = true;

@@ -290,6 +290,36 @@ TEST(a_stream_that_was_read_is_writable_while_another_fills_the_connection)
     pair_close(&pair);
 }
 
+TEST(a_large_reply_holds_up_no_other_call_of_its_connection)
+{
+    enum { LARGE_BYTES = 3 << 20 };
+    static uint8_t bytes[64 << 10];
+    pair_init(&pair);
+    pair.server_limits.conn_send_bytes_max = 1 << 20;
+    pair.client_limits.call_window_bytes = 2 * LARGE_BYTES;
+    pair_open(&pair);
+    pair_start(&pair, 0, "/large");
+    pair_start(&pair, 1, "/small");
+    ck_assert(pair_run(&pair));
+    struct pool_budget budget = {.pool = &pair.pool, .bytes_max = SIZE_MAX};
+    struct grpc_outbox replies = {0};
+    uint8_t *to;
+    ck_assert_int_eq(grpc_outbox_claim(&replies, &budget, LARGE_BYTES, &to), 0);
+    memset(to, 0, LARGE_BYTES);
+    grpc_outbox_commit(&replies, LARGE_BYTES);
+    grpc_call_send(pair.at_server[0].served, &replies);
+    for (unsigned count = 1; count <= 3; count++) {
+        ck_assert_int_eq(grpc_call_reply(pair.at_server[1].served, (const uint8_t *)"x", 1), 0);
+        for (unsigned writes = 0; writes < 2; writes++)
+            ck_assert_int_eq(grpc_client_receive(pair.client, bytes, grpc_conn_send(pair.server, bytes, sizeof bytes)),
+                             0);
+        ck_assert_uint_eq(pair.at_client[1].messages, count);
+    }
+    ck_assert(pair_run(&pair));
+    ck_assert_uint_eq(pair.at_client[0].bytes, LARGE_BYTES);
+    pair_close(&pair);
+}
+
 TEST(a_client_is_full_and_then_writable_again)
 {
     pair_init(&pair);
