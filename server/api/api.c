@@ -138,6 +138,7 @@ static void api_free(struct api *api)
     buffer_close(&api->http_call_text);
     buffer_close(&api->methods.scratch);
     shard_answers_free(api->shard_answers);
+    for (size_t i = 0; i < API_COUNTED_METHODS_MAX; i++) free(api->method_counts[i]);
     free(api->works);
     free(api);
 }

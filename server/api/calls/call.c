@@ -88,9 +88,10 @@ void calls_retry(struct api *api)
     while ((call = TAILQ_FIRST(&api->methods.delayed)) != NULL) call_enqueue(call, &api->methods.ready);
 }
 
-static void call_release(struct call *call)
+static void call_release(struct call *call, enum grpc_status status)
 {
     struct api *api = call->connection->api;
+    if (call->counts != NULL) call->counts->ends[status]++;
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(api, call->work);
     call_enqueue(call, NULL);
@@ -106,7 +107,7 @@ static void call_release(struct call *call)
 void call_cancel(struct call *call)
 {
     audit_outcome(&call->audit, GRPC_CANCELLED, "the call ended before its outcome was known", NULL);
-    call_release(call);
+    call_release(call, GRPC_CANCELLED);
 }
 
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
@@ -121,7 +122,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
         grpc_call_finish(call->grpc, status, grpc_text(message), told, count);
     else
         call->carrier->finish(call->connection, status, message, told, count);
-    call_release(call);
+    call_release(call, status);
 }
 
 uint64_t call_left_ns(const struct call *call, unsigned answer_ms)

@@ -4,6 +4,7 @@
 #ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
 #define LOCKSTEP_SERVER_API_CALLS_CALLS_H
 
+#include "base/histogram.h"
 #include "server/api/calls/forward.h"
 #include "server/api/port/port.h"
 
@@ -21,6 +22,13 @@ struct work {
     /* The connection that asked; stays allocated until its requests in the node are finished. */
     struct connection *connection;
     struct batch *batch; /* for WORK_BATCH */
+};
+
+/* What /metrics shows of a method of the machine's service. */
+struct method_counts {
+    char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
+    uint64_t calls, ends[GRPC_UNAUTHENTICATED + 1]; /* begun; and ended, by their status */
+    struct histogram durations; /* from the arrival of a request to its answer, or to the call's end */
 };
 
 /* An open call, from call_begin() to its end. */
@@ -46,8 +54,9 @@ struct call {
         may_be_applied; /* an earlier copy of the command, or an earlier command without a response, may be in the log */
     bool asks_again;    /* the next command was granted before, but the node did not take it */
     struct audit_entry audit;
-    struct watcher *watcher; /* of a watch; or of a call that sleeps until an event */
-    union {                  /* the method's part */
+    struct method_counts *counts; /* NULL: the call is not counted by its method */
+    struct watcher *watcher;      /* of a watch; or of a call that sleeps until an event */
+    union {                       /* the method's part */
         void *state;
         struct propose_stream *stream;
         struct service_call *service_call;
@@ -201,6 +210,11 @@ struct pb_propose_result outcome_result(struct api *api, const struct reply *out
                                         char scratch[API_ERROR_TEXT_BYTES_MAX]);
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
+
+/* method_counts.c */
+/* Count a call that begins. Returns the counts of its method, which are allocated at the first call and stay until the API server
+ * is freed. NULL = `method` is NULL, or there is no space for another method. */
+struct method_counts *method_counts_begin_call(struct api *api, const struct service_method *method);
 
 /* permissions.c */
 /* F3, F10: check a query, a command, or the request of a Watch. Returns 0; EDENIED, which

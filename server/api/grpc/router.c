@@ -94,6 +94,7 @@ static struct route route_of(const struct api *api, struct grpc_text path)
 static void call_refuse(const struct call *first, enum grpc_status status, const char *why, bool is_for_others)
 {
     const struct grpc_pair pairs[] = {call_not_appended, {grpc_text("lockstep-cause"), grpc_text("cluster")}};
+    if (first->counts != NULL) first->counts->ends[status]++;
     if (first->grpc != NULL)
         grpc_call_finish(first->grpc, status, grpc_text(why), pairs, 1 + (size_t)is_for_others);
     else
@@ -127,19 +128,20 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                const struct grpc_request *request)
 {
     const struct route route = route_of(connection->api, request->path);
-    const struct call first = {.connection = connection,
-                               .grpc = grpc,
-                               .carrier = carrier,
-                               .method = route.method,
-                               .path = route.path,
-                               .permission = route.permission,
-                               .unlimited_permissions = admission_unlimited_permissions(connection),
-                               .unary = route.is_unary,
-                               .key_is_brief = request_says(request, "lockstep-key-minutes", "1"),
-                               .may_forward = route.is_unary ? !request_says(request, "lockstep-forward", "no")
-                                                             : request_says(request, "lockstep-forward", "yes"),
-                               .may_wait = !request_says(request, "lockstep-wait", "no")};
+    struct call first = {.connection = connection,
+                         .grpc = grpc,
+                         .carrier = carrier,
+                         .method = route.method,
+                         .path = route.path,
+                         .permission = route.permission,
+                         .unlimited_permissions = admission_unlimited_permissions(connection),
+                         .unary = route.is_unary,
+                         .key_is_brief = request_says(request, "lockstep-key-minutes", "1"),
+                         .may_forward = route.is_unary ? !request_says(request, "lockstep-forward", "no")
+                                                       : request_says(request, "lockstep-forward", "yes"),
+                         .may_wait = !request_says(request, "lockstep-wait", "no")};
     connection->api->counters.calls++;
+    if (route.of_service != NULL) first.counts = method_counts_begin_call(connection->api, route.of_service);
     struct call *call = call_begin_checked(&first, request);
     if (call == NULL || !call_admit(call) || !call_take_key(call, request->idempotency_key)) return;
     if (route.method == &method_service_call) service_call_open(call, request->path, route.of_service);

@@ -31,6 +31,7 @@ static_assert((int)STEP_PREFIX_BYTES == GRPC_PREFIX_BYTES, "the responses of a s
 struct service_call_message {
     STAILQ_ENTRY(service_call_message) link;
     size_t request_bytes;
+    uint64_t came_ns;    /* by uv_hrtime(), because the loop's clock has only milliseconds */
     uint32_t work;       /* of a command that is ahead; else WORK_NONE */
     bool is_well_formed; /* false also before the check */
     uint8_t bytes[];
@@ -307,6 +308,7 @@ static bool service_call_resolve(struct service_call *service_call)
         return false;
     }
     if (method != NULL) service_call_set_method(service_call, method);
+    call->counts = method_counts_begin_call(call_api(call), method);
     int rc = method != NULL ? admission_check_method(call) : LOCKSTEP_EUNAVAILABLE;
     if (rc != 0) service_call_delay(service_call, &(struct reply){.error = rc});
     return rc == 0;
@@ -368,6 +370,8 @@ void service_calls_serve(struct api *api)
 static void service_call_drop_message(struct service_call *service_call)
 {
     struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
+    struct method_counts *counts = service_call->call->counts;
+    if (counts != NULL) histogram_add(&counts->durations, uv_hrtime() - message->came_ns, 1);
     STAILQ_REMOVE_HEAD(&service_call->messages, link);
     if (message->work != WORK_NONE) work_abandon(service_call_api(service_call), message->work);
     pool_give(&service_call->call->connection->budget, message);
@@ -558,6 +562,7 @@ static void service_call_message_came(struct call *call, const uint8_t *bytes, s
         return;
     }
     message->request_bytes = n;
+    message->came_ns = uv_hrtime();
     message->work = WORK_NONE;
     message->is_well_formed = false;
     memcpy(message->bytes, service_call->path, service_call->path_bytes + 1);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* metrics.c - the body of /metrics, in Prometheus' text format. Thread: loop.
- * Values have base units, and counters end in _total. Labels are limited by the number of members, by METRICS_MAX
- * and by struct application. */
+ * Values have base units, and counters end in _total. Labels are limited by the number of members, by METRICS_MAX,
+ * by API_COUNTED_METHODS_MAX and by struct application. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -94,7 +94,7 @@ static void node_metrics(struct api *api, struct buffer *to)
 }
 
 struct label {
-    char text[2 * TRANSPORT_NAME_BYTES_MAX];
+    char text[2 * LOCKSTEP_METHOD_PATH_BYTES_MAX + 2];
 };
 
 /* A label's value, escaped for Prometheus' text format: a quote in a name would make all metrics unreadable. */
@@ -103,7 +103,7 @@ static struct label label_of(const char *name)
     struct label ret = {0};
     for (size_t at = 0; *name != 0 && at + 2 < sizeof ret.text; name++) {
         if (*name == '"' || *name == '\\') ret.text[at++] = '\\';
-        ret.text[at++] = *name; /* printable: storage/configuration.c */
+        ret.text[at++] = *name; /* printable: storage/configuration.c, service_table.c */
     }
     return ret;
 }
@@ -405,15 +405,14 @@ static void histogram_lines(struct buffer *to, const char *name, const char *lab
     static const uint64_t limits_us[] = {50,    100,   250,    500,    1000,    2500,    5000,
                                          10000, 25000, 100000, 250000, 1000000, 2500000, 10000000};
     const char *comma = label[0] != 0 ? "," : "";
-    char braced[32] = "";
-    if (label[0] != 0) (void)snprintf(braced, sizeof braced, "{%s}", label);
+    const char *open = label[0] != 0 ? "{" : "", *close = label[0] != 0 ? "}" : "";
     for (size_t i = 0; i < sizeof limits_us / sizeof limits_us[0]; i++)
         buffer_print(to, "lockstep_%s_bucket{%s%sle=\"%g\"} %" PRIu64 "\n", name, label, comma,
                      (double)limits_us[i] / 1e6, histogram_up_to(durations, limits_us[i] * 1000));
     uint64_t count = histogram_up_to(durations, UINT64_MAX);
     buffer_print(to, "lockstep_%s_bucket{%s%sle=\"+Inf\"} %" PRIu64 "\n", name, label, comma, count);
-    buffer_print(to, "lockstep_%s_sum%s %.9f\n", name, braced, atomic_load(&durations->sum_s));
-    buffer_print(to, "lockstep_%s_count%s %" PRIu64 "\n", name, braced, count);
+    buffer_print(to, "lockstep_%s_sum%s%s%s %.9f\n", name, open, label, close, atomic_load(&durations->sum_s));
+    buffer_print(to, "lockstep_%s_count%s%s%s %" PRIu64 "\n", name, open, label, close, count);
 }
 
 static void histogram(struct buffer *to, const char *name, const char *help, const struct histogram *durations)
@@ -435,6 +434,46 @@ static void duration_metrics(const struct node_durations *durations, struct buff
     histogram(to, "journal_flush_seconds", "Time to write and flush a frame of the journal.", &durations->flush);
     histogram(to, "snapshot_seconds", "Time to write a snapshot.", &durations->snapshot);
     histogram(to, "query_seconds", "Time of a query in the machine's process.", &durations->query);
+}
+
+static void method_calls_line(struct buffer *to, const char *label, const struct method_counts *counts)
+{
+    buffer_print(to, "lockstep_method_calls_total{%s} %" PRIu64 "\n", label, counts->calls);
+}
+
+static void method_errors_lines(struct buffer *to, const char *label, const struct method_counts *counts)
+{
+    for (int status = GRPC_OK + 1; status <= GRPC_UNAUTHENTICATED; status++)
+        if (counts->ends[status] != 0)
+            buffer_print(to, "lockstep_method_errors_total{%s,code=\"%s\"} %" PRIu64 "\n", label,
+                         grpc_status_name(status), counts->ends[status]);
+}
+
+static void method_seconds_lines(struct buffer *to, const char *label, const struct method_counts *counts)
+{
+    histogram_lines(to, "method_seconds", label, &counts->durations);
+}
+
+/* Write the lines of one metric for each method that has been called. */
+static void method_metric(const struct api *api, struct buffer *to,
+                          void (*write)(struct buffer *to, const char *label, const struct method_counts *counts))
+{
+    for (size_t i = 0; i < API_COUNTED_METHODS_MAX; i++) {
+        char label[sizeof "method=\"\"" + sizeof(struct label)];
+        if (api->method_counts[i] == NULL) continue;
+        (void)snprintf(label, sizeof label, "method=\"%s\"", label_of(api->method_counts[i]->path).text);
+        write(to, label, api->method_counts[i]);
+    }
+}
+
+static void service_metrics(const struct api *api, struct buffer *to)
+{
+    metric_head(to, "counter", "method_calls_total", "Calls of a method of the machine's service that began here.");
+    method_metric(api, to, method_calls_line);
+    metric_head(to, "counter", "method_errors_total", "Such calls that ended with another status than OK.");
+    method_metric(api, to, method_errors_lines);
+    metric_head(to, "histogram", "method_seconds", "Time from a request's arrival until its answer is ready to send.");
+    method_metric(api, to, method_seconds_lines);
 }
 
 static void queue_metrics(const struct api *api, struct buffer *to)
@@ -502,5 +541,7 @@ void api_metrics_write(struct api *api, struct buffer *to)
     queue_metrics(api, to);
     disk_metrics(node_host_of(api->node), to);
     process_metrics(node_host_of(api->node), to);
-    application_metrics(&overview->application, to); /* last, because a support bundle truncates a long text */
+    /* These come last, because a support bundle truncates a long text. */
+    application_metrics(&overview->application, to);
+    service_metrics(api, to);
 }

@@ -44,6 +44,7 @@ enum {
     API_HTTP_IN_BYTES_MAX = 65536, /* input that waits */
     /* memory for decoding a message of a rarely used method */
     API_UNPACK_BYTES_MAX = 65536,
+    API_COUNTED_METHODS_MAX = 2 * LOCKSTEP_METHODS_MAX, /* of all versions of the machine since the node's start */
 };
 
 static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "those of all unary calls");
@@ -225,7 +226,8 @@ struct api {
     uint64_t code_ticket;
     struct arena unpack;
     struct api_counters counters;
-    struct node_status status; /* scratch memory, because the struct is large */
+    struct method_counts *method_counts[API_COUNTED_METHODS_MAX]; /* a hash table; NULL: the slot is free */
+    struct node_status status;                                    /* scratch memory, because the struct is large */
     uint8_t in[API_IN_BYTES];
     uint8_t out[API_OUT_BYTES];
     uint8_t decrypted[API_IN_BYTES + TLS_RECORD_BYTES];

@@ -253,6 +253,40 @@ TEST_LOOP(refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2) /* 
     ck_assert_str_eq(call->outcome, "refused");
 }
 
+static void expect_metric(const char *line)
+{
+    const char *text = rig_http(&rig, "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n", NULL);
+    ck_assert_msg(strstr(text, line) != NULL, "no line %s", line);
+    ck_assert_ptr_null(strstr(text, "Unserved"));
+}
+
+TEST(each_method_has_its_calls_errors_and_latency_also_across_an_upgrade)
+{
+    char why[256];
+    start(0, COUNTER "Unserved", false);
+    start(1, COUNTER "Add", false);
+    free(service);
+    ck_assert_int_eq(service_table_make(lockstep_machine.service, &service, why, sizeof why), 0);
+    rig.node.service = service;
+    rig_wait(&rig, 1100);
+    fake_answer(&rig.node, 1, 0);
+    start(2, COUNTER "Add", false);
+    fake_reply(&rig.node, rig_reply(GRPC_NOT_FOUND, word_of("no")));
+    struct client_call *stream = start(3, COUNTER "AddEach", true);
+    ck_assert_int_eq(grpc_client_message(stream->call, (const uint8_t *)"xy", 2), 0);
+    rig.node.auto_answer = true;
+    RIG_RUN_UNTIL(&rig, stream->messages == 2);
+    grpc_client_cancel(stream->call);
+    rig_settle(&rig);
+    expect_metric("\nlockstep_method_calls_total{method=\"" COUNTER "Add\"} 2\n");
+    expect_metric("\nlockstep_method_errors_total{method=\"" COUNTER "Add\",code=\"NOT_FOUND\"} 1\n");
+    expect_metric("\nlockstep_method_seconds_bucket{method=\"" COUNTER "Add\",le=\"1\"} 1\n");
+    expect_metric("\nlockstep_method_seconds_count{method=\"" COUNTER "Add\"} 2\n");
+    expect_metric("\nlockstep_method_calls_total{method=\"" COUNTER "AddEach\"} 1\n");
+    expect_metric("\nlockstep_method_errors_total{method=\"" COUNTER "AddEach\",code=\"CANCELLED\"} 1\n");
+    expect_metric("\nlockstep_method_seconds_count{method=\"" COUNTER "AddEach\"} 2\n");
+}
+
 TEST_LOOP(client_cannot_write_a_call_itself_nor_any_other_kind_without_a_method, 0, 3)
 {
     static const enum rpc rpcs[] = {RPC_QUERY, RPC_PROPOSE, RPC_PROPOSE_STREAM};
