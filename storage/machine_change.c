@@ -52,6 +52,7 @@ const char *machine_call_text(unsigned call)
         [CALL_HASH] = "hash()",
         [CALL_SNAPSHOT] = "a snapshot call",
         [CALL_TICK] = "a timer's tick",
+        [CALL_REPORT] = "report()",
     };
     static_assert(sizeof texts / sizeof texts[0] == CALL_KINDS, "every call needs a text");
     return texts[call < CALL_KINDS ? call : CALL_NONE];

@@ -57,6 +57,7 @@ enum machine_call {
     CALL_HASH,
     CALL_SNAPSHOT,
     CALL_TICK, /* CALL_APPLY for a tick; only in texts and in the record of a skip */
+    CALL_REPORT,
     CALL_KINDS,
 };
 

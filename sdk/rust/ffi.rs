@@ -122,6 +122,7 @@ pub struct lockstep_managed {
     pub convert: Option<unsafe extern "C" fn(*mut lockstep_state, *const c_char) -> c_int>,
     pub service: Option<&'static lockstep_service>,
     pub invariant: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
+    pub report: Option<unsafe extern "C" fn(*mut lockstep_state)>,
 }
 
 #[repr(C)]

@@ -158,6 +158,13 @@ impl View {
     fn host(&self) -> &ffi::lockstep_host {
         unsafe { &*(*self.raw).host }
     }
+
+    /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A refusal does not undo this.
+    /// Both texts have up to 31 of `a-z A-Z 0-9 _`, and `kind` may be empty.
+    pub fn metric(&self, name: &str, kind: &str, value: u64) {
+        let host = self.host();
+        unsafe { (host.metric)(host.context, c_text(name).as_ptr(), c_text(kind).as_ptr(), value) }
+    }
 }
 
 /// A [`View`] that can also change the map, set timers and ask for jobs.
@@ -214,13 +221,6 @@ impl State {
     /// The number of the command or tick in the log, from 1, without gaps. It is 0 in `init` and `convert`.
     pub fn position(&self) -> u64 {
         self.command().position
-    }
-
-    /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A refusal does not undo this.
-    /// Both texts have up to 31 of `a-z A-Z 0-9 _`, and `kind` may be empty.
-    pub fn metric(&self, name: &str, kind: &str, value: u64) {
-        let host = self.host();
-        unsafe { (host.metric)(host.context, c_text(name).as_ptr(), c_text(kind).as_ptr(), value) }
     }
 }
 
@@ -313,6 +313,8 @@ pub struct Machine {
     pub service: Option<Service>,
     /// Refuse a state that no command may leave. No node makes this call, so the call may visit every key.
     pub invariant: Option<fn(&View) -> Result>,
+    /// Set figures of the state with [`View::metric`]. Each node makes this call after its start, and soon after a change.
+    pub report: Option<fn(&View)>,
 }
 
 /// Export a machine. Write this once, outside any function.

@@ -26,6 +26,7 @@ pub const EMPTY: Machine = Machine {
     convert: None,
     service: None,
     invariant: None,
+    report: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -64,6 +65,7 @@ unsafe extern "C" fn load<D: Definition>(_: *const c_void, ret: *mut c_void, why
         convert: machine.convert.and(Some(convert::<D>)),
         service: machine.service.map(service_table::<D>),
         invariant: machine.invariant.and(Some(invariant::<D>)),
+        report: machine.report.and(Some(report::<D>)),
     };
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
 }
@@ -115,6 +117,10 @@ unsafe extern "C" fn convert<D: Definition>(raw: *mut lockstep_state, from_versi
 
 unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int {
     call(raw, |state| D::MACHINE.invariant.unwrap()(state))
+}
+
+unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
+    call(raw, |state| Ok(D::MACHINE.report.unwrap()(state)));
 }
 
 unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {

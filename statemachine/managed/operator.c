@@ -103,7 +103,7 @@ int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, s
 /* MS10: a snapshot does not hold refused_bytes, so the other two margins follow from the state alone. */
 void managed_report(void *machine, struct application *ret)
 {
-    const struct managed *managed = machine;
+    struct managed *managed = machine;
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
     uint64_t keys = tree_totals(managed->call.tree)->count;
     uint64_t average_bytes = bytes / MAX(keys + tree_totals(managed->call.rows)->count, 1);
@@ -117,4 +117,7 @@ void managed_report(void *machine, struct application *ret)
         .margin_bytes = MAX(managed->refused_bytes, MAX(average_bytes, quota_bytes / 100)),
     };
     queues_report(&managed->background, ret);
+    if (managed->definition->report == NULL) return;
+    managed->definition->report(managed_call_begin(&managed->call, NULL, false));
+    (void)managed_call_end(&managed->call, 0, NULL);
 }

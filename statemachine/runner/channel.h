@@ -66,6 +66,7 @@ struct runner_setup {
     bool keeps_events;      /* otherwise `events` stays empty */
     bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
+    bool without_report;    /* X8: the application has no figures */
     bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* MS7 */

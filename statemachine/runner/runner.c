@@ -802,7 +802,9 @@ static void runner_describe_application(struct runner *runner)
     uint64_t began_ns = runner_clock_ns(runner);
     to->size = sizeof *to;
     to->totals = (struct application_totals){0};
-    if (runner->runtime->report != NULL) runner->runtime->report(runner->machine, to);
+    runner_enter(runner, CALL_REPORT);
+    if (runner->runtime->report != NULL && !runner->setup.without_report) runner->runtime->report(runner->machine, to);
+    runner_enter(runner, CALL_NONE);
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
     runner->board->application_step = APPLICATION_READY;

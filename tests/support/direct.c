@@ -32,6 +32,11 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     direct->reply[count] = 0;
 }
 
+static void direct_metric(void *context, const char *name, const char *type, uint64_t value)
+{
+    (void)context, (void)name, (void)type, (void)value;
+}
+
 static void log_line(void *context, const char *line)
 {
     static _Atomic uint64_t count; /* a fuzzer causes lines without end */
@@ -59,6 +64,7 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
                                           .abi = LOCKSTEP_MACHINE_ABI,
                                           .context = direct,
                                           .log = log_line,
+                                          .metric = direct_metric,
                                           .progress = direct_progress,
                                           .cluster_id = direct_cluster_id,
                                           .definition = table->definition,

@@ -4,8 +4,11 @@
  *   fail, deny return -1 and 1, without a reason
  *   bomb       sets a timer whose call returns -1, and a later timer that stores the key "later"
  *   timer      sets a timer whose call is refused until the key "repaired" exists
+ *   unlucky    makes report() crash
  *   never      sets a timer that never fires
  *   job ...    asks the queue `chores` for a job, whose answer becomes the value of the command's key. "boom" returns -1 */
+#include <stdlib.h>
+
 #include "lockstep/state.h"
 
 static int careless_apply(struct lockstep_state *state, struct lockstep_bytes command)
@@ -43,6 +46,11 @@ static int careless_on_answer(struct lockstep_state *state, const struct lockste
     return strcmp(lockstep_string(state, answer), "boom") == 0 ? -1 : 0;
 }
 
+static void careless_report(struct lockstep_state *state)
+{
+    if (lockstep_get(state, lockstep_text("unlucky"), NULL)) abort();
+}
+
 #ifdef CONVERTS /* the condition under which convert() changes the map */
 static int careless_convert(struct lockstep_state *state, const char *from)
 {
@@ -62,4 +70,4 @@ static int careless_convert(struct lockstep_state *state, const char *from)
 #endif
 
 LOCKSTEP_MANAGED("careless", VERSION, .apply = careless_apply, .on_timer = HAS_TIMERS ? careless_on_timer : NULL,
-                 .on_answer = careless_on_answer, .convert = careless_convert);
+                 .on_answer = careless_on_answer, .convert = careless_convert, .report = careless_report);

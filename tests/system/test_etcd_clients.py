@@ -109,6 +109,21 @@ class Etcdctl(Case):
         self.connect(cluster)
         self.check_all("http")
 
+    def test_the_metrics_have_the_figures_of_the_store_also_after_a_restart(self):
+        def wait_for_figures():
+            lines = [f"lockstep_app_etcd_{figure}" for figure in ("revision 4", "compacted_revision 3", "keys 2", "leases 1")]
+            until(lambda: set(lines) <= set(node.get("/metrics")[1].splitlines()), SECONDS, f"{lines}")
+            self.assertGreater(node.metric("app_etcd_history_bytes"), 0)
+        self.connect(self.cluster(nodes=1, machine="etcd-api").start())
+        node = self.nodes.ready()
+        for words in ("put a 1", "put b 1", "put b 2", "compact 3", "lease grant 600"):
+            self.etcdctl(*words.split())
+        wait_for_figures()
+        node.terminate()
+        node.start()
+        self.nodes.ready()
+        wait_for_figures()
+
     def test_the_same_works_with_a_certificate_that_has_the_permissions(self):
         cluster = self.cluster(machine="etcd-api", tls=True)
         writer, reader = cluster.grant("writer", ["read", "write"]), cluster.grant("reader", ["read"])

@@ -129,6 +129,15 @@ class Mistakes(ManagedCase):
         self.assertEqual(self.json("machine", "upgrade", self.careless("second", from_1, '-DVERSION="2"'))["map"], "converted")
         self.assertEqual(self.lockstep("state", "list"), "a value\nconverted 1\n")
 
+    def test_a_crash_in_report_costs_only_the_figures(self):  # X8
+        node = self.start_careless()
+        self.nodes.machine_may_fail = True
+        node.write(b"unlucky")
+        self.see("machine_degraded warn")
+        self.assertIn("failed twice in report()", self.lockstep("status"))
+        self.assertEqual(node.write(b"a").code, 0)
+        self.see_metrics(machine_faults_total=2)
+
     def test_a_forgotten_on_timer_is_named_by_an_upgrade_and_by_the_kit(self):
         self.start_careless().write(b"never")
         without = self.careless("without", "-DHAS_TIMERS=0")

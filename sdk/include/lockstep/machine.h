@@ -168,7 +168,7 @@ struct lockstep_host {
     const void *definition;
     /* Set a number that this node's /metrics shows as lockstep_app_NAME{type="TYPE"}. A name that ends in
      * _total is a counter. name and type have up to 31 of a-z A-Z 0-9 _; type may be "". The first 256 pairs are shown.
-     * Call this only from open(), apply() and restore(). */
+     * Call this only from open(), apply() and restore(), and from report() of a managed machine. */
     void (*metric)(void *context, const char *name, const char *type, uint64_t value);
     /* Both are fixed when the cluster is bootstrapped, are
      * the same on every replica, and outlive upgrades, `backup restore` and `recover`.

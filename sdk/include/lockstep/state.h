@@ -142,6 +142,9 @@ struct lockstep_managed {
     /* Check what must be true after every command, such as "all balances add up to zero"; otherwise return lockstep_reject().
      * The call may only read. No node makes it, so it may visit every key. */
     int (*invariant)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
+    /* Set figures of the state for /metrics, with state->host->metric(). Each node makes this call after its start, and soon after
+     * the state has changed. The call may only read, and commands wait meanwhile. */
+    void (*report)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query = bank_query); */

@@ -70,7 +70,7 @@ struct node_children {
     _Atomic int jobs[CHILDREN_MAX]; /* enum child_job; the loop begins a job, NODE_MACHINE ends it */
     /* X8: the faults of one version in calls that the node can do without. */
     struct version_id faulty;
-    unsigned hash_faults, snapshot_faults;
+    unsigned hash_faults, snapshot_faults, report_faults;
     bool snapshot_lacked_memory; /* X3: and no snapshot was written since */
 };
 
@@ -208,7 +208,8 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
         apply->env.backtrace_log(apply->env.context, apply->options.data_directory, &child->backtrace);
     child_end(apply, child, fault, details);
     if (child->plan.is_dry_run) return;
-    if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
+    if (!version_same(&all->faulty, &child->version.id))
+        all->hash_faults = all->snapshot_faults = all->report_faults = 0;
     all->faulty = child->version.id;
     /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole.
      * The board does not tell that call from snapshot_begin(), but only the latter needs memory. */
@@ -216,6 +217,7 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
                              !child->status.spools && child->memory_fault != MEMORY_FAULT_FULL;
     if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
     all->hash_faults += fault.call == CALL_HASH;
+    all->report_faults += fault.call == CALL_REPORT;
     all->snapshot_faults += fault.call == CALL_SNAPSHOT;
     all->snapshot_lacked_memory |= fault.call == CALL_SNAPSHOT && child->memory_fault != MEMORY_FAULT_NONE;
 }
@@ -232,21 +234,20 @@ bool child_is_blamed(const struct child *child)
     return cause != CAUSE_NONE && cause != CAUSE_PROCESS && cause != CAUSE_FILE && cause != CAUSE_OUTDATED;
 }
 
+/* X8: whether the child goes on without the call that has had so many faults. */
+static bool child_does_without(const struct apply *apply, const struct child *child, unsigned faults)
+{
+    return faults >= FAULTS_TO_GIVE_UP && version_same(&apply->children->faulty, &child->version.id);
+}
+
 bool node_child_fails_snapshots(const struct apply *apply, const struct child *child)
 {
-    return apply->children->snapshot_faults >= FAULTS_TO_GIVE_UP &&
-           version_same(&apply->children->faulty, &child->version.id);
+    return child_does_without(apply, child, apply->children->snapshot_faults);
 }
 
 bool node_child_writes_slowly(const struct apply *apply, const struct child *child)
 {
     return child->writer_stuck_ns >= apply->options.call_timeout_ns;
-}
-
-static bool child_fails_hash(const struct apply *apply, const struct child *child)
-{
-    return apply->children->hash_faults >= FAULTS_TO_GIVE_UP &&
-           version_same(&apply->children->faulty, &child->version.id);
 }
 
 /* End the runner's pause for the snapshot of this entry. Returns whether the runner was paused until now. */
@@ -541,7 +542,8 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .suspects_last = child->plan.suspects_last,
         .replay_goal = node_replay_goal(apply),
         .keeps_events = !child->plan.is_dry_run,
-        .without_hash = child_fails_hash(apply, child),
+        .without_hash = child_does_without(apply, child, apply->children->hash_faults),
+        .without_report = child_does_without(apply, child, apply->children->report_faults),
         .is_dry_run = child->plan.is_dry_run,
         .tries_upgrade = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
     };
@@ -772,7 +774,11 @@ static void children_status(const struct apply *apply, struct node_status *ret)
 {
     const struct child *child = apply->machine->child;
     if (child == NULL) return;
-    if (child_fails_hash(apply, child))
+    if (child_does_without(apply, child, apply->children->report_faults))
+        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
+                  "the machine has failed twice in report(), so the figures of its state are missing; upgrade to a "
+                  "fixed machine");
+    if (child_does_without(apply, child, apply->children->hash_faults))
         node_warn(
             ret, PROBLEM_MACHINE_DEGRADED,
             "the machine has failed twice in hash(), so only its replies are compared; upgrade to a fixed machine");

@@ -147,8 +147,9 @@ static void machine_count_fault(struct apply *apply, const struct child *child)
 {
     struct node_machine *m = apply->machine;
     struct log_point at = machine_fault_point(child);
-    /* X8: the next start does without hashes or snapshots, unless a successor needs the snapshot. */
-    bool is_optional = child->fault.call == CALL_HASH || (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
+    /* X8: the next start does without hashes, figures or snapshots, unless a successor needs the snapshot. */
+    bool is_optional = child->fault.call == CALL_HASH || child->fault.call == CALL_REPORT ||
+                       (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
     /* A new version may have failed to start at this very command. That fault does not count against the command. */
     bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
     if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_halt_at(apply, child, at);

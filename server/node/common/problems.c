@@ -230,9 +230,10 @@ const struct problem_kind problem_kinds[] = {
             .code = "machine_degraded",
             .level = LEVEL_WARN,
             .cell = "machine degraded",
-            .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
+            .sentence = "The machine of NODE runs without its hash, its snapshots, its timers or its figures.",
             .advice = "Upgrade to a fixed machine.",
-            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer, or its snapshot is late or "
+            .meaning = "The machine has failed in hash(), in report(), in a snapshot call or at a timer, or its "
+                       "snapshot is late or "
                        "cannot be restored.",
             .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
                          "the log grows, and timers pause for up to a minute.",

@@ -303,6 +303,7 @@ static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
     return etcd->before.quota_bytes / 4;
 }
 int etcd_init(struct lockstep_state *state);
+void etcd_report(struct lockstep_state *state);
 int etcd_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes);
 
 /* --- range.c, kv.c: the operations that a Txn shares with their methods --- */

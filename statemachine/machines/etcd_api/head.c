@@ -194,3 +194,23 @@ int etcd_on_timer(struct lockstep_state *state, struct lockstep_bytes name, stru
     etcd_end(&etcd);
     return 0;
 }
+
+/* --- metrics --- */
+
+static uint64_t etcd_table_count(struct lockstep_state *state, enum etcd_table table)
+{
+    struct etcd_key key;
+    return lockstep_count(state, &(struct lockstep_range){.prefix = etcd_key_begin(&key, table)});
+}
+
+void etcd_report(struct lockstep_state *state)
+{
+    const struct lockstep_host *host = state->host;
+    struct etcd_head head;
+    (void)etcd_head_read(state, &head);
+    host->metric(host->context, "etcd_revision", "", (uint64_t)head.revision);
+    host->metric(host->context, "etcd_compacted_revision", "", (uint64_t)MAX(head.compacted, 0));
+    host->metric(host->context, "etcd_keys", "", etcd_table_count(state, ETCD_KEYS));
+    host->metric(host->context, "etcd_leases", "", etcd_table_count(state, ETCD_LEASES));
+    host->metric(host->context, "etcd_history_bytes", "", head.history_bytes);
+}

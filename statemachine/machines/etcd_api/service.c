@@ -17,4 +17,5 @@ static const struct lockstep_method methods[] = {ETCD_METHODS(ETCD_METHOD)};
 
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, etcd_descriptors);
 
-LOCKSTEP_MANAGED("etcd-api", "1", .on_timer = etcd_on_timer, .init = etcd_init, .service = &service);
+LOCKSTEP_MANAGED("etcd-api", "1", .on_timer = etcd_on_timer, .init = etcd_init, .report = etcd_report,
+                 .service = &service);
