@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_table.c - see service_table.h.
- * The encoding: a struct encoded_table, a struct encoded_method for each method, and the descriptors. */
+ * The encoding: a struct encoded_table, a struct encoded_method for each method, the rows of struct service_unserved, and the
+ * descriptors. */
 #include "statemachine/runner/service_table.h"
 
 #include <assert.h>
@@ -13,7 +14,8 @@
 #include "proto/descriptors.h"
 
 struct encoded_table {
-    uint32_t method_count, descriptors_bytes;
+    uint16_t method_count, unserved_count;
+    uint32_t descriptors_bytes;
 };
 
 struct encoded_method {
@@ -23,11 +25,12 @@ struct encoded_method {
 
 static size_t service_encoded_bytes(struct encoded_table head)
 {
-    return sizeof head + (size_t)head.method_count * sizeof(struct encoded_method) + head.descriptors_bytes;
+    return sizeof head + (size_t)head.method_count * sizeof(struct encoded_method) +
+           head.unserved_count * sizeof(struct service_unserved) + head.descriptors_bytes;
 }
 
 static_assert(sizeof(struct encoded_table) + LOCKSTEP_METHODS_MAX * sizeof(struct encoded_method) +
-                      LOCKSTEP_DESCRIPTORS_BYTES_MAX <=
+                      LOCKSTEP_UNSERVED_MAX * sizeof(struct service_unserved) + LOCKSTEP_DESCRIPTORS_BYTES_MAX <=
                   SERVICE_TABLE_BYTES_MAX,
               "the largest table fits");
 
@@ -45,7 +48,8 @@ static bool service_put_text(char *to, size_t capacity, const char *text)
 
 static int service_check_sizes(const struct lockstep_service *service, char *why, size_t why_capacity)
 {
-    if (service->size < sizeof *service) return SERVICE_FAIL("its service has a wrong size; use LOCKSTEP_SERVICE");
+    if (service->size < offsetof(struct lockstep_service, unserved))
+        return SERVICE_FAIL("its service has a wrong size; use LOCKSTEP_SERVICE");
     if (service->methods == NULL || service->method_count < 1 || service->method_count > LOCKSTEP_METHODS_MAX)
         return SERVICE_FAIL("its service must have 1 to %d methods", LOCKSTEP_METHODS_MAX);
     if (service->descriptors.at == NULL || service->descriptors.count > LOCKSTEP_DESCRIPTORS_BYTES_MAX)
@@ -53,10 +57,29 @@ static int service_check_sizes(const struct lockstep_service *service, char *why
     return 0;
 }
 
+/* Write the rows of `unserved`, which older files lack, and count them. */
+static int service_encode_unserved(const struct lockstep_service *service, uint8_t *to, uint16_t *count, char *why,
+                                   size_t why_capacity)
+{
+    const struct lockstep_unserved *from = service->size >= sizeof *service ? service->unserved : NULL;
+    for (; from != NULL && from->prefixes != NULL; from++) {
+        struct service_unserved row = {"", ""};
+        if (*count == LOCKSTEP_UNSERVED_MAX ||
+            !service_put_text(row.prefixes, sizeof row.prefixes - 1, from->prefixes) ||
+            !service_put_text(row.advice, sizeof row.advice - 1, from->advice))
+            return SERVICE_FAIL("its service may have %d rows in `unserved`, with texts of at most %zu bytes",
+                                LOCKSTEP_UNSERVED_MAX, sizeof row.advice - 1);
+        memcpy(to + (*count)++ * sizeof row, &row, sizeof row);
+    }
+    return 0;
+}
+
 size_t service_table_encode(const struct lockstep_service *service, uint8_t *to, char *why, size_t why_capacity)
 {
     if (service_check_sizes(service, why, why_capacity) != 0) return 0;
-    const struct encoded_table head = {service->method_count, (uint32_t)service->descriptors.count};
+    struct encoded_table head = {(uint16_t)service->method_count, 0, (uint32_t)service->descriptors.count};
+    uint8_t *const unserved = to + sizeof head + head.method_count * sizeof(struct encoded_method);
+    if (service_encode_unserved(service, unserved, &head.unserved_count, why, why_capacity) != 0) return 0;
     memcpy(to, &head, sizeof head);
     to += sizeof head;
     for (uint32_t i = 0; i < head.method_count; i++, to += sizeof(struct encoded_method)) {
@@ -70,7 +93,7 @@ size_t service_table_encode(const struct lockstep_service *service, uint8_t *to,
         }
         memcpy(to, &row, sizeof row);
     }
-    memcpy(to, service->descriptors.at, head.descriptors_bytes);
+    memcpy(to + head.unserved_count * sizeof(struct service_unserved), service->descriptors.at, head.descriptors_bytes);
     return service_encoded_bytes(head);
 }
 
@@ -99,6 +122,17 @@ const struct service_method *service_table_find(const struct service_table *tabl
         const struct service_method *method = &table->methods[i];
         if (method->path_bytes == path.count && memcmp(method->path, path.at, path.count) == 0) return method;
         if (is_http && service_list_has(method->http_paths, path)) return method;
+    }
+    return NULL;
+}
+
+const char *service_table_find_advice(const struct service_table *table, struct lockstep_bytes path)
+{
+    for (size_t i = 0; table != NULL && i < LOCKSTEP_UNSERVED_MAX; i++) {
+        const char *list = table->unserved[i].prefixes;
+        for (struct lockstep_bytes prefix; service_next_path(&list, &prefix);)
+            if (prefix.count <= path.count && memcmp(prefix.at, path.at, prefix.count) == 0)
+                return table->unserved[i].advice;
     }
     return NULL;
 }
@@ -254,16 +288,28 @@ static struct service_table *service_table_allocate(struct encoded_table head, c
     return table;
 }
 
+static void service_read_unserved(const uint8_t *encoded, struct service_unserved *ret)
+{
+    struct service_unserved row;
+    memcpy(&row, encoded, sizeof row);
+    text_printable(ret->prefixes, sizeof ret->prefixes, row.prefixes, strnlen(row.prefixes, sizeof row.prefixes));
+    text_printable(ret->advice, sizeof ret->advice, row.advice, strnlen(row.advice, sizeof row.advice));
+}
+
 int service_table_read(const uint8_t *bytes, size_t count, struct service_table **ret, char *why, size_t why_capacity)
 {
-    struct encoded_table head = {0, 0};
+    struct encoded_table head = {0, 0, 0};
     if (count >= sizeof head) memcpy(&head, bytes, sizeof head);
     if (head.method_count == 0 || head.method_count > LOCKSTEP_METHODS_MAX ||
-        head.descriptors_bytes > LOCKSTEP_DESCRIPTORS_BYTES_MAX || service_encoded_bytes(head) != count)
+        head.unserved_count > LOCKSTEP_UNSERVED_MAX || head.descriptors_bytes > LOCKSTEP_DESCRIPTORS_BYTES_MAX ||
+        service_encoded_bytes(head) != count)
         return SERVICE_FAIL("the table of its service is corrupt; look for wild writes with `lockstep machine test`");
     struct service_table *table = service_table_allocate(head, bytes + count - head.descriptors_bytes);
     if (table == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "no memory for its service; free some");
     table->hash = XXH3_64bits(bytes, count);
+    const uint8_t *unserved = bytes + sizeof head + head.method_count * sizeof(struct encoded_method);
+    for (size_t i = 0; i < head.unserved_count; i++)
+        service_read_unserved(unserved + i * sizeof *table->unserved, &table->unserved[i]);
     int rc = 0;
     for (size_t i = 0; rc == 0 && i < head.method_count; i++)
         rc = service_add(table, bytes + sizeof head + i * sizeof(struct encoded_method), why, why_capacity);

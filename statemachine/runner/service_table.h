@@ -29,11 +29,16 @@ struct service_method {
     struct validator request_validator;
 };
 
+struct service_unserved {
+    char prefixes[256], advice[256];
+};
+
 /* One allocation, which free() releases. */
 struct service_table {
     uint64_t hash; /* of the encoded bytes: equal for equal tables */
     struct lockstep_bytes descriptors;
     struct validator validator;
+    struct service_unserved unserved[LOCKSTEP_UNSERVED_MAX]; /* unused rows have no prefixes */
     size_t method_count;
     struct service_method methods[]; /* in the machine's order */
 };
@@ -51,6 +56,8 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
  * is_http  the path may also be one of a method's http_paths */
 const struct service_method *service_table_find(const struct service_table *table, struct lockstep_bytes path,
                                                 bool is_http);
+/* The machine's advice for a path that is no method's; NULL = there is none, or `table` is NULL. */
+const char *service_table_find_advice(const struct service_table *table, struct lockstep_bytes path);
 /* The fields of google.api.HttpRule that have a path. */
 enum service_verb { VERB_ANY, VERB_GET = 2, VERB_PUT, VERB_POST, VERB_DELETE, VERB_PATCH };
 /* The method of HTTP for which the method's rule has exactly this path; VERB_ANY = there is none, or `method` is NULL. */

@@ -95,6 +95,14 @@ class Etcdctl(Case):
                          {node.client_endpoint: (ids[node.name], ids[leader.name]) for node in self.nodes.nodes})
         self.assertEqual(self.etcdctl("endpoint", "health", "--cluster").count(" is healthy"), 3)
 
+    def check_unserved(self):
+        for words, advice in (("user list", "lockstep cert client"), ("member remove 1", "lockstep member")):
+            self.assertRegex(self.etcdctl(*words.split(), code=1), f"code = Unimplemented desc = etcd-api: .*{advice}")
+        self.assertEqual(self.etcdctl("--user", "ann:secret", "put", "a", "b")[:3], "OK\n")
+        node = self.nodes.nodes[0]
+        self.assertRegex(str(node.get("/v2/keys")), "404.*only the v3 API")
+        self.assertRegex(str(node.get("/v3/auth/status")), '200.*},"authRevision":"1"}')
+
     def check_all(self, scheme):
         self.check_keys()
         self.check_leases()
@@ -108,6 +116,7 @@ class Etcdctl(Case):
         cluster.ready()
         self.connect(cluster)
         self.check_all("http")
+        self.check_unserved()
 
     def test_the_metrics_have_the_figures_of_the_store_also_after_a_restart(self):
         def wait_for_figures():

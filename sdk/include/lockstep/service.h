@@ -32,6 +32,7 @@ extern "C" {
 enum {
     LOCKSTEP_METHODS_MAX = 256,
     LOCKSTEP_METHOD_PATH_BYTES_MAX = 128,
+    LOCKSTEP_UNSERVED_MAX = 16,
     LOCKSTEP_DESCRIPTORS_BYTES_MAX = 1 << 20,
     LOCKSTEP_CURSOR_BYTES_MAX = 1 << 20,
     LOCKSTEP_STEP_BYTES_MAX = 256 << 20 /* of all responses of a step */
@@ -80,19 +81,28 @@ struct lockstep_method {
     const char *http_paths LOCKSTEP_OPTIONAL; /* further paths for JSON, separated by spaces; may be NULL */
 };
 
+/* Calls that the machine does not serve, although its clients know them. They end with UNIMPLEMENTED and the advice.
+ * Each text has at most 255 bytes. */
+struct lockstep_unserved {
+    const char
+        *prefixes;      /* of paths for gRPC or JSON, separated by spaces. A method's own path is served all the same */
+    const char *advice; /* what to use instead */
+};
+
 struct lockstep_service {
     uint32_t size, method_count;
     const struct lockstep_method *methods;
     struct lockstep_bytes descriptors; /* the file that protoc --include_imports --descriptor_set_out writes */
+    const struct lockstep_unserved *unserved LOCKSTEP_OPTIONAL; /* ends with a row of NULLs; may be NULL */
 };
 
-/* The service with these two arrays: static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors); */
-#define LOCKSTEP_SERVICE(its_methods, its_descriptors)                                                                 \
+/* The service with these two arrays: static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
+ * Further members may follow, such as `.unserved = unserved`. */
+#define LOCKSTEP_SERVICE(its_methods, ...) LOCKSTEP_SERVICE_OF(its_methods, __VA_ARGS__, )
+#define LOCKSTEP_SERVICE_OF(its_methods, its_descriptors, ...)                                                         \
     {                                                                                                                  \
-        sizeof(struct lockstep_service), sizeof(its_methods) / sizeof *(its_methods), (its_methods),                   \
-        {                                                                                                              \
-            (its_descriptors), sizeof(its_descriptors)                                                                 \
-        }                                                                                                              \
+        .size = sizeof(struct lockstep_service), .method_count = sizeof(its_methods) / sizeof *(its_methods),          \
+        .methods = (its_methods), .descriptors = {(its_descriptors), sizeof(its_descriptors)}, __VA_ARGS__             \
     }
 
 /* One step of a query. Valid until serve() or the handler returns. The bytes have no alignment, and the functions copy

@@ -182,7 +182,8 @@ struct call *work_conclude(struct api *api, uint64_t work);
 
 /* errors.c */
 extern const struct grpc_pair call_not_appended, call_repeated;
-#define CALL_NO_SUCH_METHOD "there is no such method"
+/* The text for a path that no method has: the machine's advice, if it has one. */
+const char *call_unserved_text(const struct api *api, struct grpc_text path);
 /* Comes before the reason of a refusal that was kept for an idempotency key. */
 #define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
 /* End the call with an error of the node: status, message and trailers follow from the error.

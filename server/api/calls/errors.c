@@ -254,3 +254,10 @@ void call_fail_key(struct call *call)
                      "send one idempotency-key of 1 to 128 bytes, and none with a stream of commands or with a session",
                      &call_not_appended, 1);
 }
+
+const char *call_unserved_text(const struct api *api, struct grpc_text path)
+{
+    const char *advice =
+        service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes});
+    return advice != NULL ? advice : "there is no such method";
+}

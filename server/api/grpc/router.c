@@ -107,7 +107,7 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
     struct connection *connection = first->connection;
     struct call *call = NULL;
     if (first->method == NULL) {
-        call_refuse(first, GRPC_UNIMPLEMENTED, CALL_NO_SUCH_METHOD, false);
+        call_refuse(first, GRPC_UNIMPLEMENTED, call_unserved_text(connection->api, request->path), false);
     } else if (request_is_for_others(connection->api, request)) {
         call_refuse(first, GRPC_UNAVAILABLE,
                     "this node is starting, or is no member of the shard that the map names here; after a "

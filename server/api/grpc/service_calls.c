@@ -302,9 +302,9 @@ static bool service_call_resolve(struct service_call *service_call)
 {
     struct call *call = service_call->call;
     const struct service_method *method;
-    if (!service_call_find(service_call_api(service_call),
-                           (struct grpc_text){service_call->path, service_call->path_bytes}, &method)) {
-        call_finish_with(call, GRPC_UNIMPLEMENTED, CALL_NO_SUCH_METHOD, &call_not_appended, 1);
+    const struct grpc_text path = {service_call->path, service_call->path_bytes};
+    if (!service_call_find(call_api(call), path, &method)) {
+        call_finish_with(call, GRPC_UNIMPLEMENTED, call_unserved_text(call_api(call), path), &call_not_appended, 1);
         return false;
     }
     if (method != NULL) service_call_set_method(service_call, method);

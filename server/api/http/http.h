@@ -30,6 +30,7 @@ struct http_call_target {
         HTTP_CALL_PROPOSE,
         HTTP_CALL_QUERY,
         HTTP_CALL_ENTITIES,
+        HTTP_CALL_UNSERVED, /* the machine has an advice for the path */
         HTTP_CALL_UNKNOWN,
         HTTP_CALL_TOO_EARLY
     } kind;

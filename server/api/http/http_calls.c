@@ -452,6 +452,10 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
                        "this node's machine is not ready, so its paths are not known yet; try again", true);
     } else if (target->kind == HTTP_CALL_ENTITIES) {
         entity_call_begin(http_call, request);
+    } else if (target->kind == HTTP_CALL_UNSERVED) {
+        http_call_refuse(
+            http_call, 404, GRPC_UNIMPLEMENTED,
+            call_unserved_text(http_call->connection->api, (struct grpc_text){request->path, request->path_bytes}));
     } else if (target->kind == HTTP_CALL_UNKNOWN) {
         http_call_refuse(http_call, 404, GRPC_UNIMPLEMENTED, "no method has this path; write /PACKAGE.SERVICE/METHOD");
     } else if (!takes[request->method]) {
@@ -486,6 +490,8 @@ struct http_call_target http_call_target_of(const struct api *api, const struct 
     bool is_early = request->method == HTTP1_POST ? service_call_find(api, path, &method)
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
     if (is_early) return (struct http_call_target){HTTP_CALL_TOO_EARLY, NULL};
+    if (service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}) != NULL)
+        return (struct http_call_target){HTTP_CALL_UNSERVED, NULL};
     return (struct http_call_target){resource_has_path(request) ? HTTP_CALL_ENTITIES : HTTP_CALL_UNKNOWN, NULL};
 }
 

@@ -95,6 +95,7 @@ enum etcd_error {
     ETCD_LEASE_NOT_FOUND,
     ETCD_LEASE_EXISTS,
     ETCD_TTL_TOO_LARGE,
+    ETCD_AUTH_NOT_ENABLED,
     ETCD_MALFORMED,
     ETCD_KEY_TOO_LONG,
     ETCD_REPLY_TOO_LARGE,
@@ -349,6 +350,8 @@ void etcd_leases_expire(struct etcd *etcd);
     X(QUERY, "Maintenance/Alarm", etcd_serve_alarm, "/v3/maintenance/alarm")                                           \
     X(NODE_QUERY, "Maintenance/Status", etcd_serve_status, "/v3/maintenance/status")                                   \
     X(NODE_QUERY, "Maintenance/Defragment", etcd_serve_defragment, "/v3/maintenance/defragment")                       \
+    X(QUERY, "Auth/AuthStatus", etcd_serve_auth_status, "/v3/auth/status")                                             \
+    X(NODE_QUERY, "Auth/Authenticate", etcd_serve_authenticate, "/v3/auth/authenticate")                               \
     X(QUERY, "Http/Health", etcd_serve_health, "/health")                                                              \
     X(NODE_QUERY, "Http/Version", etcd_serve_version, "/version")                                                      \
     X(OPERATOR_COMMAND, "Import/Step", etcd_serve_import, NULL)

@@ -31,6 +31,7 @@ static const struct {
     [ETCD_LEASE_NOT_FOUND] = {LOCKSTEP_GRPC_NOT_FOUND, "etcdserver: requested lease not found"},
     [ETCD_LEASE_EXISTS] = {LOCKSTEP_GRPC_FAILED_PRECONDITION, "etcdserver: lease already exists"},
     [ETCD_TTL_TOO_LARGE] = {LOCKSTEP_GRPC_OUT_OF_RANGE, "etcdserver: too large lease TTL"},
+    [ETCD_AUTH_NOT_ENABLED] = {LOCKSTEP_GRPC_FAILED_PRECONDITION, "etcdserver: authentication is not enabled"},
     [ETCD_MALFORMED] = {LOCKSTEP_GRPC_INVALID_ARGUMENT, "etcd-api: the request is not valid protobuf for this method"},
     [ETCD_KEY_TOO_LONG] = {LOCKSTEP_GRPC_INVALID_ARGUMENT,
                            "etcd-api: a key may have at most 4000 bytes, and a zero byte counts twice"},

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* node.c - the services Cluster, Maintenance and Http, which translate the called node's lockstep.v1.LocateResponse. */
+/* node.c - the services Cluster, Maintenance, Auth and Http, which translate the called node's lockstep.v1.LocateResponse. */
 #include "etcd.h"
 
 /* kubeadm refuses an older version. ET4: Kubernetes trusts progress responses only from 3.5.13 on. */
@@ -101,6 +101,22 @@ void etcd_serve_defragment(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     (void)etcd_read(etcd, bytes, "", &request);
+}
+
+/* The next two methods answer as an etcd in which nobody has enabled authentication. A client with a password then goes on without. */
+void etcd_serve_auth_status(struct etcd *etcd, struct lockstep_bytes bytes)
+{
+    enum { AUTH_REVISION = 3 };
+    struct etcd_message request;
+    if (!etcd_read(etcd, bytes, "", &request)) return;
+    etcd_write_header(etcd, etcd->head.revision, 0);
+    etcd_write_number(etcd, AUTH_REVISION, 1);
+}
+
+void etcd_serve_authenticate(struct etcd *etcd, struct lockstep_bytes bytes)
+{
+    struct etcd_message request;
+    if (etcd_read(etcd, bytes, "bb", &request)) (void)etcd_refuse(etcd, ETCD_AUTH_NOT_ENABLED);
 }
 
 /* This is a linearizable query, so it only runs at a node that has a quorum. */

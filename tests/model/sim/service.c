@@ -25,8 +25,8 @@ static const struct lockstep_method methods[] = {{.path = SIM_APPLY_PATH, .kind 
 const struct lockstep_service *service_of_version(unsigned version)
 {
     static const struct lockstep_service services[] = {
-        {sizeof *services, 2, methods, {descriptors, sizeof descriptors - 1}},
-        {sizeof *services, 2, methods + 1, {descriptors, sizeof descriptors - 1}}};
+        {sizeof *services, 2, methods, {descriptors, sizeof descriptors - 1}, NULL},
+        {sizeof *services, 2, methods + 1, {descriptors, sizeof descriptors - 1}, NULL}};
     return &services[version % 2];
 }
 

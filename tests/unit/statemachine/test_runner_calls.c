@@ -94,6 +94,26 @@ TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
     }
 }
 
+TEST(advice_is_found_by_a_prefix_and_older_files_have_none)
+{
+    struct lockstep_unserved unserved[LOCKSTEP_UNSERVED_MAX + 2] = {{"/a/ /b", "first"}, {"/a", "second"}};
+    struct lockstep_service service = *lockstep_machine.service;
+    struct service_table *table;
+    char why[256];
+    service.unserved = unserved;
+    ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), 0);
+    ck_assert_str_eq(service_table_find_advice(table, lockstep_text("/bc")), "first");
+    ck_assert_str_eq(service_table_find_advice(table, lockstep_text("/a")), "second");
+    ck_assert_ptr_null(service_table_find_advice(table, lockstep_text("/")));
+    free(table);
+    for (size_t i = 0; i <= LOCKSTEP_UNSERVED_MAX; i++) unserved[i].prefixes = "/a";
+    ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), LOCKSTEP_EINVAL);
+    service.size = offsetof(struct lockstep_service, unserved);
+    ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), 0);
+    ck_assert_ptr_null(service_table_find_advice(table, lockstep_text("/a")));
+    free(table);
+}
+
 TEST(a_path_of_an_http_rule_has_the_verb_of_that_rule) /* SV20 */
 {
     const struct service_method method = {.http_rule = lockstep_text("\x2a\x05/v1/a\x3a\x01*")};
