@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* calls.c - calls of the machine's service: finds their methods, runs steps, and passes responses on in chunks.
- * Thread: the machine's. Owns: the table of the service, and the output of one step.
- * Rules, worded in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9 large-responses. */
+ * Thread: the machine's. Owns: the table of the service, and the output of two steps.
+ * Rules, worded in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9 large-responses;
+ * SV21 large-steps-are-overtaken. */
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -9,6 +10,18 @@
 #include "statemachine/runner/internal.h"
 
 enum { STEP_KEPT_BYTES_MAX = 4 << 20 }; /* a larger buffer is freed after its step */
+
+static void step_run_open(struct step_run *step)
+{
+    buffer_open(&step->responses, LOCKSTEP_STEP_BYTES_MAX);
+    buffer_open(&step->resumption, LOCKSTEP_CURSOR_BYTES_MAX + PREFIX_FILTER_BYTES_MAX + 1);
+}
+
+static void step_run_close(struct step_run *step)
+{
+    buffer_close(&step->responses);
+    buffer_close(&step->resumption);
+}
 
 void runner_calls_start(struct runner *runner)
 {
@@ -19,14 +32,14 @@ void runner_calls_start(struct runner *runner)
                        : LOCKSTEP_EINVAL;
     if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, why);
     runner->board->service_bytes = count;
-    buffer_open(&runner->step.responses, LOCKSTEP_STEP_BYTES_MAX);
-    buffer_open(&runner->step.resumption, LOCKSTEP_CURSOR_BYTES_MAX + PREFIX_FILTER_BYTES_MAX + 1);
+    step_run_open(&runner->step);
+    step_run_open(&runner->large_step);
 }
 
 void runner_calls_close(struct runner *runner)
 {
-    buffer_close(&runner->step.responses);
-    buffer_close(&runner->step.resumption);
+    step_run_close(&runner->step);
+    step_run_close(&runner->large_step);
     free(runner->service);
 }
 
@@ -72,11 +85,19 @@ static void step_abort(struct step_run *step, enum lockstep_grpc_status status, 
     step_keep_text(step, lockstep_text(why));
 }
 
+static void step_postpone(struct step_run *step)
+{
+    step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "another large response is on its way");
+    step->result.next = STEP_NEXT_POSTPONED;
+}
+
 static void step_append(struct step_run *step, const void *bytes, size_t count)
 {
     if (step->result.status != 0 || count == 0) return;
     if (count > LOCKSTEP_STEP_BYTES_MAX - buffer_count(&step->responses))
         step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's response is over 256 MiB; ask for less at a time");
+    else if (!step->may_be_large && buffer_count(&step->responses) + count > STEP_LARGE_BYTES)
+        step_postpone(step);
     else if (!buffer_append(&step->responses, bytes, count))
         step_abort(step, LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                    "the response does not fit into runner.memory; ask for less at a time");
@@ -186,17 +207,30 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
         .position = runner->base.index != 0 ? runner->base.next_position - 1 : 0};
     step->index = runner->base.index;
     step->is_pending = true;
+    step->may_be_large = !runner->large_step.is_pending;
     if (method != NULL && asked.origin != 0 && asked.origin != step->result.origin) method = NULL; /* SV8 */
-    if (method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && runner->table.serve != NULL)
-        step_serve(runner, &asked, method, client);
-    else
+    if (method == NULL || method->kind == LOCKSTEP_METHOD_COMMAND || runner->table.serve == NULL)
         step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine was upgraded or restored during the call; call again");
+    else if (asked.is_large && !step->may_be_large)
+        step_postpone(step);
+    else
+        step_serve(runner, &asked, method, client);
     step->result.total_bytes = (uint32_t)step->complete_bytes;
 }
 
-void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *ret)
+bool runner_step_set_aside(struct runner *runner)
 {
-    struct step_run *step = &runner->step;
+    if (runner->step.result.total_bytes <= STEP_LARGE_BYTES) return false;
+    const struct step_run unused = runner->large_step;
+    lk_assert(!unused.is_pending);
+    runner->large_step = runner->step;
+    runner->large_step.result.text.at = runner->large_step.text;
+    runner->step = unused;
+    return true;
+}
+
+void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *ret)
+{
     struct step_chunk chunk = step->result;
     size_t count = MIN(chunk.total_bytes - chunk.offset, STEP_CHUNK_BYTES_MAX);
     if (count > 0) chunk.responses = (struct lockstep_bytes){buffer_bytes(&step->responses) + chunk.offset, count};

@@ -172,6 +172,9 @@ enum record_type {
     RECORD_EVENT,   /* struct event_record, the name, then the content */
     RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
+    /* SV21: a chunk of the large step. The first takes its query out of the order, so that RECORD_QUERIED means the next query */
+    RECORD_LARGE_CHUNK,
+    RECORD_LARGE_END, /* the last chunk */
 };
 
 struct state_begin {
@@ -284,6 +287,7 @@ struct runner_answer {
     const uint8_t *echo; /* in a dry run: the beginning of the command */
     size_t echo_bytes;
     uint32_t kind;     /* in a dry run: of the command */
+    bool is_large;     /* SV21: the answer is a chunk of the large step */
     uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
 };
 /* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */

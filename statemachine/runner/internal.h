@@ -76,7 +76,8 @@ struct query_run {
 struct step_run {
     struct lockstep_call face; /* must be first: the machine gets a pointer to this member */
     bool streams_requests, streams_responses;
-    bool is_pending;          /* SV9: chunks are still to be passed on; later queries wait */
+    bool may_be_large;        /* SV21 */
+    bool is_pending;          /* SV9: chunks are still to be passed on */
     raft_index index;         /* the last entry that the step has seen */
     struct step_chunk result; /* its offset is that of the next chunk */
     struct buffer responses;
@@ -109,8 +110,9 @@ struct runner {
     struct query_run query;
     char refusal[sizeof RUNTIME_PLAIN + 16]; /* of a method, by a plain machine */
     struct service_table *service;           /* NULL = the machine has none */
-    struct step_run step;
-    uint32_t unannounced; /* news since the node was last woken */
+    struct step_run step;                    /* later queries wait while this step is pending */
+    struct step_run large_step;              /* SV21: they overtake this step */
+    uint32_t unannounced;                    /* news since the node was last woken */
 
     /* The replicated state besides the machine. */
     struct entry_base base; /* the last entry that was applied; index 0 = none */
@@ -160,7 +162,9 @@ void runner_calls_close(struct runner *runner);
 bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
 /* Run a query of the kind COMMAND_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX bytes. */
 void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes);
-void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *ret);
+void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *ret);
+/* SV21: if the pending step is large, make it `large_step`. Returns whether it was. */
+bool runner_step_set_aside(struct runner *runner);
 
 /* events.c; for the machine's thread */
 /* Whether the events of a typical command fit now. If not, the node wakes this thread later. */

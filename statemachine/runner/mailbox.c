@@ -82,6 +82,11 @@ bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t
     return true;
 }
 
+bool mailbox_holds_at_most(struct mailbox *box, uint64_t bytes)
+{
+    return mailbox_is_free(box, box->position + box->capacity - bytes);
+}
+
 bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
 {
     uint64_t at = box->position;

@@ -62,6 +62,8 @@ uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes);
 void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes);
 /* Claim, copy and publish. false = no space, as for mailbox_claim(). */
 bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count);
+/* Whether the consumer has released all but so many bytes, in which a gap counts. If not, it will be told to wake the producer. */
+bool mailbox_holds_at_most(struct mailbox *box, uint64_t bytes);
 
 /* --- for the consumer --- */
 

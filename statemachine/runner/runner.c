@@ -743,13 +743,29 @@ static bool step_query(struct runner *runner)
     else if (!query_take_next(runner, &place, &reply, &began_ns))
         return false;
     if (place == NULL) return false;
+    enum record_type type = RECORD_QUERIED;
     if (runner->step.is_pending) {
-        runner_step_take_chunk(runner, place + sizeof(struct answer_record), &reply);
+        runner_step_take_chunk(&runner->step, place + sizeof(struct answer_record), &reply);
         board_count(&runner->board->queries_run);
+        if (reply.is_partial) type = runner_step_set_aside(runner) ? RECORD_LARGE_CHUNK : RECORD_CHUNK;
     }
     size_t bytes = answer_write(runner, place, &reply, NULL);
     if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
-    push_answer(runner, reply.is_partial ? RECORD_CHUNK : RECORD_QUERIED, bytes);
+    push_answer(runner, type, bytes);
+    return true;
+}
+
+/* SV21: pass a chunk of the large step on, if few answers wait for the node. Returns whether a chunk was passed. */
+static bool large_step_pass_chunk(struct runner *runner)
+{
+    struct mailbox *answers = &runner->channel.answers;
+    struct reply reply;
+    if (runner->board->paused_index != 0 || !mailbox_holds_at_most(answers, 2 * STEP_CHUNK_BYTES_MAX)) return false;
+    uint8_t *place = mailbox_claim(answers, ANSWER_BYTES_MAX);
+    if (place == NULL) return false;
+    runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
+    push_answer(runner, reply.is_partial ? RECORD_LARGE_CHUNK : RECORD_LARGE_END,
+                answer_write(runner, place, &reply, NULL));
     return true;
 }
 
@@ -820,6 +836,7 @@ bool runner_work(struct runner *runner)
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
     more |= queries_answer_some(runner);
+    if (runner->large_step.is_pending) more |= large_step_pass_chunk(runner);
     if (runner->unannounced > 0) announce(runner);
     more |= runner->channel.queries.broken; /* the next step reports the fault */
     return more || (!runner->run.out_of_space && has_entries(runner));

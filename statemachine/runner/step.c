@@ -7,7 +7,8 @@
 #include "proto/log/entry.h"
 
 struct step_head {
-    uint64_t age_ns, origin, has_request;
+    uint64_t age_ns, origin;
+    uint32_t has_request, is_large;
     uint32_t cursor_bytes, node_bytes;
 };
 
@@ -38,7 +39,11 @@ static struct lockstep_bytes step_take(const uint8_t **at, size_t count)
 
 bool step_write(const struct step *step, struct buffer *to)
 {
-    const struct step_head head = {step->age_ns, step->origin, step->has_request, (uint32_t)step->cursor.count,
+    const struct step_head head = {step->age_ns,
+                                   step->origin,
+                                   step->has_request,
+                                   step->is_large,
+                                   (uint32_t)step->cursor.count,
                                    (uint32_t)step->node.count};
     size_t count = step->path.count + 1 + sizeof head + step->cursor.count + step->node.count + step->request.count;
     uint8_t *at = buffer_claim(to, count);
@@ -63,6 +68,7 @@ bool step_read(const uint8_t *bytes, size_t count, struct step *ret)
     const uint8_t *at = call.request + sizeof head;
     *ret = (struct step){.path = {call.path, call.path_bytes},
                          .has_request = head.has_request != 0,
+                         .is_large = head.is_large != 0,
                          .age_ns = head.age_ns,
                          .origin = head.origin};
     ret->cursor = step_take(&at, head.cursor_bytes);
@@ -98,7 +104,7 @@ bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret)
     size_t other_bytes = sizeof head + head.cursor_bytes + head.filter_bytes + head.text_bytes;
     if (head.cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX || head.filter_bytes > PREFIX_FILTER_BYTES_MAX ||
         head.text_bytes > STEP_TEXT_BYTES_MAX || other_bytes > count || head.total_bytes > LOCKSTEP_STEP_BYTES_MAX ||
-        head.offset + (count - other_bytes) > head.total_bytes || head.next > STEP_NEXT_AFTER_EVENT ||
+        head.offset + (count - other_bytes) > head.total_bytes || head.next > STEP_NEXT_POSTPONED ||
         head.position >= UINT64_MAX / 2)
         return false;
     const uint8_t *at = bytes + sizeof head;

@@ -4,8 +4,10 @@
  *     query   the method's path, a zero, struct step_head, the cursor, the node's status, the request
  *     answer  struct chunk_head, a part of the responses, the cursor, the filter, the text
  * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several
- * answers, all but the last with reply.is_partial. A machine that starts again begins at offset 0 again.
- * Rules, worded in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses. */
+ * answers, all but the last with reply.is_partial. A machine that starts again begins at offset 0 again, or else the
+ * answer is EUNAVAILABLE.
+ * Rules, worded in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses;
+ * SV21 large-steps-are-overtaken. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 
@@ -16,6 +18,7 @@
 
 enum {
     STEP_CHUNK_BYTES_MAX = 512 << 10,
+    STEP_LARGE_BYTES = 8 << 20, /* SV21: a step with more responses is large */
     STEP_TEXT_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX,
     STEP_PREFIX_BYTES = 5 /* of a response: a zero, and the length in four bytes, big-endian */
 };
@@ -23,11 +26,18 @@ enum {
 struct step {
     struct lockstep_bytes path, cursor, node, request;
     bool has_request;
+    bool is_large; /* the step was postponed before */
     uint64_t age_ns;
     uint64_t origin; /* from the previous step's chunk; 0 = this is the first step */
 };
 
-enum step_next { STEP_NEXT_NONE, STEP_NEXT_WITH_REQUEST, STEP_NEXT_AT_ONCE, STEP_NEXT_AFTER_EVENT };
+enum step_next {
+    STEP_NEXT_NONE,
+    STEP_NEXT_WITH_REQUEST,
+    STEP_NEXT_AT_ONCE,
+    STEP_NEXT_AFTER_EVENT,
+    STEP_NEXT_POSTPONED, /* SV21: ask for the same step again, when the other large step is done */
+};
 
 struct step_chunk {
     uint32_t offset, total_bytes; /* of the responses */

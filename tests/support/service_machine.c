@@ -2,7 +2,7 @@
 /* service_machine.c - a plain machine with every kind of method. Its state is a total.
  *   Add...        add `number`, emit the event "total", and answer the total. The text "refuse": refuse with the code `number`.
  *   Get           answers the total. The texts in counter_get() make it answer much, or misbehave.
- *   Follow        sends each total from `number` on, one in a step. The text "large": with 2 MiB of text each.
+ *   Follow        sends each total from `number` on, one in a step. The text "large": with 2 MiB of text each; "huge": with 9 MiB.
  *   Talk, Count   answers each message with the number of its messages so far.
  *   Node          answers the node's name. The text "crash" crashes it. */
 #include <stdlib.h>
@@ -84,7 +84,7 @@ static void counter_follow(uint64_t total, struct note note, struct lockstep_cal
     static const uint8_t too_long[LOCKSTEP_CURSOR_BYTES_MAX + 1];
     struct {
         uint64_t next, text_bytes;
-    } cursor = {note.number, note_says(note, "large") ? 2 << 20 : 0};
+    } cursor = {note.number, note_says(note, "large") ? 2 << 20 : note_says(note, "huge") ? 9 << 20 : 0};
     if (!call->has_request) memcpy(&cursor, call->cursor.at, sizeof cursor);
     if (cursor.next <= total) {
         note_write(call, cursor.text_bytes, cursor.next++);

@@ -54,7 +54,7 @@ class Calls(Case):
         self.assertIn(words, caught.exception.details())
         return trailers(caught.exception).get("lockstep-outcome")
 
-    def test_a_follower_serves_every_kind_of_method(self):  # SV3, SV6, SV9, SV10
+    def test_a_follower_serves_every_kind_of_method(self):  # SV3, SV6, SV9, SV10, SV21
         self.begin()
         counter = self.counter
         totals = counter.follow(1)
@@ -66,7 +66,10 @@ class Calls(Case):
         self.assertEqual(counter.call("Get").number, 6)
         self.assertEqual(counter.call("Node").text, self.node.name)
         self.assertEqual([note.number for note in counter.talk("Talk", [Note(), Note(), Note(text="bye")])], [1, 2, 3])
-        self.assertTrue(counter.call("Get", "large", 40_000_000).text == "0123456789" * 4_000_000)
+        sizes = 20_000_000, 10_000_000, 10_000_000, 10
+        for size, answer in [(size, counter.method("unary_unary", "Get").future(Note(text="large", number=size), 6 * CALL_SECONDS))
+                             for size in sizes]:
+            self.assertTrue(answer.result().text == "0123456789" * (size // 10))
         large = counter.follow(1, "large")
         self.assertEqual([(note.number, len(note.text)) for _, note in zip(range(6), large)],
                          [(number, 2 << 20) for number in range(1, 7)])

@@ -58,6 +58,7 @@ struct service_call {
     /* A query. */
     int chunk_error; /* ENOMEM, EPROTO: the chunks are dropped */
     bool is_step_due;
+    bool is_large; /* SV21: the step that is due was postponed */
     uint64_t origin;
     raft_index index; /* of the previous step */
     uint8_t *cursor;  /* the filter of the prefixes follows */
@@ -259,6 +260,7 @@ static int service_call_ask_step(struct service_call *service_call, const struct
     struct step step = {.path = {service_call->path, service_call->path_bytes},
                         .cursor = {service_call->cursor, service_call->cursor_bytes},
                         .has_request = message != NULL,
+                        .is_large = service_call->is_large,
                         .age_ns = api_now_ns(api) - service_call->began_ns,
                         .origin = service_call->origin};
     if (message != NULL)
@@ -479,13 +481,14 @@ static bool service_call_await_step(struct service_call *service_call, const str
 static void service_call_stepped(struct call *call, const struct reply *answer)
 {
     struct service_call *service_call = call->service_call;
-    struct step_chunk last;
+    struct step_chunk last = {0};
     if (answer->error != 0) {
         grpc_outbox_close(&service_call->responses);
         service_call_delay(service_call, answer);
         return;
     }
     service_call_take_chunk(service_call, answer, &last);
+    if (last.total_bytes > STEP_LARGE_BYTES) calls_retry(call_api(call)); /* SV21: the postponed steps may go on */
     if (service_call->chunk_error == LOCKSTEP_ENOMEM) {
         call_finish(call, service_call->streams_responses ? GRPC_UNAVAILABLE : GRPC_RESOURCE_EXHAUSTED,
                     "the response exceeds the memory that is left for this client; read earlier responses, or ask for "
@@ -494,6 +497,11 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
     }
     if (service_call->chunk_error != 0) {
         call_finish(call, GRPC_INTERNAL, "the machine's process gave a corrupt answer");
+        return;
+    }
+    service_call->is_large = last.next == STEP_NEXT_POSTPONED;
+    if (service_call->is_large) {
+        call_enqueue(call, &call_api(call)->service_calls.delayed);
         return;
     }
     if (service_call->streams_responses) call_send(call, &service_call->responses);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
- * tag passes through memory that the machine can overwrite, and a new process can be asked again. */
+ * tag passes through memory that the machine can overwrite, and a new process can be asked again.
+ * SV21: one query at a time may leave that order. Its bytes are gone then, so it fails if the process ends. */
 #include <string.h>
 
 #include "server/node/apply/apply.h"
@@ -26,6 +27,8 @@ struct node_answers {
     /* Three views of one mailbox: open <= given <= added. A record's type is the query's tag. */
     struct mailbox_counters counters;
     struct mailbox added, given, open;
+    bool has_large; /* SV21: the query with `large_tag` is open, but no longer in the mailbox */
+    uint32_t large_tag;
     struct quarantine commands, queries;
     bool abandoned[CHANNEL_TAGS_MAX]; /* by tag */
 };
@@ -145,8 +148,24 @@ void node_queries_abandon(struct apply *apply, uint32_t tag)
     if (child_runs(child)) child->channel.board->abandoned[tag] = true;
 }
 
+/* SV21: pass an answer on to the large query. If there is none, the oldest open query becomes the large query. */
+static void queries_answer_large(struct apply *apply, const struct reply *reply)
+{
+    struct node_answers *a = apply->answers;
+    struct mailbox_record record;
+    if (!a->has_large) {
+        if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return;
+        a->large_tag = record.type;
+        mailbox_pass(&a->open);
+        (void)mailbox_release(&a->open);
+    }
+    a->has_large = reply->is_partial;
+    apply->on_query_answered(apply->listener, a->large_tag, reply);
+}
+
 void node_queries_rewind(struct apply *apply)
 {
+    if (apply->answers->has_large) queries_answer_large(apply, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE});
     apply->answers->given = apply->answers->open;
 }
 
@@ -207,6 +226,8 @@ static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
     if (answer->query_ns != 0) histogram_add(&apply->durations.query, answer->query_ns, 1);
     if (answer->position != 0)
         apply->on_command_applied(apply->listener, answer->position, &reply);
+    else if (answer->is_large)
+        queries_answer_large(apply, &reply);
     else if (apply->answers->open.position != apply->answers->given.position)
         (void)queries_answer(apply, &reply);
 }

@@ -299,6 +299,7 @@ static void summary(uint64_t real_us)
         [COUNT_KEYS] = "keys",
         [COUNT_REPEATED_KEYS] = "answers after a repetition with a key",
         [COUNT_STEPS] = "steps of streams",
+        [COUNT_LARGE_STEPS] = "large steps",
         [COUNT_REPEATED_STEPS] = "steps repeated after a chunk",
         [COUNT_PROMISES] = "tests of may_fail",
         [COUNT_WAITED] = "commands and ticks left messages waiting",

@@ -46,7 +46,9 @@ void service_follow(const struct member *m, struct sight now, struct lockstep_ca
     call->write(call, &now, sizeof now);
     if (m->world->faults_on && random_chance(r, 1, 16)) {
         for (unsigned i = 0; i < SIGHTS_A_WRITE; i++) copies[i] = now;
-        for (uint64_t i = random_below(r, LARGE_WRITES_MAX); i > 0; i--) call->write(call, copies, sizeof copies);
+        const uint64_t writes_min = random_chance(r, 1, 8) ? STEP_LARGE_BYTES / sizeof copies : 0; /* SV21 */
+        for (uint64_t i = writes_min + random_below(r, LARGE_WRITES_MAX); i > 0; i--)
+            call->write(call, copies, sizeof copies);
         sim_process_spend(random_below(r, 50 * SIM_MS)); /* so that the second chunk comes later than the first */
     }
     call->resume(call, (struct lockstep_bytes){&now, sizeof now}, &(struct lockstep_bytes){"", 0}, 1);
@@ -152,6 +154,7 @@ void streams_answered(struct world *world, uint64_t tag, const struct reply *ans
         }
         return;
     }
+    world->counts[COUNT_LARGE_STEPS] += chunk.total_bytes > STEP_LARGE_BYTES;
     if (answer->error == 0 && chunk.status == 0) stream_take(world, stream, &chunk, answer->index);
     buffer_clear(&stream->responses);
     if (chunk.status != 0 || stream->origin == 0 || random_chance(&world->random, 1, 64)) stream_end(world, stream);

@@ -55,11 +55,17 @@ static void ask_step(const char *path, const char *text, uint64_t number, uint64
     buffer_close(&query);
 }
 
+static void next_answer(void)
+{
+    (void)mailbox_release(&rig.channel.answers);
+    rig_run(&rig);
+    ck_assert(rig_answer(&rig, &answer));
+}
+
 static struct step_chunk next_chunk(void)
 {
     struct step_chunk chunk;
-    rig_run(&rig);
-    ck_assert(rig_answer(&rig, &answer));
+    next_answer();
     ck_assert(step_chunk_read(answer.reply.body, answer.reply.body_bytes, &chunk));
     return chunk;
 }
@@ -165,6 +171,31 @@ TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
     ck_assert_uint_eq(next_chunk().offset, STEP_CHUNK_BYTES_MAX);
     ck_assert(!answer.reply.is_partial && answer.reply.index == 0);
     ck_assert_mem_eq(next_chunk().responses.at, "\0\0\0\0\2\x10\x01", 7);
+}
+
+TEST(other_steps_overtake_a_large_step_unless_they_are_large_too) /* SV21 */
+{
+    ask_step(COUNTER "Follow", "huge", 0, 0);
+    ask_step(COUNTER "Get", "large", STEP_LARGE_BYTES, 0);
+    ask_step(COUNTER "Get", "large", STEP_CHUNK_BYTES_MAX, 0);
+    struct step_chunk chunk = next_chunk();
+    ck_assert(answer.is_large && answer.reply.is_partial);
+    do chunk = next_chunk();
+    while (answer.is_large && answer.reply.is_partial);
+    ck_assert(!answer.is_large && chunk.next == STEP_NEXT_POSTPONED && chunk.total_bytes == 0);
+    unsigned large_chunks = 0;
+    for (chunk = next_chunk(); answer.is_large || answer.reply.is_partial; chunk = next_chunk())
+        large_chunks += answer.is_large;
+    ck_assert_uint_le(large_chunks, 3);
+    ck_assert_uint_eq(chunk.offset, STEP_CHUNK_BYTES_MAX);
+
+    commit_call(COUNTER "Add");
+    for (large_chunks = 0; next_answer(), answer.position == 0;) large_chunks++;
+    ck_assert_uint_le(large_chunks, 3);
+    do chunk = next_chunk();
+    while (answer.reply.is_partial);
+    ck_assert(answer.is_large && answer.reply.index == 0 && chunk.next == STEP_NEXT_AFTER_EVENT);
+    ck_assert(chunk.text.count == 1 && *(const char *)chunk.text.at == 't');
 }
 
 TEST(commands_run_between_slow_queries) /* H8 */

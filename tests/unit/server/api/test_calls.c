@@ -519,6 +519,20 @@ TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
     ck_assert_int_eq(call->status, GRPC_INTERNAL);
 }
 
+TEST(postponed_step_is_asked_for_again_without_a_limit_of_time) /* SV21 */
+{
+    struct client_call *call = start(0, COUNTER "Get", false);
+    struct step step;
+    for (unsigned i = 0; i < 5; i++) {
+        rig_wait(&rig, 1000);
+        ck_assert(open_count() == 1 && step_read(newest()->bytes, newest()->query.query_bytes, &step));
+        ck_assert(step.is_large == (i > 0) && step.has_request);
+        if (i < 4) give((struct step_chunk){.status = GRPC_UNAVAILABLE, .next = STEP_NEXT_POSTPONED});
+    }
+    give((struct step_chunk){.total_bytes = 5, .responses = {"\0\0\0\0\0", 5}});
+    ck_assert(call->ends == 1 && call->status == GRPC_OK && call->messages == 1);
+}
+
 TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
 {
     enum { TOTAL_BYTES = 8 << 20 };
