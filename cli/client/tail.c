@@ -65,7 +65,7 @@ static void tail_show_text(const struct lockstep_tail_record *record, struct sho
     if (record->client[0] != 0) printf(" client=%s", record->client);
     bool has_key = session_is_key(record->session);
     if (record->session != 0) printf(" %s=%016" PRIx64, has_key ? "key" : "session", record->session);
-    if (record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
+    if (record->session != 0 && record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
     if (shown.method[0] != 0) printf(" method=%s", shown.method);
     printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
     follow_print_bytes((const uint8_t *)shown.payload.text, shown.payload.bytes);

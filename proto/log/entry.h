@@ -10,6 +10,7 @@
  * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are checked.
  *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 zero u64
  * client_bytes includes the name's final zero. It is 0 for a command without a name.
+ * A command for the machine without a session may have a seq, by which the follower that has forwarded the command recognises it.
  *
  * A header is copied, checked, and only the copy is used. Nothing after a failed check is parsed.
  * header_crc covers body_crc and previous_crc, so a header_crc identifies an entry and all entries before it. */

@@ -6,7 +6,8 @@
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_iteration);
-    int rc = node_propose_from(&node->requests, command, NODE_ORIGIN_HERE, tag);
+    int rc =
+        node_propose_from(&node->requests, command, command->is_traced ? NODE_ORIGIN_TRACED : NODE_ORIGIN_HERE, tag);
     /* A stream repeats a refused command after every iteration. A full disk may last for hours, so the loop must
      * sleep. */
     if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(node, NODE_LOOP);

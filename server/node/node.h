@@ -236,6 +236,9 @@ struct node_command {
     uint32_t payload_bytes;
     bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a refusal */
     bool rewinds; /* M12: set log time back to the majority's time. The kind must be COMMAND_TICK. Not forwarded. */
+    /* M13: if the leader is lost, wait for the next, and look for the command in the log. The outcome is then seldom EUNKNOWN, but may
+     * come after those of later commands. Only for a command of the machine without a session or a key. */
+    bool is_traced;
 };
 
 /* Propose one command. Its bytes are copied before the function returns. Like the other functions that request
@@ -425,7 +428,8 @@ int node_failed(const struct node *node, const char **why);
 struct node_counters {
     uint64_t commands_appended, entries_appended, bytes_appended;
     uint64_t append_entries_sent, elections, rejected_full, frames_refused;
-    uint64_t commands_applied; /* without replays */
+    uint64_t commands_applied;                     /* without replays */
+    uint64_t doubts_answered, doubts_not_appended; /* M13: commands whose outcome this node has found in its log */
     uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
     uint64_t observer_entries; /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */

@@ -374,7 +374,7 @@ struct lockstep_tail_options {
 struct lockstep_tail_record {
     uint64_t index; /* of the command's log entry */
     uint64_t position, term, time_ns;
-    uint64_t session, seq; /* 0 = none */
+    uint64_t session, seq; /* without a session (0), seq means nothing */
     uint32_t kind;         /* enum lockstep_command_kind; skip kinds that you do not know */
     uint32_t payload_bytes;
     const void *payload; /* not aligned; valid until the next call on the tail */

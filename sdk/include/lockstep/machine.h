@@ -94,7 +94,8 @@ struct lockstep_command {
      * Log time falls only if most clocks were far ahead and an operator runs `lockstep time rewind`. A machine with
      * due_ns() then gets a tick, and may bring the times in its state forward. Other timers are late by the error. */
     uint64_t time_ns;
-    uint64_t session, seq; /* 0 = none. If `session` has bit 63, both together stand for an idempotency key. */
+    uint64_t session,
+        seq; /* Without a session (0), seq means nothing. If `session` has bit 63, both together stand for an idempotency key. */
     const uint8_t *payload;
     size_t payload_bytes;
     /* The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a

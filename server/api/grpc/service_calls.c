@@ -210,6 +210,7 @@ static int service_call_propose(struct service_call *service_call, const struct 
     const struct node_command command = {.session = call->key.session,
                                          .seq = call->key.seq,
                                          .kind = COMMAND_CALL,
+                                         .is_traced = call->key.seq == 0 && !service_call->is_pipelined,
                                          .client = quota_name(call->connection->quota),
                                          .payload = message->bytes,
                                          .payload_bytes =

@@ -88,6 +88,10 @@ static void node_metrics(struct api *api, struct buffer *to)
             s->counters.commands_applied);
     counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
             s->runner.repeated);
+    metric_head(to, "counter", "commands_traced_total",
+                "Commands whose leader was lost, by what this node's log has shown.");
+    labelled(to, "commands_traced_total", "outcome", "answered", (double)s->counters.doubts_answered);
+    labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.doubts_not_appended);
     gauge(to, "sessions", "Open sessions.", s->runner.sessions);
     gauge(to, "idempotency_keys", "Remembered idempotency keys; at most 1,048,576.", s->runner.keys);
     counter(to, "queries_total", "Queries that the machine answered.", s->runner.queries);

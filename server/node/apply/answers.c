@@ -212,17 +212,21 @@ bool node_answers_wait(struct apply *apply)
     return answers_peek(apply, &answer);
 }
 
+void node_reply_explain_skip(struct reply *reply, struct fault_text *why)
+{
+    struct machine_fault fault;
+    if (reply->error != LOCKSTEP_ESKIPPED || reply->body_bytes != sizeof fault) return;
+    memcpy(&fault, reply->body, sizeof fault);
+    *why = fault_text(fault);
+    reply->body = (const uint8_t *)why->text;
+    reply->body_bytes = strlen(why->text);
+}
+
 static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
 {
     struct reply reply = answer->reply;
     struct fault_text why;
-    struct machine_fault fault;
-    if (reply.error == LOCKSTEP_ESKIPPED && reply.body_bytes == sizeof fault) {
-        memcpy(&fault, reply.body, sizeof fault);
-        why = fault_text(fault);
-        reply.body = (const uint8_t *)why.text;
-        reply.body_bytes = strlen(why.text);
-    }
+    if (reply.error != 0) node_reply_explain_skip(&reply, &why);
     if (answer->query_ns != 0) histogram_add(&apply->durations.query, answer->query_ns, 1);
     if (answer->position != 0)
         apply->on_command_applied(apply->listener, answer->position, &reply);

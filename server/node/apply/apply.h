@@ -81,12 +81,14 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 void node_queries_give(struct apply *apply);
 /* H8: nobody waits for this open query. If it has not begun, its answer is EUNAVAILABLE. */
 void node_queries_abandon(struct apply *apply, uint32_t tag);
-/* The machine's process was closed: give the open queries to the next process. */
+/* The machine's process was closed: give the open queries to the next process. SV21: the large query fails instead. */
 void node_queries_rewind(struct apply *apply);
 /* X8: the machine failed in query(), so the oldest open query fails. false = the machine had no query. */
 bool node_queries_blame(struct apply *apply, struct machine_fault fault);
 /* Whether the machine has published answers that the next iteration will hand out. */
 bool node_answers_wait(struct apply *apply);
+/* U12: if the runner's reply is that of a skipped command, replace its body by the reason as a text, which `why` holds. */
+void node_reply_explain_skip(struct reply *reply, struct fault_text *why);
 
 /* X7: refuse other commands with the bytes of this skipped command, for a minute. */
 void node_quarantine_command(struct apply *apply, const struct command_mark *mark);

@@ -4,11 +4,11 @@
  * Thread: loop. Owns: the table of forwards that wait for the leader's answer, and the leader's answers that wait for
  * space in the transport.
  *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64,
- *             min_index u64}, the client's name as in an entry, and the payload
+ *             min_index or term u64}, the client's name as in an entry, and the payload
  *   reply    {id u64, error i16, is_repeated u16, code i32, index u64, position u64} and the machine's reply; for
  *             FORWARD_INDEX, `position` holds the leader's term
  * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.
- * If no answer can come any more, a command's outcome is unknown; a query ends with an error and may be repeated, since reading
+ * If no answer can come any more, a command's outcome is unknown, or doubts.c looks for it; a query ends with an error and may be repeated, since reading
  * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
  * leader. If a request or an answer was lost, it happens after NODE_FORWARD_TIMEOUT_NS. */
 #include <stdlib.h>
@@ -38,7 +38,10 @@ struct forward_request {
     uint16_t command_kind;
     uint16_t zero16;
     uint64_t session, seq;
-    uint64_t min_index;
+    union {
+        uint64_t min_index; /* of a query */
+        uint64_t term;      /* of a command; M13: the only term in which it may be appended, or 0 = any */
+    };
 };
 static_assert(sizeof(struct forward_request) == 40, "no padding on the wire");
 
@@ -62,6 +65,8 @@ struct node_forward_slot {
     uint64_t id; /* 0 = this slot is free. The leader's answer repeats the id. No id is used twice. */
     uint64_t tag;
     uint64_t sent_ns;
+    raft_term term;          /* of a traced command; otherwise 0 */
+    raft_index commit_index; /* when that command was sent */
     uint8_t kind;
     uint8_t peer;
 };
@@ -106,7 +111,11 @@ static void forward_settle(struct requests *requests, struct node_forward_slot *
     struct node_forward_slot done = *slot;
     slot->id = 0;
     requests->forwards->count--;
-    if (done.kind == FORWARD_COMMAND)
+    if (done.term != 0 && reply->error == LOCKSTEP_EUNKNOWN)
+        node_doubts_add(
+            requests, &(struct command_trace){
+                          .tag = done.tag, .term = done.term, .first_index = done.commit_index + 1, .number = done.id});
+    else if (done.kind == FORWARD_COMMAND)
         requests->owner.proposed(requests->owner.context, done.tag, reply);
     else if (done.kind == FORWARD_INDEX)
         node_reads_index(requests, done.tag, reply->error, reply->index, reply->position);
@@ -161,9 +170,15 @@ int node_forward_command(struct requests *requests, const struct node_command *c
         .command_kind = command->kind,
         .session = command->session,
         .seq = command->seq,
+        .term = command->is_traced ? raft_current_term(requests->raft) : 0,
     };
     forward_name(&named, command->client);
-    return forward_send(requests, &named.request, command->payload, command->payload_bytes, tag);
+    int rc = forward_send(requests, &named.request, command->payload, command->payload_bytes, tag);
+    if (rc != 0 || !command->is_traced) return rc;
+    struct node_forward_slot *slot = &requests->forwards->table[named.request.id % NODE_FORWARDS_MAX];
+    slot->term = named.request.term;
+    slot->commit_index = raft_commit_index(requests->raft);
+    return 0;
 }
 
 int node_forward_query(struct requests *requests, const struct node_query *query, uint64_t tag)
@@ -278,12 +293,16 @@ void node_forward_request_message(struct requests *requests, const struct transp
     int rc;
     if (bytes > requests->options.command_bytes_max) {
         rc = LOCKSTEP_ETOOBIG;
+    } else if (request.kind == FORWARD_COMMAND && request.term != 0 &&
+               request.term != raft_current_term(requests->raft)) {
+        rc = LOCKSTEP_ENOTLEADER; /* M13: the follower may have repeated the command by now */
     } else if (request.kind == FORWARD_COMMAND) {
         struct node_command command = {
             .kind = request.command_kind,
             .client = request.client_bytes != 0 ? client : NULL,
             .session = request.session,
-            .seq = request.seq,
+            .seq = request.term != 0 ? request.id : request.seq,
+            .is_traced = request.term != 0,
             .payload = payload,
             .payload_bytes = (uint32_t)bytes,
         };

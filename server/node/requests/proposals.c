@@ -9,8 +9,8 @@
  *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log
  *     time past the end of a session, so that the session can end. After an outage, no command is sealed until the
  *     majority's time is known.
- *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
- *     in the open entry were certainly not appended. */
+ *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown, or
+ *     doubts.c looks for it; commands in the open entry were certainly not appended. */
 #include <string.h>
 #include <sys/param.h>
 
@@ -139,7 +139,7 @@ static uint64_t log_time_excess_ns(const struct requests *requests)
 
 static void proposal_settle(struct requests *requests, const struct node_pending *pending, const struct reply *outcome)
 {
-    if (pending->origin == NODE_ORIGIN_HERE)
+    if (pending->origin == NODE_ORIGIN_HERE || pending->origin == NODE_ORIGIN_TRACED)
         requests->owner.proposed(requests->owner.context, pending->tag, outcome);
     else if (pending->origin == NODE_ORIGIN_TICKS)
         node_ticks_answer(requests, outcome);
@@ -240,7 +240,8 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     if (command->kind > COMMAND_SESSION_CLOSE && !command_is_for_machine(command->kind) &&
         origin != NODE_ORIGIN_TICKS && !command->rewinds)
         return LOCKSTEP_EINVAL;
-    if (command_is_for_machine(command->kind) && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
+    if (command_is_for_machine(command->kind) && (command->session == 0) != (command->seq == 0) && !command->is_traced)
+        return LOCKSTEP_EINVAL;
     if (node_command_is_quarantined(&requests->apply, command)) return LOCKSTEP_EQUARANTINED;
     struct command_header header = {
         .bytes = command->payload_bytes,
@@ -407,6 +408,31 @@ void node_proposals_lead(struct requests *requests)
     p->term_entry_due = true;
 }
 
+/* M13: the log still ends with this leader's entries, so the newest has the term of all waiting proposals. */
+static void proposals_doubt_sealed(struct requests *requests, log_position sealed_end)
+{
+    struct node_proposals *p = requests->proposals;
+    struct command_trace trace = {.term = ring_last(requests->ring).term,
+                                  .first_index =
+                                      MIN(ring_last(requests->ring).index, raft_commit_index(requests->raft) + 1),
+                                  .is_position = true};
+    for (struct ring_slot slot; p->answered < sealed_end && ring_find(requests->ring, trace.first_index, &slot) == 0;
+         trace.first_index--) {
+        struct entry_header header;
+        memcpy(&header, ring_at(requests->ring, slot.pos), sizeof header);
+        if (header.first_position <= p->answered) break;
+    }
+    while (p->answered < sealed_end) {
+        const struct node_pending *pending = pending_at(requests, p->answered);
+        trace.tag = pending->tag;
+        trace.number = p->answered++;
+        if (pending->origin == NODE_ORIGIN_TRACED)
+            node_doubts_add(requests, &trace);
+        else
+            proposal_settle(requests, pending, &(struct reply){.error = LOCKSTEP_EUNKNOWN});
+    }
+}
+
 void node_proposals_lose(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -418,7 +444,7 @@ void node_proposals_lose(struct requests *requests)
     }
     node_stages_forget(&requests->common);
     node_machine_answer_from(&requests->apply, NULL);
-    node_proposals_give_up(requests, sealed_end);
+    proposals_doubt_sealed(requests, sealed_end);
     while (p->answered != p->next)
         proposal_settle(requests, pending_at(requests, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
     p->term_entry_due = p->marker_due = false;

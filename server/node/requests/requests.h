@@ -13,6 +13,7 @@ enum {
     NODE_ORIGIN_TICKS = 0xfe,   /* the command is this leader's own tick */
     NODE_ORIGIN_EVENTS = 0xfd,  /* the read index is for this node's watchers */
     NODE_ORIGIN_BACKUPS = 0xfc, /* the read index is for a backup */
+    NODE_ORIGIN_TRACED = 0xfb,  /* as NODE_ORIGIN_HERE, for a traced command */
 };
 
 struct requests {
@@ -20,6 +21,7 @@ struct requests {
 
     /* Each of these structs is defined in the file of its name. */
     struct node_backups *backups;
+    struct node_doubts *doubts;
     struct node_events *events;
     struct node_forwards *forwards;
     struct node_observers *observers;
@@ -31,14 +33,14 @@ struct requests {
 };
 
 NODE_MODULE_TYPE(requests);
-extern const struct requests_module node_backups_module, node_events_module, node_forwards_module,
+extern const struct requests_module node_backups_module, node_doubts_module, node_events_module, node_forwards_module,
     node_observers_module, node_proposals_module, node_reads_module, node_skip_promises_module, node_ticks_module,
     node_upgrade_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void requests_step(struct requests *requests);
 requests_step node_observers_step, node_upgrade_step, node_read_round_step, node_proposals_step, node_events_step,
-    node_skip_promises_step, node_reads_step, node_backups_step, node_forwards_step, node_ticks_step;
+    node_skip_promises_step, node_reads_step, node_backups_step, node_forwards_step, node_doubts_step, node_ticks_step;
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 struct node_watch_view requests_watch_view(struct requests *requests);
@@ -59,6 +61,18 @@ struct backup_ages node_backups_own(const struct requests *requests);
 struct backup_ages node_backups_known(const struct requests *requests);
 /* Another member has reported its own backups. */
 void node_backups_hear(struct requests *requests, struct backup_ages ages);
+
+/* --- doubts.c: finds out what has become of a traced command after its leader was lost. */
+/* M13: how to recognise a command in the log. */
+struct command_trace {
+    uint64_t tag;           /* for the owner */
+    raft_term term;         /* no entry of another term can have the command */
+    raft_index first_index; /* nor can an earlier entry */
+    bool is_position;       /* this node has appended the command itself */
+    uint64_t number;        /* the command's position then; otherwise its seq, which is the id of the forward */
+};
+/* Take over a command whose outcome is unknown. The owner gets exactly one outcome, perhaps at once. */
+void node_doubts_add(struct requests *requests, const struct command_trace *trace);
 
 /* --- events.c: keeps the machine's newest events, and decides how far watchers may read them. */
 /* The next machine replaces the whole history, because the state that produced the history is given up. */

@@ -14,6 +14,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "server/node/layers.h"
 #include "tests/model/sim/linearizable.h"
 #include "tests/model/sim/workload.h"
 #include "tests/model/sim/world.h"
@@ -472,6 +473,14 @@ static void thief_answered(struct world *world, const struct reply *answer)
         world_violated(world, "L10: a client has used the session of another client");
 }
 
+/* A node's counters end with its process, so each count is moved at once. */
+static uint64_t take_count(uint64_t *counter)
+{
+    const uint64_t count = *counter;
+    *counter = 0;
+    return count;
+}
+
 static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct member *m = context;
@@ -488,6 +497,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         return;
     }
     struct operation *operation = &world->operations[world->calls[tag].operation];
+    world->counts[COUNT_TRACED_ANSWERED] += take_count(&m->host.node->counters.doubts_answered);
+    world->counts[COUNT_TRACED_NOT_APPENDED] += take_count(&m->host.node->counters.doubts_not_appended);
     machine_changes_check_answer(world, operation->session, operation->seq, outcome);
     if (outcome->error != 0 && outcome->code == SESSIONS_CODE_KEY && outcome->error != LOCKSTEP_EREPLIED &&
         (outcome->error != LOCKSTEP_EFULL || !world->plan.evicts_keys))
@@ -613,7 +624,9 @@ void clients_arrive(struct world *world, struct member *m)
                                        .seq = operation->seq,
                                        .client = what->is_of_operator ? "operator" : name,
                                        .payload = what->payload,
-                                       .payload_bytes = what->payload_bytes};
+                                       .payload_bytes = what->payload_bytes,
+                                       .is_traced = command_is_for_machine(operation->kind) &&
+                                                    operation->session == 0 && number % 4 != 0};
         perhaps(world, operation);
         rc = node_propose(m->host.node, &command, forward, number);
         if (rc != 0) surely_not(world, operation);

@@ -298,6 +298,8 @@ static void summary(uint64_t real_us)
         [COUNT_CALLS] = "calls",
         [COUNT_KEYS] = "keys",
         [COUNT_REPEATED_KEYS] = "answers after a repetition with a key",
+        [COUNT_TRACED_ANSWERED] = "traced commands answered from the log",
+        [COUNT_TRACED_NOT_APPENDED] = "traced commands found not appended",
         [COUNT_STEPS] = "steps of streams",
         [COUNT_LARGE_STEPS] = "large steps",
         [COUNT_REPEATED_STEPS] = "steps repeated after a chunk",

@@ -22,7 +22,7 @@ node_tests = {'node': 'node/test_node.c'}
 foreach layer, names : {
     'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
     'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
-    'requests': ['backups', 'clocks', 'forwards', 'observers', 'sessions', 'ticks'],
+    'requests': ['backups', 'clocks', 'doubts', 'forwards', 'observers', 'sessions', 'ticks'],
     'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
     'health': ['cluster', 'log_lines', 'measures', 'problems']}
   foreach name : names

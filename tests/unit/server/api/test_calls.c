@@ -84,6 +84,7 @@ TEST_LOOP(request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3) /* SV4 
     fake_answer(&rig.node, 1, errors[_i]);
     RIG_RUN_UNTIL(&rig, open_count() == 1);
     ck_assert(newest()->may_forward);
+    ck_assert(newest()->command.is_traced);
     ck_assert_uint_eq(newest()->command.kind, COMMAND_CALL);
     ck_assert_mem_eq(newest()->bytes, COUNTER "Add\0xx", newest()->command.payload_bytes);
     fake_answer(&rig.node, 1, 0);
@@ -132,7 +133,8 @@ static struct client_call *start_with_key(unsigned index, const char *path, cons
 static void expect_key(const char *key)
 {
     const struct key_id id = key_id_of(NULL, key, strlen(key));
-    ck_assert(newest()->command.session == id.session && newest()->command.seq == id.seq);
+    ck_assert(newest()->command.session == id.session && newest()->command.seq == id.seq &&
+              !newest()->command.is_traced);
 }
 
 TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* SV11 */
