@@ -62,18 +62,20 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, stalls, asan, fuzz, etcd, programs, packages, kubernetes, debian13]
+        part: [mutants, seeds, loops, soak, stalls, asan, fuzz, etcd, programs, large, packages, kubernetes, debian13]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - uses: actions/checkout@v5
-      - if: matrix.part == 'programs' || matrix.part == 'kubernetes'
+      - if: matrix.part == 'programs' || matrix.part == 'large' || matrix.part == 'kubernetes'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.part == 'programs' || matrix.part == 'kubernetes'
+      - if: matrix.part == 'programs' || matrix.part == 'large' || matrix.part == 'kubernetes'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: ./dev test long ${{ matrix.part }}
+        env:
+          LOCKSTEP_OBJECTS_MB: 500 # the full size of `large` exceeds a runner's memory and disk

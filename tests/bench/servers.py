@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import statistics
 import subprocess
 import sys
@@ -17,6 +18,12 @@ from harness.cluster import Cluster, until  # noqa: E402
 
 # Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
 ELECTION_MS = 10_000
+
+
+def replace_bytes(path, first, end, old, new):
+    with open(path, "r+b", buffering=0) as file:
+        for found in re.finditer(re.escape(old), os.pread(file.fileno(), end - first, first)):
+            os.pwrite(file.fileno(), new, first + found.start())
 
 
 class Servers(contextlib.ExitStack):
@@ -67,10 +74,22 @@ class Lockstep(Servers):
         for node in self.cluster.nodes:
             node.program, node.environment = program, environment
         self.cluster.start().ready()
-        self.members = {node.client_endpoint: [node.pid, *process.machines(node.data)] for node in self.cluster.nodes}
+        self.members = self.cluster.members()
 
     def find_leader(self):
         return self.cluster.settled().client_endpoint
+
+    def set_quota(self, size):
+        code, _, errors = process.run([settings.PROGRAM, "state", "quota", f"{size}B", "--to", self.leader])
+        assert code == 0, errors
+
+    def corrupt(self, endpoint, old, new):
+        """Replace these bytes in a member's store, which is in the memory of its machine."""
+        self.cluster.machine_may_fail = True  # a snapshot of a corrupt state ends the machine's process
+        folder = pathlib.Path(f"/proc/{self.members[endpoint][1]}")
+        regions = re.findall(r"(?m)^(\w+)-(\w+) rw-p \w+ 00:00", (folder / "maps").read_text())
+        for first, end in regions:
+            replace_bytes(folder / "mem", int(first, 16), int(end, 16), old, new)
 
     def bury_leader(self):
         next(node for node in self.cluster.nodes if node.client_endpoint == self.leader).close()
@@ -79,7 +98,12 @@ class Lockstep(Servers):
 class Etcd(Servers):
     def start(self, version, flags=()):
         cluster = self.enter_context(contextlib.closing(etcd.Etcd(self.directory, version, members=3, flags=flags)))
-        self.members = {endpoint: [popen.pid] for endpoint, popen in zip(cluster.endpoints, cluster.popens)}
+        self.members = cluster.members()
+
+    def corrupt(self, endpoint, old, new):
+        """Replace these bytes in a member's store, which is a mapped file."""
+        path = self.directory / f"e{list(self.members).index(endpoint) + 1}/member/snap/db"
+        replace_bytes(path, 0, path.stat().st_size, old, new)
 
     def bury_leader(self):
         """close() does not ask whether a member still runs."""
@@ -144,6 +168,8 @@ def table(head, rows):
 
 def winner(ours, theirs, more_is_better):
     """The cell that says whether lockstep or etcd is better."""
+    if isinstance(ours, str) or isinstance(theirs, str):
+        return ""
     name = "lockstep" if (ours > theirs) == more_is_better else "**etcd**"
     return f"{name}, {max(ours, theirs) / min(ours, theirs):.1f} times" if min(ours, theirs) > 0 else ""
 

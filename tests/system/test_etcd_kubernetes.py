@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Kubernetes API server, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with TLS and client
+"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with TLS and client
 certificates. `./dev test long programs` runs these tests."""
 import base64
 import http.client
@@ -12,7 +12,7 @@ import tomllib
 import urllib.error
 import urllib.request
 
-from harness import conda, process, settings
+from harness import conda, etcd, process, settings
 from harness.case import Case, main, say
 from harness.cluster import STEADY
 from harness.ports import free_port
@@ -29,7 +29,8 @@ NO_ANSWER = (OSError, http.client.HTTPException)
 
 
 class ApiServer:
-    def __init__(self, case, storage_flags):
+    def __init__(self, case, flags):
+        """flags: name the store, and may override the others"""
         self.case, self.folder, port = case, case.nodes.directory, free_port()
         self.url = f"https://127.0.0.1:{port}"
         self.context = ssl.create_default_context()
@@ -41,16 +42,16 @@ class ApiServer:
             "users": [{"name": "test", "user": {"token": TOKEN}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}]}))
         case.shell("openssl genrsa -out accounts.key 2048")
-        self.flags = [*storage_flags, "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={port}",
+        self.flags = ["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={port}",
                       "--endpoint-reconciler-type=none", "--cert-dir=serving", "--token-auth-file=tokens.csv",
                       "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/24", "--event-ttl=10s",
                       "--etcd-compaction-interval=20s", "--watch-cache-sizes=serviceaccounts#0",
                       "--service-account-issuer=test", "--service-account-key-file=accounts.key",
                       "--service-account-signing-key-file=accounts.key"]
-        self.start()
+        self.start(flags)
 
-    def start(self):
-        self.popen = self.case.background("kube-apiserver", *self.flags)
+    def start(self, flags):
+        self.popen = self.case.background("kube-apiserver", *self.flags, *flags)
         self.wait_ready()
 
     def wait_ready(self):
@@ -147,19 +148,8 @@ class Writer(threading.Thread):
         until(lambda: len(self.acknowledged) >= goal, SECONDS, lambda: f"30 more writes; the last failures: {self.failures[-3:]}")
 
 
-class Kubernetes(Case):
-    def setUp(self):
-        super().setUp()
-        config = tomllib.loads(code_blocks(GUIDE, "toml")[0])
-        certificates, command = code_blocks(GUIDE, "sh")[:2]
-        self.nodes = self.cluster(name=config["cluster"], machine=config["machine"],
-                                  sections={**STEADY, **{name: config[name] for name in ("limits", "tls", "access")}})
-        self.shell(certificates)
-        self.nodes.identity = Identity(self.nodes.directory / "tls", "ops")
-        self.nodes.start().settled()
-        for node in self.nodes.nodes:
-            command = command.replace(config["node"][node.name]["client"], node.client_endpoint)
-        self.api = ApiServer(self, [word for word in command.split() if word.startswith("--")])
+class KubernetesCase(Case):
+    """A subclass sets `nodes`, and `api` if it needs an API server."""
 
     def shell(self, script):
         environment = {"PATH": f"{settings.BUILD}:{os.environ['PATH']}"}
@@ -168,10 +158,6 @@ class Kubernetes(Case):
         code, out, errors = process.run(["bash", "-ec", script], SECONDS, environment, self.directory)
         self.assertEqual(code, 0, out + errors)
         return out
-
-    def etcdctl(self, words):
-        return self.shell(f"etcdctl --endpoints {self.nodes.endpoints()[0]} --cacert tls/ca.pem --cert tls/ops.pem --key tls/ops.key "
-                          f"{words} 2>&1 || true")
 
     def background(self, name, *flags):
         output = self.nodes.directory / f"{name}.log"
@@ -197,6 +183,61 @@ class Kubernetes(Case):
         until(lambda: set(writer.acknowledged) <= set(watch.events), SECONDS, "the watch has every acknowledged write")
         say(f"{len(watch.events)} events; {len(writer.failures)} requests failed, the last with {writer.failures[-1:]}")
 
+    def kill_the_leader(self, writer):
+        leader = self.nodes.settled()
+        leader.kill()
+        writer.wait_for_progress()
+        leader.start()
+
+
+class GuideCluster(KubernetesCase):
+    def setUp(self):
+        super().setUp()
+        config = tomllib.loads(code_blocks(GUIDE, "toml")[0])
+        certificates, command = code_blocks(GUIDE, "sh")[:2]
+        self.nodes = self.cluster(name=config["cluster"], machine=config["machine"],
+                                  sections={**STEADY, **{name: config[name] for name in ("limits", "tls", "access")}})
+        self.shell(certificates)
+        self.nodes.identity = Identity(self.nodes.directory / "tls", "ops")
+        self.nodes.start().settled()
+        for node in self.nodes.nodes:
+            command = command.replace(config["node"][node.name]["client"], node.client_endpoint)
+        self.storage_flags = [word for word in command.split() if word.startswith("--")]
+
+
+class Kubeadm(GuideCluster):
+    def preflight(self, external):
+        """Return what the checks of `kubeadm init` say. The last check fails for lack of a container runtime, so no image is pulled."""
+        header = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
+        version = self.shell(f"{conda.program('kubeadm')} version -o short").strip()
+        (self.nodes.directory / "kubeadm.yaml").write_text("\n---\n".join(map(json.dumps, [
+            {**header, "kind": "InitConfiguration", "localAPIEndpoint": {"advertiseAddress": "10.0.0.1"},
+             "nodeRegistration": {"name": "localhost", "criSocket": "unix:///nonexistent"}},
+            {**header, "kind": "ClusterConfiguration", "kubernetesVersion": version, "etcd": {"external": external}}])))
+        return self.shell(f"{conda.program('kubeadm')} init phase preflight --config kubeadm.yaml --ignore-preflight-errors=all -v=1 "
+                          "2>&1 || true")
+
+    def test_the_preflight_accepts_the_cluster_as_an_external_etcd(self):
+        flags = dict(flag.removeprefix("--etcd-").split("=") for flag in self.storage_flags)
+        said = self.preflight({"endpoints": flags["servers"].split(","),
+                               **{f"{name}File": f"{self.directory}/{flags[f'{name}file']}" for name in ("ca", "cert", "key")}})
+        self.assertRegex(said, "(?s)validating the external etcd version.*Pulling images")
+        self.assertNotIn("ExternalEtcd", said)
+
+        old = etcd.Etcd(f"{self.directory}/etcd", "3.4")
+        self.addCleanup(old.close)
+        self.assertRegex(self.preflight({"endpoints": [f"http://{old.endpoint}"]}), "ExternalEtcdVersion.*only supports")
+
+
+class Kubernetes(GuideCluster):
+    def setUp(self):
+        super().setUp()
+        self.api = ApiServer(self, self.storage_flags)
+
+    def etcdctl(self, words):
+        return self.shell(f"etcdctl --endpoints {self.nodes.endpoints()[0]} --cacert tls/ca.pem --cert tls/ops.pem --key tls/ops.key "
+                          f"{words} 2>&1 || true")
+
     def check_deployment(self, name):
         """The controller manager elects itself with a Lease object, and its controllers make the Pods."""
         self.shell(f"{conda.program('kubectl')} --kubeconfig=kubeconfig --cache-dir=cache create deployment {name} --image=none --replicas=3")
@@ -217,12 +258,6 @@ class Kubernetes(Case):
             pages.append(self.api.call("GET", f"{ACCOUNTS}?limit=10&continue={token}"))
         self.assertEqual([[item["metadata"]["name"] for item in page["items"]] for page in pages], [names[:10], names[10:20], names[20:]])
 
-    def kill_the_leader(self, writer):
-        leader = self.nodes.settled()
-        leader.kill()
-        writer.wait_for_progress()
-        leader.start()
-
     def test_the_api_server_works_through_killed_leaders_and_its_own_restart(self):
         self.api.create(EVENTS, "brief", involvedObject={"namespace": "default"})
         self.check_pages()
@@ -241,7 +276,7 @@ class Kubernetes(Case):
         secrets["large-0"] = secrets["large-1"]
         self.api.call("PUT", f"{SECRETS}/large-0", {"metadata": {"name": "large-0"}, "data": secrets["large-0"]})
         process.end(self.api.popen)
-        self.api.start()  # fills its cache of Secrets with one Range
+        self.api.start(self.storage_flags)  # fills its cache of Secrets with one Range
         listed = {item["metadata"]["name"]: item["data"] for item in self.api.call("GET", f"{SECRETS}?resourceVersion=0")["items"]}
         self.assertTrue(listed == secrets, f"the Secrets differ: {list(listed)}")
 

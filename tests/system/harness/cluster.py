@@ -339,6 +339,10 @@ class Cluster:
     def endpoints(self):
         return [n.client_endpoint for n in self.nodes]
 
+    def members(self):
+        """Return the processes of each node, by its client endpoint."""
+        return {n.client_endpoint: [n.pid, *process.machines(n.data)] for n in self.nodes}
+
     def running(self):
         return [n for n in self.nodes if n.running()]
 

@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """A real etcd, and a client of the etcd API for both that etcd and a Cluster(machine="etcd-api")."""
+import collections
 import functools
+import itertools
 import pathlib
 import queue
 import subprocess
 import sys
 import threading
+import time
 
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
@@ -59,6 +62,10 @@ class Etcd:
             return self.output.read_text().count("ready to serve client requests") >= len(self.popens)
         until(ready, settings.timeout(120), self.output.read_text)
 
+    def members(self):
+        """Return the processes of each member, by its endpoint."""
+        return {endpoint: [popen.pid] for endpoint, popen in zip(self.endpoints, self.popens)}
+
     def close(self):
         for popen in self.popens:
             process.end(popen)
@@ -101,6 +108,52 @@ class Client:
 
     def close(self):
         self.channel.close()
+
+
+class Probe:
+    """Within a `with`, reads and writes a small key at each member in turn, and looks at the members' memory. `most` then has the
+    slowest "read" and "write" in seconds, and the bytes of the largest member, as "memory" and as "memory with files".
+    members: the processes of each member, by its endpoint."""
+
+    def __init__(self, members):
+        self.members, self.most, self.failures = members, collections.Counter(), []
+        self._clients, self._ending = [Client(endpoint) for endpoint in members], threading.Event()
+        for client in self._clients:  # connects
+            client.call("KV/Range", settings.timeout(60), key=b"probe")
+        self._threads = [threading.Thread(target=target, daemon=True) for target in (self._look, self._call)]
+
+    def memory(self):
+        return {name: max(sum(process.resident_bytes(pid, with_files) for pid in pids) for pids in self.members.values())
+                for name, with_files in (("memory", False), ("memory with files", True))}
+
+    def _look(self):
+        while not self._ending.wait(0.02):
+            for name, size in self.memory().items():
+                self.most[name] = max(self.most[name], size)
+
+    def _call(self):
+        for client in itertools.cycle(self._clients):
+            for name, method in (("read", "KV/Range"), ("write", "KV/Put")):
+                began = time.monotonic()
+                try:
+                    client.call(method, settings.timeout(60), key=b"probe")
+                except grpc.RpcError as error:
+                    self.failures.append(error.details())
+                self.most[name] = max(self.most[name], time.monotonic() - began)
+            if self._ending.wait(0.02):
+                return
+
+    def __enter__(self):
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._ending.set()
+        for thread in self._threads:
+            thread.join()
+        for client in self._clients:
+            client.close()
 
 
 class Stream:

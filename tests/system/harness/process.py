@@ -76,11 +76,13 @@ def machines(directory):
     return found
 
 
-def resident_bytes(pid):
-    for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1]) * 1024
-    raise ProcessLookupError(pid)
+def resident_bytes(pid, with_files=True):
+    """with_files: whether the pages of mapped files count, which the kernel may take back."""
+    fields = ("VmRSS:",) if with_files else ("RssAnon:", "RssShmem:")
+    found = [int(line.split()[1]) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines() if line.startswith(fields)]
+    if not found:
+        raise ProcessLookupError(pid)
+    return sum(found) * 1024
 
 
 def cpu_seconds(pid):
