@@ -203,6 +203,15 @@ class Bench(Case):
             self.assertRegex(out, rf"{row}[^|]*\|[^|]+\| [\d,.]+ \| [\d,.]+ \|")
 
 
+class Troubles(Case):
+    def test_the_benchmark_finds_what_the_guide_claims(self):
+        code, out, errors = process.run([settings.SOURCE / "tests/bench/etcd", "--troubles", "--scale", "0.05", "--dir", self.directory],
+                                        settings.timeout(300), {"LOCKSTEP_BUILD": str(settings.BUILD)})
+        self.assertEqual(code, 0, errors)
+        self.assertRegex(out, r"Puts refused[^|]*\| 0 \| [1-9]")
+        self.assertIn("| nothing | compact, defragment, disarm |", out)
+
+
 class PerformancePage(Case):
     def test_the_benchmarks_replace_every_table_and_nothing_else(self):
         tree, page = pathlib.Path(self.directory), "docs/performance.md"
