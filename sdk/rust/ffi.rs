@@ -139,6 +139,7 @@ pub struct lockstep_service {
     pub method_count: u32,
     pub methods: *const lockstep_method,
     pub descriptors: lockstep_bytes,
+    pub unserved: *const c_void,
 }
 
 #[repr(C)]

@@ -82,6 +82,7 @@ fn service_table<D: Definition>(service: Service) -> &'static ffi::lockstep_serv
         method_count: service.methods.len() as u32,
         methods: Vec::from_iter(service.methods.iter().map(row)).leak().as_ptr(),
         descriptors: lend(service.descriptors),
+        unserved: std::ptr::null(),
     }))
 }
 
