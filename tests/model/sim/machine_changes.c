@@ -173,7 +173,7 @@ void machine_changes_check_answer(struct world *world, uint64_t session, uint64_
     const struct known_change *d = machine_changes_find_skip(world, answer->position, session, seq);
     if (answer->error == LOCKSTEP_ESKIPPED &&
         (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session ||
-         d->mark.seq != seq))
+         (session != 0 && d->mark.seq != seq)))
         world_violated(world,
                        "L7: a client is told that its command was skipped at position %" PRIu64
                        ", and no machine change says so",
