@@ -88,6 +88,15 @@ class Export(Base):
         self.etcd.start()
         self.check_equal(target)
 
+    def test_etcd_can_empty_a_last_leaf_that_would_be_alone_below_its_branch(self):
+        for first in (0, 124):  # a leaf has two of these keys, and a branch 123 leaves
+            self.source.call("KV/Txn", success=[{"request_put": {"key": b"%03d" % number, "value": bytes(1900)}}
+                                                for number in range(first, first + 124)])
+        self.succeed()
+        target = self.restore()
+        target.call("KV/Compact", physical=True, revision=target.call("KV/DeleteRange", key=b"246", range_end=b"3").header.revision)
+        self.assertEqual(target.call("KV/Range", **ALL).count, 246)
+
     def test_an_empty_store_is_exported_and_no_file_is_overwritten(self):
         self.refuse(2, "looks like an address", [*self.command[:-1], "127.0.0.1:2379"])
         self.refuse(4, "cluster: .*refused.*\n.*--from", [*self.command[:4], f"127.0.0.1:{free_port()}", *self.command[5:]])
