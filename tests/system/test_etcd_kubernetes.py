@@ -20,7 +20,7 @@ from harness.tls import Identity
 from harness.waiting import until
 from test_guide import code_blocks
 
-SECONDS = settings.timeout(150)
+SECONDS = settings.timeout(450)  # on a busy host, an API server needs minutes to load 1.5 GB
 GUIDE = "docs/etcd.md"
 TOKEN = "token-of-the-test"
 MAPS, SECRETS, EVENTS, PODS, ACCOUNTS = (f"/api/v1/namespaces/default/{kind}"

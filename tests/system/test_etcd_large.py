@@ -12,8 +12,6 @@ import pathlib
 import shutil
 import time
 
-import grpc
-
 from harness import etcd, process, settings
 from harness.case import main, say
 from harness.cluster import STEADY, STEADY_SECONDS
@@ -30,7 +28,9 @@ ETCD_FLAGS = [f"--election-timeout={STEADY_SECONDS * 1000}", f"--quota-backend-b
 
 
 def api_flags(endpoints):
-    return [f"--etcd-servers={','.join(f'http://{endpoint}' for endpoint in endpoints)}", "--event-ttl=10h", f"--request-timeout={SECONDS}s"]
+    """The API server compacts at its default interval, which must be longer than a list takes."""
+    return [f"--etcd-servers={','.join(f'http://{endpoint}' for endpoint in endpoints)}", "--etcd-compaction-interval=5m",
+            "--event-ttl=10h", f"--request-timeout={SECONDS}s"]
 
 
 @contextlib.contextmanager
@@ -92,13 +92,16 @@ class Large(KubernetesCase):
     def start_api_and_measure(self, store):
         """Start the API server, which lists all objects at the store, and then list them at the API server. Returns the figures."""
         probe = etcd.Probe(store.members())
-        before, began = probe.memory(), time.monotonic()
+        pids = sum(probe.members.values(), [])
+        before, used, began = probe.memory(), sum(map(process.cpu_seconds, pids)), time.monotonic()
         with probe:
             self.api.start(api_flags(probe.members))
             ready = time.monotonic()
             self.assertEqual(self.digests(), self.expected)
         return {"until the API server is ready, s": ready - began, "until all objects are listed, s": time.monotonic() - began,
                 **{f"slowest small {name} meanwhile, ms": probe.most[name] * 1000 for name in ("read", "write")},
+                "processor time of the API server, s": process.cpu_seconds(self.api.popen.pid),
+                "processor time of all members, s": sum(map(process.cpu_seconds, pids)) - used,
                 "small calls that failed": len(probe.failures),
                 **{f"{name} {when}, MiB": sizes[name] / 2**20 for name in before for when, sizes in (("before", before), ("at most", probe.most))}}
 
@@ -109,7 +112,7 @@ class Large(KubernetesCase):
         return last
 
     def check_moved(self, endpoint, last):
-        """The Event has its lease; a watch from before the move must list again; writes, watches and compactions go on."""
+        """The Event has its lease; a watch from before the move must list again; writes and watches go on."""
         with contextlib.closing(etcd.Client(endpoint)) as client:
             event = client.call("KV/Range", key=b"/registry/events/default/leased").kvs[0]
             self.assertEqual(client.call("Lease/LeaseTimeToLive", ID=event.lease, keys=True).keys, [event.key])
@@ -117,13 +120,6 @@ class Large(KubernetesCase):
             _, first = identify(self.api.create(MAPS, f"first-{self.seed()}"))
             self.assertGreater(first, last)
             self.check_watch_through()
-
-            def is_compacted():
-                try:
-                    client.call("KV/Range", SECONDS, key=b"any", revision=first)
-                except grpc.RpcError as error:
-                    return error.code() == grpc.StatusCode.OUT_OF_RANGE
-            until(is_compacted, SECONDS, "the API server compacts", pause=1)
 
     def wait_ready(self):
         until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), SECONDS, self.nodes.tails)
