@@ -29,8 +29,9 @@ void etcd_revision_jump(struct etcd *etcd, int64_t revision)
     /* A query has only an old time, so only a command or a tick passes every store that has had the same origin. */
     const uint64_t now_ns = etcd->state->call == NULL ? etcd->state->command->time_ns : 0;
     const uint64_t since_ns = MAX(MAX(now_ns, head->time_ns), JUMP_EPOCH_NS) - JUMP_EPOCH_NS;
-    const int64_t by_time = (int64_t)(since_ns / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN));
+    const int64_t by_time = (int64_t)(since_ns / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN)) + head->lead;
     head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, by_time));
+    head->lead += head->revision - by_time;
     head->compacted = head->revision;
     head->freed = head->aged = head->in_grace = head->revision - 1;
 }

@@ -898,6 +898,17 @@ TEST(two_imports_of_one_etcd_share_no_revision)
     ck_assert_int_eq(revision(), first + 100000);
 }
 
+/* An export leaves etcd far ahead of the time, and its data may come back soon. */
+TEST(a_restore_jumps_with_the_time_also_after_an_import_from_ahead_of_the_time)
+{
+    CALL("Step", "1:1 2:{1:1234 3:99991000000000} 5:1");
+    const int64_t imported = revision();
+    (void)etcd_inside_wait(&etcd, 60000);
+    etcd.direct.cluster_id++;
+    CALL("Txn", " ");
+    ck_assert_int_eq(revision(), imported + 60 * 100000);
+}
+
 TEST(a_store_that_has_had_a_key_or_has_a_lease_takes_no_import)
 {
     CALL("LeaseGrant", "1:60 2:5");
