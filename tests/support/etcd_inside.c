@@ -115,13 +115,13 @@ static void step_resume(struct lockstep_call *step, struct lockstep_bytes cursor
     struct etcd_inside *etcd = inside_of(step);
     lk_assert(cursor.count <= LOCKSTEP_CURSOR_BYTES_MAX);
     etcd->resumption = count > 0 ? ETCD_WAITS : ETCD_CONTINUES;
-    buffer_clear(&etcd->cursor);
     buffer_clear(&etcd->prefixes);
-    append(&etcd->cursor, cursor.at, cursor.count);
     for (size_t i = 0; i < count; i++) {
         append(&etcd->prefixes, " ", i > 0);
         append(&etcd->prefixes, prefixes[i].at, prefixes[i].count);
     }
+    buffer_clear(&etcd->cursor); /* only now, because the prefixes may point into the previous cursor */
+    append(&etcd->cursor, cursor.at, cursor.count);
 }
 
 /* --- calls --- */
