@@ -183,6 +183,13 @@ static const char *validator_check_content(const struct validator_field *field, 
     }
 }
 
+/* protobuf's library reads at most five bytes of a tag or a length. */
+static bool validator_take_short(struct lockstep_wire *wire, uint64_t *ret)
+{
+    const uint8_t *begin = wire->at;
+    return lockstep_wire_take_varint(wire, ret) && wire->at - begin <= 5 && *ret <= UINT32_MAX;
+}
+
 /* Check a message up to its end, or the group with this number up to its last tag. *ret_name is empty at first. */
 static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
                                           unsigned depth, struct word *ret_name)
@@ -193,13 +200,14 @@ static const char *validator_check_fields(struct validator type, struct lockstep
         const char *mistake;
         struct lockstep_wire after_tag = *wire;
         struct lockstep_wire_field value;
-        uint64_t tag;
+        uint64_t tag, length;
+        if (!validator_take_short(&after_tag, &tag) || tag >> 3 == 0) return BROKEN;
         if (lockstep_wire_next(wire, &value) == 1) {
             if (value.type != LOCKSTEP_WIRE_BYTES) continue;
+            if (!validator_take_short(&after_tag, &length)) return BROKEN;
             field = validator_find(type, value.number);
             mistake = validator_check_content(field, lockstep_wire_of(value.bytes, value.count), depth, ret_name);
         } else { /* lockstep/wire.h knows no groups */
-            if (!lockstep_wire_take_varint(&after_tag, &tag) || tag >> 3 == 0 || tag > UINT32_MAX) return BROKEN;
             *wire = after_tag;
             if ((tag & 7) != WIRE_GROUP_BEGIN) return tag == (group << 3 | WIRE_GROUP_END) ? NULL : BROKEN;
             field = validator_find(type, tag >> 3);

@@ -89,6 +89,15 @@ TEST_LOOP(a_mistake_is_named_with_its_innermost_field, 0, EXAMPLES)
     ck_assert(is_accepted == library_parses(examples[_i].message));
 }
 
+TEST_LOOP(a_tag_or_a_length_has_at_most_five_bytes, 0, 3)
+{
+    static const struct word messages[] = {BYTES("\x8a\x80\x80\x80\x00\x81\x80\x80\x80\x00z"),
+                                           BYTES("\x8a\x80\x80\x80\x80\x00\x01z"),
+                                           BYTES("\x0a\x81\x80\x80\x80\x80\x00z")};
+    ck_assert(validator_accepts(tree, messages[_i], &mistake) == (_i == 0));
+    ck_assert(library_parses(messages[_i]) == (_i == 0));
+}
+
 /* Nest fields with this number at the end of the bytes. */
 static struct word nest(uint8_t *end, uint32_t number, unsigned levels)
 {
