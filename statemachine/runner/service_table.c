@@ -48,8 +48,9 @@ static bool service_put_text(char *to, size_t capacity, const char *text)
 
 static int service_check_sizes(const struct lockstep_service *service, char *why, size_t why_capacity)
 {
-    if (service->size < offsetof(struct lockstep_service, unserved))
-        return SERVICE_FAIL("its service has a wrong size; use LOCKSTEP_SERVICE");
+    if (service->size < sizeof *service)
+        return SERVICE_FAIL(
+            "its service has a wrong size; build it again with this lockstep, and use LOCKSTEP_SERVICE");
     if (service->methods == NULL || service->method_count < 1 || service->method_count > LOCKSTEP_METHODS_MAX)
         return SERVICE_FAIL("its service must have 1 to %d methods", LOCKSTEP_METHODS_MAX);
     if (service->descriptors.at == NULL || service->descriptors.count > LOCKSTEP_DESCRIPTORS_BYTES_MAX)
@@ -57,12 +58,11 @@ static int service_check_sizes(const struct lockstep_service *service, char *why
     return 0;
 }
 
-/* Write the rows of `unserved`, which older files lack, and count them. */
+/* Write the rows of `unserved`, and count them. */
 static int service_encode_unserved(const struct lockstep_service *service, uint8_t *to, uint16_t *count, char *why,
                                    size_t why_capacity)
 {
-    const struct lockstep_unserved *from = service->size >= sizeof *service ? service->unserved : NULL;
-    for (; from != NULL && from->prefixes != NULL; from++) {
+    for (const struct lockstep_unserved *from = service->unserved; from != NULL && from->prefixes != NULL; from++) {
         struct service_unserved row = {"", ""};
         if (*count == LOCKSTEP_UNSERVED_MAX ||
             !service_put_text(row.prefixes, sizeof row.prefixes - 1, from->prefixes) ||

@@ -100,7 +100,7 @@ TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
     }
 }
 
-TEST(advice_is_found_by_a_prefix_and_older_files_have_none)
+TEST(advice_is_found_by_a_prefix_and_a_table_without_that_member_is_refused)
 {
     struct lockstep_unserved unserved[LOCKSTEP_UNSERVED_MAX + 2] = {{"/a/ /b", "first"}, {"/a", "second"}};
     struct lockstep_service service = *lockstep_machine.service;
@@ -115,9 +115,8 @@ TEST(advice_is_found_by_a_prefix_and_older_files_have_none)
     for (size_t i = 0; i <= LOCKSTEP_UNSERVED_MAX; i++) unserved[i].prefixes = "/a";
     ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), LOCKSTEP_EINVAL);
     service.size = offsetof(struct lockstep_service, unserved);
-    ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), 0);
-    ck_assert_ptr_null(service_table_find_advice(table, lockstep_text("/a")));
-    free(table);
+    ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_ptr_nonnull(strstr(why, "build it again"));
 }
 
 TEST(a_path_of_an_http_rule_has_the_verb_of_that_rule) /* SV20 */
