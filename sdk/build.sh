@@ -90,11 +90,23 @@ proto_root() {
     realpath -s "${folder:-.}"
 }
 
+# Print the folder in which an import begins, for each import of one named file by another.
+import_roots() {
+    awk -F '"' '/^import/ { print $2 }' "$@" | while read -r import; do
+        for source; do
+            case /$source in */"$import") realpath -s "${source%"$import"}." ;; esac
+        done
+    done
+}
+
 # Make descriptors.inc from the .proto files among the arguments, and from their imports.
 generate_descriptors() {
-    for flag in $flags; do
-        case $flag in -I?*) realpath -sm -- "${flag#-I}" ;; esac
-    done | sed 's/^/-I/' >"$work/protoc.arguments"
+    {
+        for flag in $(printf '%s' "$flags" | sed 's/-I  */-I/g'); do
+            case $flag in -I?*) realpath -sm -- "${flag#-I}" ;; esac
+        done
+        import_roots "$@"
+    } | sed 's/^/-I/' >"$work/protoc.arguments"
     for source; do
         case $source in *.proto) printf -- '-I%s\n%s\n' "$(proto_root "$source")" "$(realpath -s "$source")" ;; esac
     done >>"$work/protoc.arguments"
@@ -135,16 +147,18 @@ END
 # Generate and compile protobuf-c's code for each file. protobuf-c gets simpler descriptors than reflection and JSON do:
 # - Fields that set.proto does not name are dropped. So an optional field of proto3 remains as a oneof with one member.
 # - A string (9) becomes bytes (12), because a C string would end at its first zero. A map must then be a plain list of entries.
+# - A field gets an underscore if its name is taken in C, and protobuf-c does not know that.
 # - Services and extensions are dropped. The code for them is useless here, and does not compile for an `rpc Return`.
 generate_c() {
     flags="-Wno-missing-braces $flags" # the generated macro __INIT lacks them for a oneof
-    sed -E '/^ *([0-9]+|service|extension): /d; /^ {4,}options: "8\\001"$/d; s/^( *type): 9$/\1: 12/' "$work/descriptors.txt" |
+    sed -E '/^ *([0-9]+|service|extension): /d; /^ {4,}options: "8\\001"$/d; s/^( *type): 9$/\1: 12/
+        s/^( {6,}name: "(base|errno|linux|restrict|typeof|unix))"$/\1_"/' "$work/descriptors.txt" |
         protoc -I"$work" --encode=Set set.proto >"$work/descriptors.simple"
     for file in $files; do
         count=$((count + 1))
-        protoc --descriptor_set_in="$work/descriptors.simple" --c_out="$work" "$file.proto" ||
+        { protoc --descriptor_set_in="$work/descriptors.simple" --c_out="$work" "$file.proto" &&
+            compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"; } ||
             refuse "protobuf-c cannot translate $file.proto; write the machine in C++, and include $file.pb.h"
-        compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"
     done
 }
 

@@ -510,18 +510,18 @@ class Services(KitCase):
     def test_a_proto_file_may_have_optional_fields_maps_and_any_method_name_and_its_header_may_be_included_indirectly(self):
         self.file("messages.h").write_text('#include "my_shop.pb-c.h"\n')
         self.build_changed(("c", '"my_shop.pb-c.h"', '"messages.h"'), ("c", "request->cents < 1", "request->_cents_case == 0"),
-                           ("proto", "int64 cents = 2;", "optional int64 cents = 2; map<string, string> notes = 3;"),
+                           ("proto", "int64 cents = 2;", "optional int64 cents = 2; map<string, string> notes = 3; bool linux = 4; bool base = 5;"),
                            ("proto", "service MyShop {", "service MyShop { rpc Return(AccountRequest) returns (AccountBalance);"))
         self.machine("run my_shop.so", 0, 'Deposit {"name":"a","cents":0,"notes":{"b":"c"}}\n= {"name":"a"}\nDeposit {"name":"a"}\n= refused...\n')
 
     def test_files_keep_the_folders_of_their_package_and_may_import_from_other_folders(self):
         for name, text in (("api/shop/v1/item", 'package shop.v1;\nimport "money.proto"; message Item { Money price = 1; }'),
                            ("api/shop/v1/cart", 'package shop.v1;\nimport "shop/v1/item.proto"; message Cart { Item item = 1; }'),
-                           ("vendor/money", "message Money {}")):
+                           ("vendor/money", "message Money {}"), ("more/tax/rate", "message Rate {}"), ("more/bill", 'import "tax/rate.proto";')):
             self.file(name).parent.mkdir(parents=True, exist_ok=True)
             self.file(f"{name}.proto").write_text(f'syntax = "proto3";\n{text}')
         self.file("cart.c").write_text('#include "shop/v1/cart.pb-c.h"\n#include "my_shop.c"\n')
-        self.machine("build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto my_shop.proto '--flags=-O0 -Ivendor'")
+        self.machine("build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto more/tax/rate.proto more/bill.proto my_shop.proto '--flags=-O0 -I vendor'")
 
     def test_the_template_decodes_zeros_and_large_requests_but_not_with_endless_memory(self):
         self.build_changed(("proto", "int64 cents = 2;", "int64 cents = 2; bytes note = 3; List list = 4; message List { repeated int64 items = 1; }"))
