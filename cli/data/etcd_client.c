@@ -11,7 +11,7 @@
 #include "clients/c/call.h"
 
 enum { HEADER_REVISION = 3 };
-enum { RANGE_KEY = 1, RANGE_END, RANGE_LIMIT, RANGE_REVISION, RANGE_KEYS_ONLY = 8, RANGE_COUNT_ONLY, RANGE_MOD_MIN };
+enum { RANGE_KEY = 1, RANGE_END, RANGE_LIMIT, RANGE_REVISION, RANGE_KEYS_ONLY = 8, RANGE_COUNT_ONLY };
 enum { PAGE_ITEMS = 2, PAGE_COUNT = 4 }; /* the items are the keys of a Range, or the leases of LeaseLeases */
 enum { LEASE_ID = 1 };
 
@@ -25,7 +25,8 @@ enum {
 #define PROGRESS_NS UINT64_C(2000000000)
 
 struct known_lease {
-    uint64_t id, keys;
+    uint64_t id;
+    int64_t keys;
 };
 
 void etcd_client_open(struct etcd_client *etcd, const struct cli *cli)
@@ -157,18 +158,12 @@ static bool etcd_client_range(struct etcd_client *etcd, struct word first)
     return etcd_client_call(etcd, "/etcdserverpb.KV/Range");
 }
 
-bool etcd_client_revision(struct etcd_client *etcd, uint64_t *ret)
+bool etcd_client_begin(struct etcd_client *etcd)
 {
     etcd_client_put_number(&etcd->request, RANGE_COUNT_ONLY, true);
     if (!etcd_client_range(etcd, word_of(""))) return false;
     struct lockstep_wire_field header = etcd_client_field(word_of_buffer(&etcd->response), RESPONSE_HEADER);
-    *ret = etcd_client_field(word_of_bytes(header.bytes, header.count), HEADER_REVISION).value;
-    return true;
-}
-
-bool etcd_client_begin(struct etcd_client *etcd)
-{
-    if (!etcd_client_revision(etcd, &etcd->revision)) return false;
+    etcd->revision = etcd_client_field(word_of_bytes(header.bytes, header.count), HEADER_REVISION).value;
     etcd->keys_expected = etcd_client_field(word_of_buffer(&etcd->response), PAGE_COUNT).value;
     return true;
 }
@@ -180,6 +175,7 @@ static bool etcd_client_page_read(struct etcd_client *etcd)
     for (;; etcd->page_keys = MAX(etcd->page_keys / 8, 1)) {
         etcd_client_put_number(&etcd->request, RANGE_LIMIT, etcd->page_keys);
         etcd_client_put_number(&etcd->request, RANGE_REVISION, etcd->revision);
+        etcd_client_put_number(&etcd->request, RANGE_KEYS_ONLY, etcd->is_check);
         if (etcd_client_range(etcd, word_of_buffer(&etcd->last_key))) break;
         if (etcd->error == LOCKSTEP_ETOOBIG && etcd->page_keys > 1) continue;
         if (etcd->error == LOCKSTEP_ETOOBIG)
@@ -194,8 +190,8 @@ static bool etcd_client_page_read(struct etcd_client *etcd)
         etcd->page_keys = MIN(2 * etcd->page_keys, PAGE_KEYS_MAX);
     etcd->unread = etcd_client_response(etcd);
     if (cli_now_ns() < etcd->progress_ns) return true;
-    fprintf(stderr, "lockstep: %s: %s of %s keys\n", etcd->cli->command->name, show_count(etcd->keys),
-            show_count(etcd->keys_expected));
+    fprintf(stderr, "lockstep: %s: %s of %s keys%s\n", etcd->cli->command->name, show_count(etcd->keys),
+            show_count(etcd->keys_expected), etcd->is_check ? " checked for writes" : "");
     etcd->progress_ns = cli_now_ns() + PROGRESS_NS;
     return true;
 }
@@ -286,23 +282,40 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
     if (etcd_client_field(*ret, TIME_TO_LIVE_GRANTED).value != 0)
         etcd->leases++;
     else
-        etcd->keys_ended += lease->keys;
+        etcd->keys_ended += (uint64_t)lease->keys;
     return true;
 }
 
-/* A put leaves a key with a later revision, and a deletion leaves too few keys. */
+/* --- changes meanwhile --- */
+
+/* A put leaves a key with a later revision, and a deletion leaves too few keys. Each key that still exists is subtracted from
+ * its lease, so a lease may end at any moment. With a filter in place of pages, etcd would load all values at once. */
+static bool etcd_client_compare(struct etcd_client *etcd, struct etcd_client *now, bool *ret)
+{
+    struct word item;
+    *ret = true;
+    if (etcd_client_begin(now) && now->revision == etcd->revision) return true;
+    while (*ret && now->error == 0 && etcd_client_next_key(now, &item)) {
+        *ret = etcd_client_field(item, KV_MOD_REVISION).value <= etcd->revision;
+        etcd_client_lease_note(etcd, (struct known_lease){etcd_client_field(item, KV_LEASE).value, .keys = -1});
+    }
+    if (now->error != 0) return etcd_client_fail(etcd, now->error, now->why);
+    if (!etcd_client_list_leases(etcd)) return false;
+    while (etcd_client_next_lease(etcd, &item)) continue;
+    *ret &= now->keys == etcd->keys - etcd->keys_ended;
+    return etcd->error == 0;
+}
+
 bool etcd_client_is_unwritten(struct etcd_client *etcd, bool *ret)
 {
-    if (!etcd_client_list_leases(etcd)) return false;
-    for (struct word lease; etcd_client_next_lease(etcd, &lease);) {
-    }
-    if (etcd->error != 0) return false;
-    etcd_client_put_number(&etcd->request, RANGE_MOD_MIN, etcd->revision + 1);
-    etcd_client_put_number(&etcd->request, RANGE_KEYS_ONLY, true);
-    etcd_client_put_number(&etcd->request, RANGE_LIMIT, 1);
-    if (!etcd_client_range(etcd, word_of(""))) return false;
-    const struct word page = word_of_buffer(&etcd->response);
-    *ret = etcd_client_field(page, PAGE_ITEMS).number == 0 &&
-           etcd_client_field(page, PAGE_COUNT).value == etcd->keys - etcd->keys_ended;
-    return true;
+    const uint64_t leases = etcd->leases;
+    struct etcd_client now;
+    etcd_client_open(&now, etcd->cli);
+    now.client = etcd->client;
+    now.is_check = true;
+    const bool is_done = etcd_client_compare(etcd, &now, ret);
+    now.client = NULL;
+    etcd_client_close(&now);
+    etcd->leases = leases;
+    return is_done;
 }

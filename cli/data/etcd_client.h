@@ -29,12 +29,13 @@ struct etcd_client {
     uint64_t revision, keys_expected; /* from etcd_client_begin() */
     uint64_t keys, bytes;             /* that have been read */
     uint64_t leases;                  /* that have been read, without those that have ended */
-    uint64_t keys_ended;              /* of `keys`, those whose lease has ended */
 
     /* Private. */
     struct lockstep_wire unread; /* the keys or leases in `response` that the caller has not got yet */
     struct buffer last_key, known_leases;
     uint64_t page_keys, leases_asked, progress_ns;
+    uint64_t keys_ended; /* of `known_leases`, those whose lease has ended */
+    bool is_check;       /* the values are not read */
 };
 
 /* The caller then opens etcd->client. */
@@ -65,10 +66,8 @@ bool etcd_client_list_leases(struct etcd_client *etcd);
 /* Get the next LeaseTimeToLiveResponse, like a key. Each key's lease comes; if the lease has ended, its granted time is 0. */
 bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret);
 
-/* Ask for the present revision. */
-bool etcd_client_revision(struct etcd_client *etcd, uint64_t *ret);
 /* Ask whether the keys are still those that have been read, apart from the keys of leases that have ended.
- * Reads the leases again. The server looks at every key. */
+ * Call this last. If the revision has changed, it reads all keys and leases again. */
 bool etcd_client_is_unwritten(struct etcd_client *etcd, bool *ret);
 
 #endif

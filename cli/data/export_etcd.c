@@ -32,7 +32,6 @@ struct exporter {
     struct etcd_client cluster;
     struct bolt bolt;
     struct backup_writer file;
-    uint64_t leases;
     bool lacks_writes;
 };
 
@@ -86,7 +85,6 @@ static bool export_read(struct exporter *exporter)
                  item);
     if (cluster->error != 0 || !etcd_client_list_leases(cluster)) return false;
     while (etcd_client_next_lease(cluster, &item)) export_lease_put(exporter, item);
-    exporter->leases = cluster->leases;
     return cluster->error == 0;
 }
 
@@ -121,14 +119,14 @@ static void export_report(const struct exporter *exporter, const char *path)
     const uint64_t bytes = exporter->file.offset;
     if (exporter->cli->json) {
         output_print(OUTPUT(Exported, .file = path, .file_bytes = bytes, .keys = cluster->keys,
-                            .leases = exporter->leases, .revision = cluster->revision,
+                            .leases = cluster->leases, .revision = cluster->revision,
                             .etcd_revision = cluster->revision + REVISION_JUMP,
                             .lacks_writes = exporter->lacks_writes));
         return;
     }
     printf("ok: %s (%s) was read back, and has %s key%s and %s lease%s\n", path, show_bytes(bytes),
-           show_count(cluster->keys), cluster->keys == 1 ? "" : "s", show_count(exporter->leases),
-           exporter->leases == 1 ? "" : "s");
+           show_count(cluster->keys), cluster->keys == 1 ? "" : "s", show_count(cluster->leases),
+           cluster->leases == 1 ? "" : "s");
     printf("next: 'etcdutl snapshot restore' for each member of the new etcd\n");
     if (2 * bytes > ETCD_QUOTA_BYTES) printf("      give etcd at least --quota-backend-bytes=%" PRIu64 "\n", 2 * bytes);
 }

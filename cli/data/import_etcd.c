@@ -143,13 +143,13 @@ static int import_begin(struct import *import)
     return EXIT_OK;
 }
 
-static void import_report(const struct import *import, uint64_t missed)
+static void import_report(const struct import *import, bool lacks_writes)
 {
     const struct etcd_client *etcd = &import->etcd;
     uint64_t revision = import_stepped(import, STEPPED_REVISION);
     if (import->cli->json) {
         output_print(OUTPUT(Imported, .keys = etcd->keys, .bytes = etcd->bytes, .leases = etcd->leases,
-                            .etcd_revision = etcd->revision, .missed_revisions = missed, .revision = revision));
+                            .etcd_revision = etcd->revision, .lacks_writes = lacks_writes, .revision = revision));
         return;
     }
     printf("imported %s key%s (%s) and %s lease%s from etcd's revision %" PRIu64 "\n", show_count(etcd->keys),
@@ -161,20 +161,17 @@ static void import_report(const struct import *import, uint64_t missed)
 static int import_finish(struct import *import)
 {
     struct etcd_client *etcd = &import->etcd;
-    uint64_t now;
-    if (!etcd_client_revision(etcd, &now)) return import_fail_etcd(import);
-    if (now != etcd->revision) {
-        snprintf(etcd->why, sizeof etcd->why,
-                 "it has changed during the import, from revision %" PRIu64 " to %" PRIu64
-                 ", by writes or by leases that ended",
-                 etcd->revision, now);
+    bool is_unwritten;
+    if (!etcd_client_is_unwritten(etcd, &is_unwritten)) return import_fail_etcd(import);
+    if (!is_unwritten) {
+        snprintf(etcd->why, sizeof etcd->why, "a client has written during the import");
         if (import->cli->values[IMPORT_ALLOW_WRITES] == NULL)
             return import_fail(import, etcd, EXIT_REFUSED, "etcd", "stop etcd's clients or give --allow-writes");
-        cli_complain("warning: etcd", etcd->why, "the cluster lacks these changes");
+        cli_complain("warning: etcd", etcd->why, "the cluster lacks these writes");
     }
     etcd_client_put_number(&import->cluster.request, STEP_FINISH, true);
     if (import_step_send(import)) {
-        import_report(import, now - etcd->revision);
+        import_report(import, !is_unwritten);
         return EXIT_OK;
     }
     if (cli_error_exit(import->cluster.error) == EXIT_REFUSED) return import_fail_cluster(import, "cluster");
@@ -262,7 +259,7 @@ static const struct cli_flag import_flags[] = {
     [IMPORT_FROM_CERTIFICATE] = {"from-certificate", "FILE", "the client certificate for etcd"},
     [IMPORT_FROM_KEY] = {"from-key", "FILE", "that certificate's key"},
     [IMPORT_ALLOW_WRITES] = {"allow-writes", NULL,
-                             "finish although etcd has changed meanwhile; the copy lacks those changes"},
+                             "finish although clients have written meanwhile; the copy lacks those writes"},
     {NULL, NULL, NULL},
 };
 
@@ -277,7 +274,7 @@ const struct command command_import_etcd = {
         "The cluster must run the machine etcd-api, and must never have been written to. It refuses its clients "
         "until an import is complete; after a failure, run the command again. Needs the permissions \"write\" and "
         "\"operate\".\n"
-        "Exit: 5 the cluster is not empty, a key or a value is too long, or etcd has changed meanwhile.\n"
+        "Exit: 5 the cluster is not empty, a key or a value is too long, or a client has written meanwhile.\n"
         "\n"
         "  lockstep import etcd --from 10.0.0.1:2379 --to 10.0.0.1:7401\n"
         "  lockstep import etcd --from https://10.0.0.1:2379 --from-ca ca.crt \\\n"

@@ -101,7 +101,7 @@ class Import(Base):
         until(lambda: self.source.call("Lease/LeaseTimeToLive", ID=-7).TTL < 599, settings.timeout(10), "the lease is older")
 
         report = self.succeed(f"http://127.0.0.1:{free_port()},http://{self.etcd.endpoint}/")
-        self.assertEqual([report[name] for name in ("keys", "leases", "etcd_revision", "missed_revisions")], [1007, 2, revision, 0])
+        self.assertEqual([report[name] for name in ("keys", "leases", "etcd_revision", "lacks_writes")], [1007, 2, revision, False])
         self.check_equal()
         lease = self.target.call("Lease/LeaseTimeToLive", ID=-7, keys=True)
         self.assertEqual((lease.grantedTTL, lease.keys), (600, [b"leased"]))
@@ -137,17 +137,32 @@ class Import(Base):
         relay.meanwhile = lambda: self.source.call("KV/Compact", revision=self.source.call("KV/Put", key=b"k").header.revision)
         self.refuse(5, "was compacted", relay.endpoint)
         relay.meanwhile = lambda: self.source.call("KV/DeleteRange", key=b"many/1", range_end=b"many/2")
-        self.refuse(5, "has changed during the import", relay.endpoint)
+        self.refuse(5, "a client has written", relay.endpoint)
 
         self.source.call("KV/Put", key=b"leased", lease=self.source.call("Lease/LeaseGrant", ID=5, TTL=600).ID)
         leader = self.nodes.leader()
-        relay.meanwhile = lambda: (self.source.call("Lease/LeaseRevoke", ID=5), leader.kill())
+        relay.meanwhile = lambda: (self.source.call("Lease/LeaseRevoke", ID=5), self.source.call("KV/Put", key=b"late"), leader.kill())
         report = self.succeed(relay.endpoint, "--allow-writes")
-        self.assertIn("the cluster lacks these changes", report["errors"])
-        self.assertEqual((report["missed_revisions"], report["leases"]), (1, 0))
+        self.assertIn("the cluster lacks these writes", report["errors"])
+        self.assertEqual((report["lacks_writes"], report["leases"]), (True, 0))
+        self.source.call("KV/DeleteRange", key=b"late")
         self.target = self.closing(etcd.Client(self.nodes.leader().client_endpoint))
         until(lambda: not self.target.call("KV/Range", key=b"leased").kvs, settings.timeout(10), "the ended lease deletes its key")
         self.check_equal()
+
+    def test_leases_may_end_during_the_copy_and_during_the_check_for_writes(self):
+        self.start()
+        for lease in 5, 6, 7:
+            self.source.call("KV/Put", key=b"%d" % lease, lease=self.source.call("Lease/LeaseGrant", ID=lease, TTL=600).ID)
+        relay = Relay(self.source)
+        self.addCleanup(relay.server.stop, None)
+
+        def end_two_leases():
+            self.source.call("Lease/LeaseRevoke", ID=5)
+            relay.meanwhile = lambda: self.source.call("Lease/LeaseRevoke", ID=6)
+        relay.meanwhile = end_two_leases
+        report = self.succeed(relay.endpoint)
+        self.assertEqual((report["lacks_writes"], report["leases"], relay.meanwhile), (False, 2, None))
 
     def test_both_sides_have_tls_and_permissions(self):
         folder = pathlib.Path(self.directory)
