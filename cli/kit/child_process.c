@@ -42,7 +42,8 @@ static int child_process_kill(struct child_process *child)
 
 void child_process_stop(struct child_process *child)
 {
-    struct buffer *buffers[] = {&child->entry, &child->events, &child->output, &child->finished, &child->responses};
+    struct buffer *buffers[] = {&child->entry,    &child->events,    &child->output,
+                                &child->finished, &child->responses, &child->cursor};
     (void)child_process_kill(child);
     if (child->page != NULL) (void)munmap(child->page, child->memory_bytes);
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(buffers[i]);
@@ -170,6 +171,13 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     if (reply->error == 0) (void)step_chunk_read(reply->body, reply->body_bytes, &chunk);
     kit_append(&child->responses, (struct word){chunk.responses.at, chunk.responses.count});
     if (reply->is_partial) return;
+    if (chunk.status != 0 && child->rest_bytes > 0) buffer_clear(&child->responses);
+    child->rest_bytes = chunk.rest_bytes;
+    if (chunk.rest_bytes > 0) {
+        buffer_clear(&child->cursor);
+        kit_append(&child->cursor, (struct word){chunk.cursor.at, chunk.cursor.count});
+        return;
+    }
     child_step_split(word_of_buffer(&child->responses), &parts);
     const struct word text = {chunk.text.at, chunk.text.count};
     if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE && chunk.next != STEP_NEXT_WITH_REQUEST)
@@ -463,7 +471,8 @@ bool child_process_apply(struct child_process *child)
 }
 
 /* The empty entry after the query makes the runner call hash() again (H3). A real log gets no such entry. */
-bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query)
+static bool child_process_query_once(struct child_process *child, enum pb_kind kind, const char *client,
+                                     struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
@@ -480,6 +489,23 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
     child->awaits_step = kind == KIND_CALL;
     if (child->page->orders.pause_position != 0) return child_process_work(child);
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
+}
+
+bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query)
+{
+    struct buffer next;
+    buffer_open(&next, ENTRY_BYTES_MAX);
+    bool is_alive = child_process_query_once(child, kind, client, query);
+    while (is_alive && child->rest_bytes > 0) {
+        const struct step step = {.path = {query.text, strnlen(query.text, query.bytes)},
+                                  .cursor = {buffer_bytes(&child->cursor), buffer_count(&child->cursor)},
+                                  .rest_bytes = child->rest_bytes};
+        buffer_clear(&next);
+        if (!step_write(&step, &next)) kit_out_of_memory();
+        is_alive = child_process_query_once(child, kind, client, word_of_buffer(&next));
+    }
+    buffer_close(&next);
+    return is_alive;
 }
 
 bool child_process_call(struct child_process *child, enum pb_kind kind, const void *request, void *ret)

@@ -172,6 +172,8 @@ struct child_process {
     struct buffer events, output, finished;
     bool awaits_step;        /* the next answer to a query is a chunk of a step */
     struct buffer responses; /* of that step */
+    uint32_t rest_bytes;     /* SV22: of a response that comes in parts */
+    struct buffer cursor;    /* for its next part */
     struct child_state state;
     struct word answer;         /* valid until the next call */
     char failure[1024];         /* why a function returned false, such as "apply() returned -1" */

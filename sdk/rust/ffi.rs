@@ -157,4 +157,5 @@ pub struct lockstep_call {
     pub send: unsafe extern "C" fn(*mut lockstep_call),
     pub fail: *const c_void,
     pub resume: unsafe extern "C" fn(*mut lockstep_call, lockstep_bytes, *const lockstep_bytes, usize),
+    pub announce: unsafe extern "C" fn(*mut lockstep_call, u64),
 }

@@ -62,7 +62,7 @@ impl Method {
     /// [`Step`] has asked for another. The stream ends after a step that asks for no other, once the client has closed its side.
     ///
     /// If only the requests stream, each step has a message and one response, and the client gets the last response.
-    /// [`Step::resume`] then only leaves the cursor for the next message.
+    /// [`Step::resume`] then only leaves the cursor for the next message. A unary method needs this handler only for [`Step::announce`].
     pub const fn streaming_query(path: &'static str, handler: fn(&Step, request: Option<&[u8]>) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_QUERY, Handler::Stream(handler))
     }
@@ -119,6 +119,12 @@ impl Step {
     pub fn send(&self, response: impl AsRef<[u8]>) {
         let _always_ok = self.reply(response);
         unsafe { ((*self.call).send)(self.call) }
+    }
+
+    /// Send the response of a unary method in parts: it has exactly `rest_bytes` after those that [`View::reply`] has added.
+    /// Call this once, in the first step. Each step then adds some bytes, and ends with [`Step::resume`] unless all are added.
+    pub fn announce(&self, rest_bytes: u64) {
+        unsafe { ((*self.call).announce)(self.call, rest_bytes) }
     }
 
     /// Ask for another step after an event whose name begins with the prefix, or after about a second. No event is missed.

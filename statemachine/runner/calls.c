@@ -2,7 +2,7 @@
 /* calls.c - calls of the machine's service: finds their methods, runs steps, and passes responses on in chunks.
  * Thread: the machine's. Owns: the table of the service, and the output of two steps.
  * Rules, worded in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9 large-responses;
- * SV21 large-steps-are-overtaken. */
+ * SV21 large-steps-are-overtaken; SV22 responses-in-parts. */
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -105,28 +105,61 @@ static void step_append(struct step_run *step, const void *bytes, size_t count)
 
 static bool step_has_begun_response(const struct step_run *step)
 {
-    return buffer_count(&step->responses) > step->complete_bytes;
+    return buffer_count(&step->responses) > step->complete_bytes || step->announced_bytes > 0;
+}
+
+static void step_begin_response(struct step_run *step)
+{
+    if (!step_has_begun_response(step)) step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
 }
 
 static void step_add_bytes(struct lockstep_call *call, const void *bytes, size_t count)
 {
     struct step_run *step = step_run_of(call);
-    if (count > 0 && !step_has_begun_response(step))
-        step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
+    if (count > 0) step_begin_response(step);
     step_append(step, bytes, count);
+}
+
+/* Write the length of the present response, which gets so many more bytes. false = the call ends. */
+static bool step_fix_length(struct step_run *step, uint64_t rest_bytes)
+{
+    if (!step->streams_responses && step->complete_bytes + step->announced_bytes > 0)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a query that has only one");
+    step_begin_response(step);
+    if (step->result.status != 0) return false;
+    uint8_t *prefix = step->responses.memory + step->complete_bytes;
+    const size_t count = buffer_count(&step->responses) - step->complete_bytes - STEP_PREFIX_BYTES;
+    if (rest_bytes > LOCKSTEP_RESPONSE_BYTES_MAX - count)
+        step_abort(step, LOCKSTEP_GRPC_RESOURCE_EXHAUSTED, "the response would exceed 2 GiB; ask for less at a time");
+    for (int i = 0; i < 4; i++) prefix[STEP_PREFIX_BYTES - 1 - i] = (uint8_t)((count + rest_bytes) >> 8 * i);
+    return step->result.status == 0;
 }
 
 static void step_send(struct lockstep_call *call)
 {
     struct step_run *step = step_run_of(call);
-    if (!step->streams_responses && step->complete_bytes > 0)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a query that has only one");
-    if (!step_has_begun_response(step)) step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
+    if (step_fix_length(step, 0)) step->complete_bytes = buffer_count(&step->responses);
+}
+
+static void step_announce(struct lockstep_call *call, uint64_t rest_bytes)
+{
+    struct step_run *step = step_run_of(call);
+    if (step->streams_requests || step->streams_responses)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine announced parts of a response in a stream");
+    if (step_fix_length(step, rest_bytes)) step->announced_bytes = buffer_count(&step->responses) + rest_bytes;
+}
+
+/* SV22: a part with a mistake is not sent, so the client never has a whole message of wrong parts. */
+static void step_complete_part(struct step_run *step)
+{
+    const size_t count = buffer_count(&step->responses);
+    const bool is_last = step->result.next == STEP_NEXT_NONE;
+    if (count == 0 || (is_last ? count != step->announced_bytes : count >= step->announced_bytes))
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the parts of the machine's response do not have the announced size");
     if (step->result.status != 0) return;
-    uint8_t *prefix = step->responses.memory + step->complete_bytes;
-    size_t count = buffer_count(&step->responses) - step->complete_bytes - STEP_PREFIX_BYTES;
-    for (int i = 0; i < 4; i++) prefix[STEP_PREFIX_BYTES - 1 - i] = (uint8_t)(count >> 8 * i);
-    step->complete_bytes = buffer_count(&step->responses);
+    step->complete_bytes = count;
+    step->result.rest_bytes = (uint32_t)(step->announced_bytes - count);
+    if (!is_last) step->result.next = STEP_NEXT_AT_ONCE;
 }
 
 static void step_fail(struct lockstep_call *call, int32_t status, const char *message)
@@ -146,7 +179,7 @@ static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor
     struct step_run *step = step_run_of(call);
     const size_t filter_bytes = prefix_filter_bytes(prefix_count);
     uint8_t *to = NULL;
-    if (!step->streams_requests && !step->streams_responses)
+    if (!step->streams_requests && !step->streams_responses && step->announced_bytes == 0)
         step_abort(step, LOCKSTEP_GRPC_INTERNAL,
                    "the machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
     else if (cursor.count > LOCKSTEP_CURSOR_BYTES_MAX)
@@ -174,6 +207,7 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     struct step_run *step = &runner->step;
     step->streams_requests = method->streams_requests;
     step->streams_responses = method->streams_responses;
+    step->announced_bytes = asked->rest_bytes;
     step->face = (struct lockstep_call){.size = sizeof step->face,
                                         .method = (uint32_t)(method - runner->service->methods),
                                         .has_request = asked->has_request,
@@ -186,12 +220,15 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
                                         .write = step_add_bytes,
                                         .send = step_send,
                                         .fail = step_fail,
-                                        .resume = step_resume};
+                                        .resume = step_resume,
+                                        .announce = step_announce};
     runner_enter(runner, CALL_QUERY);
     int rc = runner->table.serve(runner->machine, &step->face);
     runner_enter(runner, CALL_NONE);
     if (rc != 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's serve() returned an error");
-    if (step_has_begun_response(step) || (!step->streams_responses && step->complete_bytes == 0))
+    if (step->announced_bytes > 0)
+        step_complete_part(step);
+    else if (step_has_begun_response(step) || (!step->streams_responses && step->complete_bytes == 0))
         step_send(&step->face);
 }
 

@@ -83,6 +83,7 @@ struct step_run {
     struct buffer responses;
     struct buffer resumption; /* holds the cursor and the filter of `result` */
     size_t complete_bytes;    /* of `responses`; the present response follows */
+    size_t announced_bytes;   /* SV22: of `responses` and of all later parts; 0 = the response has no parts */
     char text[STEP_TEXT_BYTES_MAX];
 };
 

@@ -8,12 +8,12 @@
 
 struct step_head {
     uint64_t age_ns, origin;
-    uint32_t has_request, is_large;
-    uint32_t cursor_bytes, node_bytes;
+    uint16_t has_request, is_large;
+    uint32_t rest_bytes, cursor_bytes, node_bytes;
 };
 
 struct chunk_head {
-    uint64_t origin, position;
+    uint64_t origin, position, rest_bytes;
     uint32_t offset, total_bytes, cursor_bytes, filter_bytes;
     int32_t status;
     uint16_t text_bytes;
@@ -43,6 +43,7 @@ bool step_write(const struct step *step, struct buffer *to)
                                    step->origin,
                                    step->has_request,
                                    step->is_large,
+                                   step->rest_bytes,
                                    (uint32_t)step->cursor.count,
                                    (uint32_t)step->node.count};
     size_t count = step->path.count + 1 + sizeof head + step->cursor.count + step->node.count + step->request.count;
@@ -69,6 +70,7 @@ bool step_read(const uint8_t *bytes, size_t count, struct step *ret)
     *ret = (struct step){.path = {call.path, call.path_bytes},
                          .has_request = head.has_request != 0,
                          .is_large = head.is_large != 0,
+                         .rest_bytes = head.rest_bytes,
                          .age_ns = head.age_ns,
                          .origin = head.origin};
     ret->cursor = step_take(&at, head.cursor_bytes);
@@ -81,6 +83,7 @@ size_t step_chunk_write(const struct step_chunk *chunk, uint8_t *to)
 {
     const struct chunk_head head = {.origin = chunk->origin,
                                     .position = chunk->position,
+                                    .rest_bytes = chunk->rest_bytes,
                                     .offset = chunk->offset,
                                     .total_bytes = chunk->total_bytes,
                                     .cursor_bytes = (uint32_t)chunk->cursor.count,
@@ -105,7 +108,7 @@ bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret)
     if (head.cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX || head.filter_bytes > PREFIX_FILTER_BYTES_MAX ||
         head.text_bytes > STEP_TEXT_BYTES_MAX || other_bytes > count || head.total_bytes > LOCKSTEP_STEP_BYTES_MAX ||
         head.offset + (count - other_bytes) > head.total_bytes || head.next > STEP_NEXT_POSTPONED ||
-        head.position >= UINT64_MAX / 2)
+        head.position >= UINT64_MAX / 2 || head.rest_bytes > LOCKSTEP_RESPONSE_BYTES_MAX)
         return false;
     const uint8_t *at = bytes + sizeof head;
     *ret = (struct step_chunk){.offset = head.offset,
@@ -113,6 +116,7 @@ bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret)
                                .status = head.status,
                                .is_refusal = head.is_refusal != 0,
                                .next = (enum step_next)head.next,
+                               .rest_bytes = (uint32_t)head.rest_bytes,
                                .origin = head.origin,
                                .position = head.position};
     ret->responses = step_take(&at, count - other_bytes);

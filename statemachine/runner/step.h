@@ -7,7 +7,7 @@
  * answers, all but the last with reply.is_partial. A machine that starts again begins at offset 0 again, or else the
  * answer is EUNAVAILABLE.
  * Rules, worded in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses;
- * SV21 large-steps-are-overtaken. */
+ * SV21 large-steps-are-overtaken; SV22 responses-in-parts. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 
@@ -26,7 +26,8 @@ enum {
 struct step {
     struct lockstep_bytes path, cursor, node, request;
     bool has_request;
-    bool is_large; /* the step was postponed before */
+    bool is_large;       /* the step was postponed before */
+    uint32_t rest_bytes; /* SV22: from the previous step's chunk */
     uint64_t age_ns;
     uint64_t origin; /* from the previous step's chunk; 0 = this is the first step */
 };
@@ -41,6 +42,7 @@ enum step_next {
 
 struct step_chunk {
     uint32_t offset, total_bytes; /* of the responses */
+    uint32_t rest_bytes;          /* SV22: of the response, for later steps */
     struct lockstep_bytes responses;
     /* The other members count only in the last chunk. */
     int32_t status;  /* 0, or the call ends with this status and `text` */

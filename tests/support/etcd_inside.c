@@ -124,6 +124,11 @@ static void step_resume(struct lockstep_call *step, struct lockstep_bytes cursor
     append(&etcd->cursor, cursor.at, cursor.count);
 }
 
+static void step_announce(struct lockstep_call *step, uint64_t rest_bytes)
+{
+    inside_of(step)->announced_bytes = buffer_count(&inside_of(step)->bytes) + rest_bytes;
+}
+
 /* --- calls --- */
 
 void etcd_inside_open(struct etcd_inside *etcd)
@@ -134,7 +139,8 @@ void etcd_inside_open(struct etcd_inside *etcd)
                                         .write = step_write,
                                         .send = step_send,
                                         .fail = step_fail,
-                                        .resume = step_resume};
+                                        .resume = step_resume,
+                                        .announce = step_announce};
     etcd->table = managed_machine(lockstep_machine.definition);
     buffer_open(&etcd->bytes, LOCKSTEP_STEP_BYTES_MAX);
     buffer_open(&etcd->ends, SIZE_MAX / 4);
@@ -177,6 +183,29 @@ static void run_command(struct etcd_inside *etcd, struct lockstep_bytes request)
     step_send(&etcd->step);
 }
 
+/* Run the further steps of a response in parts. They end the stream, because they use its cursor. */
+static void run_parts(struct etcd_inside *etcd)
+{
+    struct lockstep_call *step = &etcd->step;
+    const uint32_t method = step->method;
+    for (; etcd->resumption != ETCD_ENDS && etcd->status == 0; etcd->step_count++) {
+        const struct buffer parts = etcd->bytes;
+        buffer_open(&etcd->bytes, LOCKSTEP_STEP_BYTES_MAX);
+        if (etcd->between_parts != NULL) etcd->between_parts();
+        buffer_close(&etcd->bytes);
+        buffer_clear(&etcd->ends);
+        etcd->bytes = parts;
+        etcd->resumption = ETCD_ENDS;
+        step->method = method;
+        step->has_request = false;
+        step->request = (struct lockstep_bytes){0};
+        step->cursor = (struct lockstep_bytes){buffer_bytes(&etcd->cursor), buffer_count(&etcd->cursor)};
+        int rc = etcd->table.serve(etcd->direct.machine, step);
+        lk_assert(rc == 0);
+    }
+    lk_assert(etcd->status != 0 || buffer_count(&etcd->bytes) == etcd->announced_bytes);
+}
+
 static void run_step(struct etcd_inside *etcd, struct lockstep_bytes request, bool is_stream)
 {
     struct lockstep_call *step = &etcd->step;
@@ -186,8 +215,11 @@ static void run_step(struct etcd_inside *etcd, struct lockstep_bytes request, bo
     step->request = request;
     step->cursor = (struct lockstep_bytes){buffer_bytes(&etcd->cursor), is_stream ? buffer_count(&etcd->cursor) : 0};
     step->cluster_id = etcd->direct.cluster_id;
+    etcd->announced_bytes = 0;
+    etcd->step_count = 1;
     int rc = etcd->table.serve(etcd->direct.machine, step);
     lk_assert(rc == 0);
+    if (etcd->announced_bytes > 0) run_parts(etcd);
     if (!is_stream && etcd->status == 0) step_send(step);
 }
 

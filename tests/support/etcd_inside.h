@@ -23,6 +23,10 @@ struct etcd_inside {
     char why[256];
     struct buffer bytes, ends; /* of the responses; `ends` has a size_t for each */
 
+    size_t announced_bytes; /* of a response in parts */
+    unsigned step_count;
+    void (*between_parts)(void); /* the test may set this function, which may call commands */
+
     /* The only stream. */
     enum etcd_resumption resumption;
     struct buffer cursor;

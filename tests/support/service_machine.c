@@ -68,8 +68,26 @@ static int counter_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
+/* Announce `number` parts, each a note of 1 MB with its own number. The texts "short" and "long" announce a wrong size. */
+static void counter_get_part(struct note note, struct lockstep_call *call)
+{
+    enum { TEXT_BYTES = 1000000, PART_BYTES = TEXT_BYTES + 6 };
+    uint64_t left = note.number;
+    if (call->has_request) {
+        call->announce(call, left * PART_BYTES + note_says(note, "short") - note_says(note, "long"));
+    } else {
+        memcpy(&left, call->cursor.at, sizeof left);
+    }
+    note_write(call, TEXT_BYTES, --left % 100 + 1);
+    if (left > 0) call->resume(call, (struct lockstep_bytes){&left, sizeof left}, NULL, 0);
+}
+
 static int counter_get(uint64_t total, struct note note, struct lockstep_call *call)
 {
+    if (!call->has_request || note_says(note, "parts") || note_says(note, "short") || note_says(note, "long")) {
+        counter_get_part(note, call);
+        return 0;
+    }
     note_write(call, note_says(note, "large") ? note.number : 0, total);
     if (note_says(note, "refuse")) call->fail(call, (int32_t)note.number, "nö");
     if (note_says(note, "resume")) call->resume(call, note.text, NULL, 0);

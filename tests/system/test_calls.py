@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A machine's own gRPC service, with real processes. The machine is tests/support/service_machine.c."""
+import json
+import pathlib
 import queue
 
 import grpc
@@ -114,6 +116,24 @@ class Calls(Case):
         self.fails(Status.NOT_FOUND, "nö", next, refused)
         self.assertEqual(call("Get").number, 1)
         self.assertEqual(next(totals).number, 1)  # the crashes have only paused this stream
+
+    def test_a_response_in_parts_may_exceed_a_step(self):  # SV22
+        self.begin(nodes=1)
+        call, last = self.counter.call, {"text": "0123456789" * 100_000, "number": "1"}
+        self.assertEqual(call("Get", "parts", 300), Note(text=last["text"], number=1))
+        self.fails(Status.RESOURCE_EXHAUSTED, "exceed 2 GiB", call, "Get", "parts", 2148)
+        for mistake in "short", "long":
+            self.fails(Status.INTERNAL, "announced size", call, "Get", mistake, 3)
+
+        def as_json(count):
+            return json.loads(process.run(["curl", "-s", f"{self.node.client_endpoint}/total", "-d", json.dumps({"text": "parts", "number": count})],
+                                          settings.timeout(60))[1])
+        self.assertEqual(as_json(3), last)
+        self.assertIn("exceeds the memory", as_json(2000)["message"])
+        script = pathlib.Path(self.directory, "script")
+        script.write_text('Get {"text":"parts","number":3}\n')
+        _, out, errors = process.run([settings.PROGRAM, "machine", "run", SUPPORT / "service_machine_1.so", script], settings.timeout(60))
+        self.assertEqual(json.loads(out.splitlines()[-1]), last, errors)
 
     def test_a_key_counts_at_every_node_and_after_an_upgrade_and_a_restart(self):  # SV11
         self.begin(sections={"testing": {"keys": 3, "session_expiry": "30m"}})

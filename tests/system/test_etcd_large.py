@@ -10,6 +10,7 @@ import json
 import os
 import pathlib
 import shutil
+import subprocess
 import time
 
 from harness import etcd, process, settings
@@ -28,7 +29,7 @@ ETCD_FLAGS = [f"--election-timeout={STEADY_SECONDS * 1000}", f"--quota-backend-b
 
 
 def api_flags(endpoints):
-    """The API server compacts at its default interval, which must be longer than a list takes."""
+    """The API server compacts at its default interval."""
     return [f"--etcd-servers={','.join(f'http://{endpoint}' for endpoint in endpoints)}", "--etcd-compaction-interval=5m",
             "--event-ttl=10h", f"--request-timeout={SECONDS}s"]
 
@@ -105,6 +106,19 @@ class Large(KubernetesCase):
                 "small calls that failed": len(probe.failures),
                 **{f"{name} {when}, MiB": sizes[name] / 2**20 for name in before for when, sizes in (("before", before), ("at most", probe.most))}}
 
+    def list_at_once_and_measure(self, store):
+        """Ask for all Secrets in one response, as the API server does when a compaction has overtaken its pages. Returns the figures."""
+        probe, key = etcd.Probe(store.members()), b"/registry/secrets/large/"
+        _, response = etcd.types("KV/Range")
+        before, began = probe.memory()["memory"], time.monotonic()
+        with probe:  # etcdctl has the API server's library, and does not hold up the probe's threads
+            listed = subprocess.run(["etcdctl", f"--endpoints={next(iter(probe.members))}", f"--command-timeout={SECONDS}s", "get", "--prefix", key,
+                                     "-w", "protobuf"], stdout=subprocess.PIPE, check=True).stdout
+        seconds, (_, _, size, percent) = time.monotonic() - began, COLLECTIONS[0]
+        self.assertEqual(len(response.FromString(listed).kvs), BYTES * percent // 100 // size)
+        return {"all Secrets at once, s": seconds, "memory that this adds, MiB": (probe.most["memory"] - before) / 2**20,
+                **{f"slowest small {name} during this, ms": probe.most[name] * 1000 for name in ("read", "write")}}
+
     def stop_api(self):
         """Return the last resource version that a client has seen."""
         _, last = identify(self.api.create(MAPS, f"last-{self.seed()}"))
@@ -142,6 +156,7 @@ class Large(KubernetesCase):
         self.assertEqual(ours["small calls that failed"], 0)
 
         last = self.stop_api()
+        ours |= self.list_at_once_and_measure(self.nodes)
         with step("export etcd"):
             say(self.lockstep("export", "etcd", "--from", ",".join(self.nodes.endpoints()), "--to", "snapshot.db"))
         self.nodes.stop()
@@ -154,10 +169,13 @@ class Large(KubernetesCase):
             other.close()
             other.start()
         theirs = self.start_api_and_measure(other)
-        say("| | lockstep | etcd |\n|---|---|---|\n" + "\n".join(f"| {name} | {ours[name]:,.1f} | {theirs[name]:,.1f} |" for name in ours))
         self.check_moved(other.endpoint, last)
 
         last = self.stop_api()
+        other.close()  # frees the memory of the lists
+        other.start()
+        theirs |= self.list_at_once_and_measure(other)
+        say("| | lockstep | etcd |\n|---|---|---|\n" + "\n".join(f"| {name} | {ours[name]:,.1f} | {theirs[name]:,.1f} |" for name in ours))
         self.start_nodes()
         with step("import etcd"):
             say(self.lockstep("import", "etcd", "--from", ",".join(other.endpoints), "--to", ",".join(self.nodes.endpoints())))

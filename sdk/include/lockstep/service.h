@@ -12,10 +12,11 @@
  * LOCKSTEP_CALL, and answers OK with the response, or REJECT with a status and a text. Whichever side streams, each
  * message of the client is one command with one response, and a refusal ends the call.
  *
- * Queries. A query runs in steps, at the node that the client has called. A unary query has one step. A streaming query gets
- * a step for each message of the client, and whenever the previous step has asked for another. The machine keeps nothing
- * about a stream: a step leaves a cursor, which the next step gets. A step with a request is linearizable, and no step sees an
- * older state than the previous one. A stream ends after a step that asks for no other, once the client has closed its side.
+ * Queries. A query runs in steps, at the node that the client has called. A unary query has one step, unless it
+ * sends its response in parts (announce()). A streaming query gets a step for each message of the client, and whenever the
+ * previous step has asked for another. The machine keeps nothing about a stream: a step leaves a cursor, which the next step
+ * gets. A step with a request is linearizable, and no step sees an older state than the previous one.
+ * A stream ends after a step that asks for no other, once the client has closed its side.
  * An upgrade, a restore and the loss of the node end a stream with UNAVAILABLE, so a cursor never meets another version.
  *
  * If only the requests stream, each message is a command or a step with one response, and the client gets the last of these
@@ -35,7 +36,8 @@ enum {
     LOCKSTEP_UNSERVED_MAX = 16,
     LOCKSTEP_DESCRIPTORS_BYTES_MAX = 1 << 20,
     LOCKSTEP_CURSOR_BYTES_MAX = 1 << 20,
-    LOCKSTEP_STEP_BYTES_MAX = 256 << 20 /* of all responses of a step */
+    LOCKSTEP_STEP_BYTES_MAX = 256 << 20,    /* of all responses of a step */
+    LOCKSTEP_RESPONSE_BYTES_MAX = INT32_MAX /* of a response in parts; the limit of protobuf */
 };
 
 /* gRPC's status codes. The client gets the status of a refusal with its text. */
@@ -130,9 +132,13 @@ struct lockstep_call {
      * read its responses gets no further step. If only the requests stream, this only leaves the cursor for the next message. */
     void (*resume)(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefixes,
                    size_t prefix_count);
+    /* Send the response of a unary query in parts: it has exactly `rest_bytes` after those that are written. Call this once, in
+     * the first step. Each step then writes at least a byte, and calls resume() unless the response is complete. The client gets
+     * each part as it reads, and commands run between the parts, so read data that they do not change, or else call fail(). */
+    void (*announce)(struct lockstep_call *call, uint64_t rest_bytes);
 };
 
-/* --- for a managed machine's streaming query --- */
+/* --- for a managed machine's query with several steps --- */
 
 /* Complete the response that lockstep_reply() has written, so that the step can send another. */
 static inline void lockstep_send(struct lockstep_state *state)
@@ -154,6 +160,12 @@ static inline int lockstep_wait_any(struct lockstep_state *state, struct lockste
 {
     state->call->resume(state->call, cursor, prefixes, count);
     return 0;
+}
+
+/* Say how many more bytes the response of a unary query has. lockstep_continue() then asks for the step of its next part. */
+static inline void lockstep_announce(struct lockstep_state *state, uint64_t rest_bytes)
+{
+    state->call->announce(state->call, rest_bytes);
 }
 
 /* Ask for another step at once. Commands and other queries run between two steps. Returns 0. */

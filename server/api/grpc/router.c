@@ -159,7 +159,7 @@ static void on_message(void *owner, struct grpc_call *grpc, const uint8_t *bytes
     (void)owner;
     struct call *call = grpc_call_user(grpc);
     if (call->unary && call->asked) {
-        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message; a first one may have been applied");
         return;
     }
     call->asked = true;

@@ -9,7 +9,7 @@
  *
  * The node's callbacks may not ask the node, so they only queue the call, and service_calls_serve() goes on.
  * Rules, worded in README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
- * SV10 streams-of-commands; SV11 once-by-key; SV25 well-formed-requests. */
+ * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -63,6 +63,8 @@ struct service_call {
     raft_index index; /* of the previous step */
     uint8_t *cursor;  /* the filter of the prefixes follows */
     size_t cursor_bytes;
+    uint32_t rest_bytes;      /* SV22: of a response that comes in parts */
+    struct grpc_outbox parts; /* of that response, if it becomes JSON */
 
     size_t path_bytes;
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
@@ -99,7 +101,8 @@ static void service_call_succeed(struct service_call *service_call)
 {
     struct call *call = service_call->call;
     if (!service_call->streams_responses && service_call->message_count > 0) {
-        call_send(call, &service_call->responses);
+        grpc_outbox_move(&service_call->parts, &service_call->responses);
+        call_send(call, &service_call->parts);
     } else if (!service_call->streams_responses && !call_reply(call, word_of(""))) {
         call_fail_quota(call, QUOTA_MEMORY);
         return;
@@ -262,6 +265,7 @@ static int service_call_ask_step(struct service_call *service_call, const struct
                         .cursor = {service_call->cursor, service_call->cursor_bytes},
                         .has_request = message != NULL,
                         .is_large = service_call->is_large,
+                        .rest_bytes = service_call->rest_bytes,
                         .age_ns = api_now_ns(api) - service_call->began_ns,
                         .origin = service_call->origin};
     if (message != NULL)
@@ -273,11 +277,12 @@ static int service_call_ask_step(struct service_call *service_call, const struct
     buffer_clear(bytes);
     uint32_t work = step_write(&step, bytes) ? work_try(call, WORK_QUERY, buffer_count(bytes)) : WORK_NONE;
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
+    const bool is_local = service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || service_call->rest_bytes > 0;
     /* SV3, SV8. The runner compares the cluster's id, as a part of `origin`. */
     const struct node_query query = {.kind = COMMAND_CALL,
                                      .client = quota_name(call->connection->quota),
-                                     .consistency = service_call->kind == LOCKSTEP_METHOD_NODE_QUERY ? NODE_LOCAL
-                                                    : message != NULL                                ? NODE_FOLLOWER
+                                     .consistency = is_local          ? NODE_LOCAL
+                                                    : message != NULL ? NODE_FOLLOWER
                                                                       : NODE_BOUNDED_STALE,
                                      .min_index = service_call->index,
                                      .max_staleness_ns = (uint64_t)SERVICE_CALL_STALENESS_MS * API_MS,
@@ -328,10 +333,11 @@ static size_t service_call_advance(struct service_call *service_call)
         call_fail_key(call);
         return 0;
     }
-    struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
+    const bool is_in_parts = service_call->rest_bytes > 0;
+    struct service_call_message *message = is_in_parts ? NULL : STAILQ_FIRST(&service_call->messages);
     if (!service_call->streams_requests &&
         (service_call->message_count > 1 || (service_call->message_count == 0 && call->half_closed))) {
-        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message; a first one may have been applied");
         return 0;
     }
     if (message == NULL && !service_call->is_step_due) {
@@ -340,7 +346,7 @@ static size_t service_call_advance(struct service_call *service_call)
         if (has_all_requests && call->watcher == NULL) service_call_succeed(service_call);
         return 0;
     }
-    if (service_call->streams_responses && call_is_full(call)) return 0;
+    if ((service_call->streams_responses || (is_in_parts && call->grpc != NULL)) && call_is_full(call)) return 0;
     size_t bytes = service_call->cursor_bytes + (message != NULL ? message->request_bytes : 0);
     struct validator_mistake mistake;
     if (message != NULL && !service_call_validate(service_call, message, &mistake)) {
@@ -445,7 +451,8 @@ static void service_call_take_chunk(struct service_call *service_call, const str
     bool is_valid = step_chunk_read(answer->body, answer->body_bytes, ret);
     if (is_valid && ret->offset == 0) {
         grpc_outbox_close(&service_call->responses);
-        service_call->chunk_error = connection_has_memory(connection, ret->total_bytes) ? 0 : LOCKSTEP_ENOMEM;
+        const size_t bytes = (size_t)ret->total_bytes + (service_call->call->grpc == NULL ? ret->rest_bytes : 0);
+        service_call->chunk_error = connection_has_memory(connection, bytes) ? 0 : LOCKSTEP_ENOMEM;
     }
     if (service_call->chunk_error != 0) return;
     if (!is_valid || ret->offset != service_call->responses.bytes ||
@@ -479,6 +486,17 @@ static bool service_call_await_step(struct service_call *service_call, const str
            watcher_sleep(service_call->call, events, filter, 0, service_call_wake); /* SV7 */
 }
 
+/* SV22: pass on a part of the response, which is not the last. JSON can only be made of a whole message. */
+static void service_call_pass_part(struct service_call *service_call)
+{
+    struct call *call = service_call->call;
+    grpc_outbox_move(&service_call->parts, &service_call->responses);
+    if (call->grpc != NULL) call_send(call, &service_call->parts);
+    call_lift_default_deadline(call);
+    service_call->retry.until_ns = 0;
+    service_call_make_ready(service_call);
+}
+
 static void service_call_stepped(struct call *call, const struct reply *answer)
 {
     struct service_call *service_call = call->service_call;
@@ -507,6 +525,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
     }
     if (service_call->streams_responses) call_send(call, &service_call->responses);
     service_call->index = answer->index;
+    service_call->rest_bytes = last.rest_bytes;
     if (last.status != 0 && last.is_refusal) {
         service_call_refuse(call, last.status, last.text);
     } else if (last.status != 0) {
@@ -514,8 +533,11 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
         text_printable(text, sizeof text, last.text.at, last.text.count);
         call_finish(call, (unsigned)last.status <= GRPC_UNAUTHENTICATED ? (enum grpc_status)last.status : GRPC_INTERNAL,
                     text);
-    } else if (!service_call_is_unary(service_call) && !service_call_await_step(service_call, &last)) {
+    } else if ((!service_call_is_unary(service_call) || last.rest_bytes > 0) &&
+               !service_call_await_step(service_call, &last)) {
         call_finish(call, GRPC_UNAVAILABLE, "this node has no space for the stream; ask another node");
+    } else if (last.rest_bytes > 0) {
+        service_call_pass_part(service_call);
     } else {
         service_call_go_on(service_call);
     }
@@ -599,6 +621,7 @@ static void service_call_end(struct call *call)
     watcher_end(call);
     while (!STAILQ_EMPTY(&service_call->messages)) service_call_drop_message(service_call);
     grpc_outbox_close(&service_call->responses);
+    grpc_outbox_close(&service_call->parts);
     pool_give(&call->connection->budget, service_call->cursor);
     pool_give(&call->connection->budget, service_call);
 }

@@ -259,6 +259,8 @@ struct etcd_walk {
 
 /* Read a KeyValue. `stored` and the position's index stay unchanged. */
 bool etcd_version_decode(struct etcd *etcd, struct lockstep_bytes encoded, struct etcd_version *ret);
+/* Write a KeyValue with this value, and return its end. */
+uint8_t *etcd_version_encode(const struct etcd_version *version, struct lockstep_bytes value, uint8_t *to);
 void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret);
 /* The newest version of a key. false = the key does not exist. */
 bool etcd_find(struct etcd *etcd, struct lockstep_bytes key, struct etcd_version *ret);
@@ -266,7 +268,7 @@ bool etcd_find(struct etcd *etcd, struct lockstep_bytes key, struct etcd_version
 bool etcd_find_before(struct etcd *etcd, struct lockstep_bytes key, struct etcd_position position,
                       struct etcd_version *ret);
 
-/* The revision must be in head.compacted..head.revision. The keys must not change during a scan. */
+/* The revision must be at most head.revision. Before head.compacted, versions may be missing. The keys must not change during a scan. */
 void etcd_scan_begin(struct etcd *etcd, struct etcd_scan *scan, struct etcd_span span, int64_t revision, bool reverse);
 bool etcd_scan_next(struct etcd *etcd, struct etcd_scan *scan, struct etcd_version *ret);
 /* The number of versions that a scan would find. Logarithmic time at the newest revision. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* range.c - the method Range. In the order of the keys, a Range visits only the keys that it returns or filters out.
  * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their keys.
- * Rule, worded in README.md: ET11 small-pages. */
+ * Rules, worded in README.md: ET11 small-pages; ET12 lists-in-parts. */
 #include "etcd.h"
 
 enum {
@@ -22,7 +22,9 @@ enum {
 enum { RESPONSE_VERSIONS = 2, RESPONSE_MORE, RESPONSE_COUNT };
 enum { ORDER_NONE, ORDER_ASCEND, ORDER_DESCEND };
 enum { TARGET_KEY, TARGET_NUMBER, TARGET_CREATED, TARGET_MODIFIED, TARGET_VALUE };
-enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024, PAGE_BYTES = 4 << 20 };
+enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024, PAGE_BYTES = 4 << 20, PART_BYTES = 1 << 20 };
+enum { KEY_ONLY_BYTES_MAX = ETCD_KEY_BYTES_MAX + 5 * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX) };
+_Static_assert((int)PAGE_BYTES > LOCKSTEP_REPLY_BYTES_MAX, "a Range within a Txn has no parts");
 
 /* --- sorting --- */
 
@@ -96,7 +98,7 @@ static struct etcd_sorted etcd_sorted_of(const struct etcd_version *version, int
     return element;
 }
 
-/* --- the method --- */
+/* --- the request --- */
 
 bool etcd_range_read(struct etcd *etcd, struct lockstep_bytes bytes, struct etcd_message *ret)
 {
@@ -132,19 +134,18 @@ static bool etcd_range_wants(const int64_t *options, const struct etcd_version *
            etcd_is_within(version->created, options[RANGE_CREATED_MIN], options[RANGE_CREATED_MAX]);
 }
 
+/* The KeyValue of a version in the response. */
+static struct lockstep_bytes etcd_range_item(const int64_t *options, const struct etcd_version *version,
+                                             uint8_t space[KEY_ONLY_BYTES_MAX])
+{
+    if (options[RANGE_KEYS_ONLY] == 0) return version->encoded;
+    return (struct lockstep_bytes){space, (size_t)(etcd_version_encode(version, lockstep_text(""), space) - space)};
+}
+
 static void etcd_range_write(struct etcd *etcd, const int64_t *options, const struct etcd_version *version)
 {
-    if (options[RANGE_KEYS_ONLY] == 0) {
-        etcd_write_bytes(etcd, RESPONSE_VERSIONS, version->encoded);
-        return;
-    }
-    size_t key_value = etcd_write_open(etcd, RESPONSE_VERSIONS);
-    etcd_write_bytes(etcd, 1, version->key);
-    etcd_write_number(etcd, 2, version->created);
-    etcd_write_number(etcd, 3, version->modified.revision);
-    etcd_write_number(etcd, 4, version->number);
-    etcd_write_number(etcd, 6, version->lease);
-    etcd_write_close(etcd, key_value);
+    uint8_t space[KEY_ONLY_BYTES_MAX];
+    etcd_write_bytes(etcd, RESPONSE_VERSIONS, etcd_range_item(options, version, space));
 }
 
 static bool etcd_page_is_full(const struct etcd *etcd, const int64_t *options)
@@ -152,7 +153,74 @@ static bool etcd_page_is_full(const struct etcd *etcd, const int64_t *options)
     return options[RANGE_LIMIT] > 0 && etcd->written_bytes >= PAGE_BYTES;
 }
 
-/* These two write the versions and `more`, and return the count. */
+/* --- a list without a limit (ET12) --- */
+
+/* The cursor between two parts. The span of the keys that are left follows: its key, and then its end. */
+struct etcd_list {
+    int64_t options[RANGE_CREATED_MAX + 1], revision;
+    uint64_t rest_bytes, key_bytes;
+};
+
+/* Ask for a step that goes on with this key of the span. */
+static void etcd_list_continue(struct etcd *etcd, struct etcd_list list, struct etcd_span span,
+                               struct lockstep_bytes key)
+{
+    const bool descends = list.options[RANGE_ORDER] == ORDER_DESCEND;
+    const struct lockstep_bytes from = descends ? etcd_truncate(span.key) : key,
+                                end = descends ? key : etcd_truncate(span.end);
+    uint8_t cursor[sizeof list + 2 * (ETCD_KEY_BYTES_MAX + 1)] = {0};
+    list.key_bytes = from.count;
+    memcpy(cursor, &list, sizeof list);
+    memcpy(cursor + sizeof list, from.at, from.count);
+    memcpy(cursor + sizeof list + from.count, end.at, end.count);
+    /* An end does not belong to its span, so a key gets a zero byte to become an end. */
+    (void)lockstep_continue(etcd->state,
+                            (struct lockstep_bytes){cursor, sizeof list + from.count + end.count + descends});
+}
+
+/* End the first part before this version, which is the scan's number `count` from 0, and announce the size of the rest. */
+static void etcd_list_announce(struct etcd *etcd, const int64_t *options, struct etcd_scan *scan,
+                               struct etcd_version version, int64_t count)
+{
+    const struct lockstep_bytes key = version.key;
+    struct etcd_list list = {.revision = scan->revision};
+    uint8_t space[KEY_ONLY_BYTES_MAX];
+    memcpy(list.options, options, sizeof list.options);
+    do {
+        const size_t bytes = etcd_range_item(options, &version, space).count;
+        if (etcd_range_wants(options, &version)) list.rest_bytes += 1 + lockstep_wire_varint_bytes(bytes) + bytes;
+        count++;
+    } while (etcd_scan_next(etcd, scan, &version));
+    etcd_write_number(etcd, RESPONSE_COUNT, count);
+    etcd_write_flush(etcd);
+    lockstep_announce(etcd->state, list.rest_bytes);
+    etcd_list_continue(etcd, list, scan->span, key);
+}
+
+/* A scan finds only versions of its revision, also after a compaction. So the list is right if it has all of its bytes. */
+static void etcd_list_write_part(struct etcd *etcd, struct lockstep_bytes cursor)
+{
+    struct etcd_list list;
+    struct etcd_scan scan;
+    struct etcd_version version;
+    memcpy(&list, cursor.at, sizeof list);
+    cursor = etcd_after(cursor, sizeof list);
+    const struct etcd_span span = {{cursor.at, list.key_bytes}, etcd_after(cursor, list.key_bytes)};
+    etcd_scan_begin(etcd, &scan, span, list.revision, list.options[RANGE_ORDER] == ORDER_DESCEND);
+    while (etcd->written_bytes < list.rest_bytes && etcd_scan_next(etcd, &scan, &version)) {
+        if (etcd->written_bytes >= PART_BYTES) {
+            list.rest_bytes -= etcd->written_bytes;
+            etcd_list_continue(etcd, list, span, version.key);
+            return;
+        }
+        if (etcd_range_wants(list.options, &version)) etcd_range_write(etcd, list.options, &version);
+    }
+    if (etcd->written_bytes < list.rest_bytes) (void)etcd_refuse(etcd, ETCD_COMPACTED);
+}
+
+/* --- the response --- */
+
+/* These two write the versions and `more`, and return the count that is left to write. */
 static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, struct etcd_span span, int64_t revision,
                                  int64_t limit)
 {
@@ -165,6 +233,10 @@ static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, stru
         if (wanted++ == limit || etcd_page_is_full(etcd, options)) {
             etcd_write_number(etcd, RESPONSE_MORE, true);
             return etcd_count(etcd, span, revision);
+        }
+        if (etcd->written_bytes >= PAGE_BYTES) {
+            etcd_list_announce(etcd, options, &scan, version, count);
+            return 0;
         }
         etcd_range_write(etcd, options, &version);
     }
@@ -201,6 +273,10 @@ static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, stru
 void etcd_serve_range(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
+    if (etcd->state->call != NULL && !etcd->state->call->has_request) {
+        etcd_list_write_part(etcd, etcd->state->call->cursor);
+        return;
+    }
     if (!etcd_range_read(etcd, bytes, &request)) return;
     const int64_t *options = request.numbers;
     const struct etcd_span span = {request.bytes[RANGE_KEY], request.bytes[RANGE_END]};

@@ -129,6 +129,16 @@ bool etcd_version_decode(struct etcd *etcd, struct lockstep_bytes encoded, struc
     return is_valid;
 }
 
+uint8_t *etcd_version_encode(const struct etcd_version *version, struct lockstep_bytes value, uint8_t *to)
+{
+    to = lockstep_wire_put_bytes(to, KEY_VALUE_KEY, version->key.at, version->key.count);
+    to = lockstep_wire_put_uint(to, KEY_VALUE_CREATED, (uint64_t)version->created);
+    to = lockstep_wire_put_uint(to, KEY_VALUE_MODIFIED, (uint64_t)version->modified.revision);
+    to = lockstep_wire_put_uint(to, KEY_VALUE_NUMBER, (uint64_t)version->number);
+    to = lockstep_wire_put_bytes(to, KEY_VALUE_VALUE, value.at, value.count);
+    return lockstep_wire_put_uint(to, KEY_VALUE_LEASE, (uint64_t)version->lease);
+}
+
 void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret)
 {
     ret->stored = stored;
@@ -317,12 +327,7 @@ void etcd_version_store(struct etcd *etcd, const struct etcd_version *version, i
                                               KEY_VALUE_LEASE * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX));
     if (stored == NULL) return;
     memcpy(stored, &index, sizeof index);
-    uint8_t *end = lockstep_wire_put_bytes(stored + sizeof index, KEY_VALUE_KEY, key.at, key.count);
-    end = lockstep_wire_put_uint(end, KEY_VALUE_CREATED, (uint64_t)version->created);
-    end = lockstep_wire_put_uint(end, KEY_VALUE_MODIFIED, (uint64_t)version->modified.revision);
-    end = lockstep_wire_put_uint(end, KEY_VALUE_NUMBER, (uint64_t)version->number);
-    end = lockstep_wire_put_bytes(end, KEY_VALUE_VALUE, value.at, value.count);
-    end = lockstep_wire_put_uint(end, KEY_VALUE_LEASE, (uint64_t)lease);
+    const uint8_t *end = etcd_version_encode(version, value, stored + sizeof index);
     lockstep_put(etcd->state, etcd_key_live(&pair_key, key), (struct lockstep_bytes){stored, (size_t)(end - stored)});
     if (old_lease == lease) return;
     if (old_lease != 0) (void)lockstep_delete(etcd->state, etcd_key_attached(&pair_key, old_lease, key));

@@ -46,8 +46,9 @@ TEST_FIXTURE(set_up, tear_down);
 
 static const char *send_request(const char *method)
 {
-    (void)etcd_inside_call(&etcd, etcd_inside_method(lockstep_text(method)), (struct lockstep_bytes){text, text_bytes});
+    const struct lockstep_bytes request = {text, text_bytes};
     text_bytes = 0;
+    (void)etcd_inside_call(&etcd, etcd_inside_method(lockstep_text(method)), request);
     return etcd.why;
 }
 
@@ -345,6 +346,63 @@ TEST_LOOP(a_range_with_a_limit_ends_after_four_mib, 0, 4)
         ck_assert_int_eq(number_of(response(0), 3), pages[i].has_more);
         ck_assert_int_eq(number_of(response(0), 4), pages[i].has_more ? 7 : (int64_t)pages[i].keys);
     }
+}
+
+/* Change, delete and add keys at both ends of the list, and compact the list's revision. */
+static void disturb_list(void)
+{
+    CALL("Put", "1:'k00000'");
+    CALL("Put", "1:'k00000a'");
+    CALL("DeleteRange", "1:'k00099'");
+    CALL("Put", "1:'l'");
+    CALL("Compact", "1:%" PRId64, number_of(field_of(response(0), 1), 3));
+}
+
+TEST_LOOP(a_range_without_a_limit_comes_in_parts_of_one_revision, 0, 2) /* ET12 */
+{
+    struct lockstep_wire_field version;
+    char expected[32];
+    int count = 0;
+    for (int i = 0; i < 100; i++) CALL("Put", "1:'k%05d' 2:*70000", i);
+    for (int i = 0; i < 100; i++) CALL("Put", "1:'k%05d~'", i); /* the filter leaves these out */
+    etcd.between_parts = disturb_list;
+    CALL("Range", ALL_KEYS " 5:%d 11:101", 2 * _i);
+    ck_assert_uint_eq(etcd.step_count, 4);
+    ck_assert_int_eq(number_of(response(0), 3), false);
+    ck_assert_int_eq(number_of(response(0), 4), 200);
+    EACH(version, response(0), 2)
+    {
+        const int number = _i == 0 ? count : 99 - count;
+        snprintf(expected, sizeof expected, "k%05d@%d", number, number + 2);
+        show_begin();
+        show_version(version);
+        ck_assert_str_eq(shown, expected);
+        count++;
+    }
+    ck_assert_int_eq(count, 100);
+}
+
+static void pass_grace(void)
+{
+    CALL("Put", "1:'l'");
+    CALL("Compact", "1:%" PRId64, number_of(field_of(response(0), 1), 3));
+    (void)etcd_inside_wait(&etcd, 30000);
+}
+
+static void free_a_listed_version(void)
+{
+    disturb_list();
+    pass_grace();
+}
+
+TEST(a_range_in_parts_fails_only_if_one_of_its_versions_is_freed) /* ET12 */
+{
+    for (int i = 0; i < 100; i++) CALL("Put", "1:'k%05d' 2:*70000", i);
+    etcd.between_parts = pass_grace;
+    CALL("Range", ALL_KEYS);
+    ck_assert_uint_eq(count_of(response(0), 2), 100);
+    etcd.between_parts = free_a_listed_version;
+    ck_assert_str_eq(TRY("Range", ALL_KEYS), COMPACTED);
 }
 
 TEST(sorting_has_a_limit_of_its_own)

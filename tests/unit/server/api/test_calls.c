@@ -506,6 +506,30 @@ TEST(stream_whose_client_does_not_read_gets_no_step)
     RIG_IDLE_UNTIL(&rig, call->messages == steps && open_count() == 1);
 }
 
+TEST(parts_of_a_response_are_made_as_the_client_reads_and_need_no_leader) /* SV22 */
+{
+    static uint8_t part[STEP_CHUNK_BYTES_MAX] = {0, 0x01, 0xff, 0xff, 0xfb};
+    struct step_chunk chunk = {.total_bytes = sizeof part,
+                               .rest_bytes = 63 * sizeof part,
+                               .responses = {part, sizeof part},
+                               .next = STEP_NEXT_AT_ONCE,
+                               .cursor = {"c", 1}};
+    struct client_call *call = start(0, COUNTER "Get", false);
+    struct step step;
+    client->deaf = true;
+    give(chunk);
+    ck_assert(open_count() == 1 && step_read(newest()->bytes, newest()->query.query_bytes, &step));
+    ck_assert(!step.has_request && step.cursor.count == 1 && step.rest_bytes == chunk.rest_bytes);
+    ck_assert(newest()->query.consistency == NODE_LOCAL && newest()->query.min_index == 9);
+    ck_assert_uint_gt(newest()->query.timeout_ns, (uint64_t)API_DEADLINE_DEFAULT_MS * API_MS);
+    while (open_count() > 0) {
+        chunk.rest_bytes -= STEP_CHUNK_BYTES_MAX;
+        ck_assert_uint_gt(chunk.rest_bytes, 0);
+        give(chunk);
+    }
+    ck_assert_uint_eq(call->ends, 0);
+}
+
 TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
 {
     struct client_call *call = start(0, COUNTER "Get", false);
