@@ -233,8 +233,9 @@ const struct cli_tls_flag cli_tls_flags[] = {
 
 int cli_fail_open(const struct cli *cli, int error, const char *why)
 {
+    const char *flag = cli->command->reads_from ? "--from" : "--to";
     if (error == LOCKSTEP_EINVAL)
-        return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? "--to" : "LOCKSTEP_ENDPOINTS", "", "%s", why);
+        return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? flag : "LOCKSTEP_ENDPOINTS", "", "%s", why);
     if (error == LOCKSTEP_EHANDSHAKE) return cli_fail(cli, EXIT_USAGE, "TLS", "", "%s", why);
     return cli_fail(cli, EXIT_FAILED, "client", "", "%s", why);
 }

@@ -21,8 +21,9 @@ enum { EXPORT_TO, EXPORT_ALLOW_WRITES };
 enum { BUCKET_KEY, BUCKET_LEASE, BUCKET_META };
 enum { STORED_LEASE_ID = 1, STORED_LEASE_TTL };
 
-/* etcd begins so far above the cluster, which may go on after the export. etcd's manual advises this number for a restore. */
-#define REVISION_JUMP    UINT64_C(1000000000)
+/* etcd begins so far above the cluster, which may go on after the export. These are 10 s of a jump by the time (ET9),
+ * so a later restore or import passes etcd's revisions. */
+#define REVISION_JUMP    UINT64_C(1000000)
 #define ETCD_QUOTA_BYTES (UINT64_C(2) << 30) /* etcd's default */
 
 static const char *const bucket_names[BOLT_BUCKETS] = {"key", "lease", "meta"};

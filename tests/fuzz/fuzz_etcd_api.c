@@ -88,7 +88,7 @@ static void check_that_all_is_freed(void)
     (void)demand("Txn", "4:", 0, 1, 3);
     (void)etcd_inside_wait(&etcd, 30000);
     lk_assert(etcd_inside_totals(&etcd).keys == 1);
-    lk_assert(etcd.table.due_ns(etcd.direct.machine) == LOCKSTEP_NEVER);
+    lk_assert(etcd_inside_wait(&etcd, 60000) == 6); /* only the ticks of an idle store */
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)

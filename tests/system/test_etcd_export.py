@@ -61,7 +61,7 @@ class Export(Base):
             self.source.call("KV/Put", key=b"large/%d" % number, value=bytes(1_500_000))
         revision = self.source.call("KV/DeleteRange", key=b"deleted").header.revision
 
-        report, start = self.succeed(), revision + 10**9
+        report, start = self.succeed(), revision + 10**6
         self.assertEqual(report, {"file": str(self.file), "file_bytes": self.file.stat().st_size, "keys": 1007, "leases": 2,
                                   "revision": revision, "etcd_revision": start, "lacks_writes": False})
         code, out, errors = process.run([*etcd.restore_command(VERSION)[:2], "status", self.file, "-w", "json"])  # checks the trees
@@ -100,10 +100,11 @@ class Export(Base):
     def test_an_empty_store_is_exported_and_no_file_is_overwritten(self):
         self.refuse(2, "looks like an address", [*self.command[:-1], "127.0.0.1:2379"])
         self.refuse(4, "cluster: .*refused.*\n.*--from", [*self.command[:4], f"127.0.0.1:{free_port()}", *self.command[5:]])
+        self.refuse(2, "--from: ", [*self.command[:4], "https://127.0.0.1:1", *self.command[5:]])
         self.refuse(1, "temporary file.*\n.*TMPDIR", self.command, {"TMPDIR": f"{self.directory}/missing"})
         self.assertEqual(self.succeed()["keys"], 0)
         self.refuse(5, "already exists", self.command)
-        self.assertEqual(self.restore().call("KV/Put", key=b"k").header.revision, 10**9 + 2)
+        self.assertEqual(self.restore().call("KV/Put", key=b"k").header.revision, 10**6 + 2)
 
     def test_etcd_deletes_the_keys_of_a_lease_that_ended_while_the_keys_were_read(self):
         self.source.call("KV/Put", key=b"stays")

@@ -45,7 +45,7 @@ struct etcd_head {
     int64_t aged;                              /* ET5: the changes up to this revision have had their grace */
     int64_t in_grace;                          /* becomes `aged` at grace_end_ns */
     uint64_t grace_end_ns;                     /* by clock_ns */
-    int64_t lead;                      /* ET9: how far jumps are ahead of the time, because an imported revision was */
+    int64_t lead;                      /* ET9: how far jumps are ahead of the time, after an import or a rewind */
     uint64_t history_bytes;            /* the usage of ETCD_CHANGES and ETCD_OLD */
     uint64_t lease_ids;                /* the number of ids that the machine has tried */
     uint64_t import_run, import_phase; /* ET10: of the latest import */

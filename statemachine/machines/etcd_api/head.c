@@ -5,6 +5,7 @@
 
 #define GRACE_NS           (10 * ETCD_SECOND_NS)
 #define TICK_NS            (ETCD_SECOND_NS / 2)
+#define IDLE_TICK_NS       (10 * ETCD_SECOND_NS) /* ET9: so a tick is due at once in a restored store */
 #define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
 #define JUMP_EPOCH_NS      (UINT64_C(1767225600) * ETCD_SECOND_NS) /* ET9: the beginning of 2026 */
 #define JUMP_REVISIONS_MIN 100000 /* a second's worth: a larger jump would run ahead of the time */
@@ -23,13 +24,17 @@ static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
     return true;
 }
 
+static int64_t etcd_revision_of_time(uint64_t time_ns)
+{
+    return (int64_t)((MAX(time_ns, JUMP_EPOCH_NS) - JUMP_EPOCH_NS) / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN));
+}
+
 void etcd_revision_jump(struct etcd *etcd, int64_t revision)
 {
     struct etcd_head *head = &etcd->head;
     /* A query has only an old time, so only a command or a tick passes every store that has had the same origin. */
     const uint64_t now_ns = etcd->state->call == NULL ? etcd->state->command->time_ns : 0;
-    const uint64_t since_ns = MAX(MAX(now_ns, head->time_ns), JUMP_EPOCH_NS) - JUMP_EPOCH_NS;
-    const int64_t by_time = (int64_t)(since_ns / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN)) + head->lead;
+    const int64_t by_time = etcd_revision_of_time(MAX(now_ns, head->time_ns)) + head->lead;
     head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, by_time));
     head->lead += head->revision - by_time;
     head->compacted = head->revision;
@@ -49,13 +54,15 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
     }
     head->cluster_id = command->cluster_id;
     if (state->call != NULL) return;
-    if (command->term == head->term && command->time_ns > head->time_ns) /* ET7 */
+    if (command->term == head->term && command->time_ns > head->time_ns && !etcd_is_importing(head)) /* ET7 */
         head->clock_ns += MIN(command->time_ns - head->time_ns, CLOCK_STEP_NS_MAX);
     if (head->clock_ns >= head->grace_end_ns) { /* ET5 */
         head->aged = head->in_grace;
         head->in_grace = head->revision;
         head->grace_end_ns = head->clock_ns + GRACE_NS;
     }
+    if (command->time_ns < head->time_ns) /* ET9: a wrong clock may have caused the last jump */
+        head->lead = MAX(head->lead, head->revision - etcd_revision_of_time(command->time_ns));
     head->term = command->term;
     head->time_ns = command->time_ns;
     etcd->before = lockstep_usage(state);
@@ -116,7 +123,7 @@ static uint64_t etcd_due_ns(struct etcd *etcd)
         if (oldest <= head->aged) return head->time_ns + 1;
         deadline_ns = MIN(deadline_ns, head->grace_end_ns);
     }
-    if (deadline_ns == LOCKSTEP_NEVER) return LOCKSTEP_NEVER;
+    if (deadline_ns == LOCKSTEP_NEVER) return head->time_ns + IDLE_TICK_NS;
     return head->time_ns + MIN(deadline_ns - MIN(deadline_ns, head->clock_ns), TICK_NS);
 }
 

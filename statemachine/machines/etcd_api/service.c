@@ -23,7 +23,7 @@ static const struct lockstep_unserved unserved[] = {
     {"/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership",
      "etcd-api: move the leader with `lockstep leader transfer`"},
     {"/etcdserverpb.Maintenance/Snapshot /v3/maintenance/snapshot",
-     "etcd-api: there are no snapshots in etcd's format; use `lockstep backup create`"},
+     "etcd-api: make a backup with `lockstep backup create`, or a snapshot for etcd with `lockstep export etcd`"},
     {"/etcdserverpb.Maintenance/Hash /v3/maintenance/hash",
      "etcd-api: the replicas compare their hashes all the time; `lockstep status` shows any difference"},
     {"/etcdserverpb.Maintenance/Downgrade /v3/maintenance/downgrade",

@@ -593,7 +593,7 @@ TEST(a_compaction_counts_at_once_but_spares_open_watches)
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_uint_eq(pair_count(), 4); /* the head, the key, and the change at revision 4 with its old version */
     ck_assert_str_eq(watch("1:{1:'a' 3:4 6:1}"), "[2 created][2 +a@4]");
-    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 6); /* only the ticks of an idle store */
 }
 
 TEST(each_change_has_its_grace_and_then_is_freed_in_steps)
@@ -652,7 +652,7 @@ TEST(the_history_leaves_half_of_the_free_space_after_its_grace)
     ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 396000); /* so the alert quota_reached is not raised */
     (void)etcd_inside_wait(&etcd, 20000);
     ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 351500);
-    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 6);
 }
 
 TEST(a_lack_of_space_cancels_only_the_watches_that_need_a_freed_version)
@@ -776,7 +776,7 @@ TEST(a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision)
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_str_eq(watch(""), "[0 -a@4 -c@4]");
     ck_assert_int_eq(time_to_live(5), -1);
-    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 6);
 }
 
 TEST(an_outage_ends_no_lease_and_an_election_renews_none)
@@ -874,6 +874,27 @@ TEST(another_cluster_id_moves_the_revision_and_compacts_the_past)
     ck_assert_int_eq(revision(), 99990012000000);
 }
 
+TEST(a_restored_store_jumps_to_the_present_without_a_write)
+{
+    etcd.direct.cluster_id++;
+    etcd.direct.time_ns += 10 * SECOND_NS;
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 0), 1);
+    ck_assert_int_eq(revision(), 99990001000000);
+}
+
+TEST(a_restore_jumps_with_the_time_also_after_a_jump_by_a_wrong_clock)
+{
+    etcd.direct.cluster_id++;
+    CALL("Txn", " ");
+    const int64_t jumped = revision();
+    etcd.direct.time_ns -= 86400 * SECOND_NS;
+    CALL("Txn", " ");
+    etcd.direct.time_ns += 60 * SECOND_NS;
+    etcd.direct.cluster_id++;
+    CALL("Txn", " ");
+    ck_assert_int_eq(revision(), jumped + 60 * 100000);
+}
+
 TEST(even_an_empty_store_notices_another_cluster_id)
 {
     ck_assert_int_eq(revision(), 1);
@@ -935,7 +956,7 @@ TEST(an_import_cannot_go_on_in_a_restored_store)
 TEST(imported_leases_run_only_after_the_import)
 {
     CALL("Step", "1:1 " BEGIN " 3:{1:'a' 2:1 3:1 4:1 6:5} 3:{1:'b' 2:2 3:2 4:1 6:6} 4:{2:5 3:2 4:60} 4:{2:6 3:-1}");
-    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 1); /* this tick was set before the import */
     ck_assert_ptr_nonnull(strstr(TRY("LeaseKeepAlive", "1:5"), "import is not complete"));
     etcd.direct.term++;
     CALL("Step", "1:1 5:1");
