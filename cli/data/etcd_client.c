@@ -299,10 +299,12 @@ static bool etcd_client_compare(struct etcd_client *etcd, struct etcd_client *no
         *ret = etcd_client_field(item, KV_MOD_REVISION).value <= etcd->revision;
         etcd_client_lease_note(etcd, (struct known_lease){etcd_client_field(item, KV_LEASE).value, .keys = -1});
     }
+    if (now->error == LOCKSTEP_EWINDOW) *ret = false; /* a client has compacted the revision */
+    if (!*ret) return true;
     if (now->error != 0) return etcd_client_fail(etcd, now->error, now->why);
     if (!etcd_client_list_leases(etcd)) return false;
     while (etcd_client_next_lease(etcd, &item)) continue;
-    *ret &= now->keys == etcd->keys - etcd->keys_ended;
+    *ret = now->keys == etcd->keys - etcd->keys_ended;
     return etcd->error == 0;
 }
 

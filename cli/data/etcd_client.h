@@ -67,7 +67,7 @@ bool etcd_client_list_leases(struct etcd_client *etcd);
 bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret);
 
 /* Ask whether the keys are still those that have been read, apart from the keys of leases that have ended.
- * Call this last. If the revision has changed, it reads all keys and leases again. */
+ * Call this once, after the last key. If the revision has changed, it reads all keys and leases again. */
 bool etcd_client_is_unwritten(struct etcd_client *etcd, bool *ret);
 
 #endif

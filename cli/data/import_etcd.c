@@ -29,6 +29,7 @@ struct import {
     struct etcd_client etcd, cluster; /* the cluster's request is the next step */
     uint64_t run;                     /* tells this import from an earlier or later one */
     bool has_begun;                   /* the cluster refuses its clients */
+    bool is_unwritten;                /* no client has written to etcd meanwhile */
 };
 
 /* --- errors --- */
@@ -143,13 +144,14 @@ static int import_begin(struct import *import)
     return EXIT_OK;
 }
 
-static void import_report(const struct import *import, bool lacks_writes)
+static void import_report(const struct import *import)
 {
     const struct etcd_client *etcd = &import->etcd;
     uint64_t revision = import_stepped(import, STEPPED_REVISION);
     if (import->cli->json) {
         output_print(OUTPUT(Imported, .keys = etcd->keys, .bytes = etcd->bytes, .leases = etcd->leases,
-                            .etcd_revision = etcd->revision, .lacks_writes = lacks_writes, .revision = revision));
+                            .etcd_revision = etcd->revision, .lacks_writes = !import->is_unwritten,
+                            .revision = revision));
         return;
     }
     printf("imported %s key%s (%s) and %s lease%s from etcd's revision %" PRIu64 "\n", show_count(etcd->keys),
@@ -158,20 +160,24 @@ static void import_report(const struct import *import, bool lacks_writes)
     printf("the cluster serves clients from revision %" PRIu64 " on\n", revision);
 }
 
-static int import_finish(struct import *import)
+/* The leases are copied after this check, so that the cluster learns of each end of a lease that the check has excused. */
+static int import_check_writes(struct import *import)
 {
     struct etcd_client *etcd = &import->etcd;
-    bool is_unwritten;
-    if (!etcd_client_is_unwritten(etcd, &is_unwritten)) return import_fail_etcd(import);
-    if (!is_unwritten) {
-        snprintf(etcd->why, sizeof etcd->why, "a client has written during the import");
-        if (import->cli->values[IMPORT_ALLOW_WRITES] == NULL)
-            return import_fail(import, etcd, EXIT_REFUSED, "etcd", "stop etcd's clients or give --allow-writes");
-        cli_complain("warning: etcd", etcd->why, "the cluster lacks these writes");
-    }
+    if (!etcd_client_is_unwritten(etcd, &import->is_unwritten)) return import_fail_etcd(import);
+    if (import->is_unwritten) return EXIT_OK;
+    snprintf(etcd->why, sizeof etcd->why, "a client has written during the import");
+    if (import->cli->values[IMPORT_ALLOW_WRITES] == NULL)
+        return import_fail(import, etcd, EXIT_REFUSED, "etcd", "stop etcd's clients or give --allow-writes");
+    cli_complain("warning: etcd", etcd->why, "the cluster lacks these writes");
+    return EXIT_OK;
+}
+
+static int import_finish(struct import *import)
+{
     etcd_client_put_number(&import->cluster.request, STEP_FINISH, true);
     if (import_step_send(import)) {
-        import_report(import, !is_unwritten);
+        import_report(import);
         return EXIT_OK;
     }
     if (cli_error_exit(import->cluster.error) == EXIT_REFUSED) return import_fail_cluster(import, "cluster");
@@ -246,6 +252,7 @@ static int import_run(struct cli *cli)
     if (code == EXIT_OK) code = cli_connect(cli, &import.cluster.client);
     if (code == EXIT_OK) code = import_begin(&import);
     if (code == EXIT_OK) code = import_keys_copy(&import);
+    if (code == EXIT_OK) code = import_check_writes(&import);
     if (code == EXIT_OK) code = import_leases_copy(&import);
     if (code == EXIT_OK) code = import_finish(&import);
     etcd_client_close(&import.cluster);

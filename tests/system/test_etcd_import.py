@@ -162,7 +162,8 @@ class Import(Base):
             relay.meanwhile = lambda: self.source.call("Lease/LeaseRevoke", ID=6)
         relay.meanwhile = end_two_leases
         report = self.succeed(relay.endpoint)
-        self.assertEqual((report["lacks_writes"], report["leases"], relay.meanwhile), (False, 2, None))
+        self.assertEqual((report["lacks_writes"], report["leases"], relay.meanwhile), (False, 1, None))
+        until(lambda: self.target.call("KV/Range", **ALL).count == 1, settings.timeout(10), "the ended leases delete their keys")
 
     def test_both_sides_have_tls_and_permissions(self):
         folder = pathlib.Path(self.directory)
