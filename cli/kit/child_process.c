@@ -502,6 +502,7 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
                                   .rest_bytes = child->rest_bytes};
         buffer_clear(&next);
         if (!step_write(&step, &next)) kit_out_of_memory();
+        child->page->report = child->state.report; /* the parts have one report */
         is_alive = child_process_query_once(child, kind, client, word_of_buffer(&next));
     }
     buffer_close(&next);

@@ -129,7 +129,7 @@ class Calls(Case):
             return json.loads(process.run(["curl", "-s", f"{self.node.client_endpoint}/total", "-d", json.dumps({"text": "parts", "number": count})],
                                           settings.timeout(60))[1])
         self.assertEqual(as_json(3), last)
-        self.assertIn("exceeds the memory", as_json(2000)["message"])
+        self.assertIn("exceeds the memory", as_json(300)["message"])
         script = pathlib.Path(self.directory, "script")
         script.write_text('Get {"text":"parts","number":3}\n')
         _, out, errors = process.run([settings.PROGRAM, "machine", "run", SUPPORT / "service_machine_1.so", script], settings.timeout(60))

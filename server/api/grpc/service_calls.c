@@ -356,7 +356,8 @@ static size_t service_call_advance(struct service_call *service_call)
     watcher_end(call);
     service_call->has_asked_message = message != NULL;
     if (message != NULL) quota_note_request(call->connection);
-    int rc = service_call_api(service_call)->stopping        ? LOCKSTEP_EUNAVAILABLE
+    const bool is_too_late = service_call_api(service_call)->stopping && !is_in_parts;
+    int rc = is_too_late                                     ? LOCKSTEP_EUNAVAILABLE
              : service_call->kind == LOCKSTEP_METHOD_COMMAND ? service_call_propose(service_call, message)
                                                              : service_call_ask_step(service_call, message);
     if (rc == 0) return bytes + service_call_propose_ahead(service_call);
@@ -448,11 +449,13 @@ static void service_call_take_chunk(struct service_call *service_call, const str
                                     struct step_chunk *ret)
 {
     struct connection *connection = service_call->call->connection;
-    bool is_valid = step_chunk_read(answer->body, answer->body_bytes, ret);
+    bool is_valid = step_chunk_read(answer->body, answer->body_bytes, ret) &&
+                    (ret->rest_bytes == 0 || (ret->next == STEP_NEXT_AT_ONCE && service_call_is_unary(service_call)));
     if (is_valid && ret->offset == 0) {
         grpc_outbox_close(&service_call->responses);
         const size_t bytes = (size_t)ret->total_bytes + (service_call->call->grpc == NULL ? ret->rest_bytes : 0);
-        service_call->chunk_error = connection_has_memory(connection, bytes) ? 0 : LOCKSTEP_ENOMEM;
+        service_call->chunk_error =
+            bytes <= LOCKSTEP_STEP_BYTES_MAX && connection_has_memory(connection, bytes) ? 0 : LOCKSTEP_ENOMEM;
     }
     if (service_call->chunk_error != 0) return;
     if (!is_valid || ret->offset != service_call->responses.bytes ||

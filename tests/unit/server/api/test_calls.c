@@ -530,6 +530,25 @@ TEST(parts_of_a_response_are_made_as_the_client_reads_and_need_no_leader) /* SV2
     ck_assert_uint_eq(call->ends, 0);
 }
 
+TEST(node_that_stops_completes_a_response_in_parts) /* SV22 */
+{
+    struct client_call *call = start(0, COUNTER "Get", false);
+    api_stop(rig.api);
+    give((struct step_chunk){
+        .total_bytes = 6, .rest_bytes = 2, .responses = {"\0\0\0\0\3a", 6}, .next = STEP_NEXT_AT_ONCE});
+    ck_assert(!api_drained(rig.api));
+    give((struct step_chunk){.total_bytes = 2, .responses = {"ll", 2}});
+    ck_assert(call->status == GRPC_OK && call->messages == 1);
+    ck_assert_mem_eq(call->last, "all", 3);
+}
+
+TEST_LOOP(part_without_a_next_step_or_in_a_stream_is_corrupt, 0, 2) /* SV22 */
+{
+    struct client_call *call = start(0, _i == 0 ? COUNTER "Get" : COUNTER "Follow", false);
+    give((struct step_chunk){.rest_bytes = 2, .next = _i == 0 ? STEP_NEXT_NONE : STEP_NEXT_AT_ONCE});
+    ck_assert_int_eq(call->status, GRPC_INTERNAL);
+}
+
 TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
 {
     struct client_call *call = start(0, COUNTER "Get", false);
