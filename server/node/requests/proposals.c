@@ -61,6 +61,11 @@ uint64_t node_proposals_log_ns(const struct requests *requests)
     return requests->proposals->log_ns;
 }
 
+uint64_t node_proposals_log_at_ns(const struct requests *requests)
+{
+    return requests->proposals->log_at_ns;
+}
+
 /* M8: whether commands enter the log, but get no answers. A machine that works through a queue does not count as stopped. */
 static bool log_time_is_stopped(struct requests *requests)
 {

@@ -131,6 +131,8 @@ log_position node_proposals_unanswered(const struct requests *requests);
 void node_proposals_give_up(struct requests *requests, log_position position);
 /* M8: a leader's log time. No later entry has an earlier time, unless it rewinds (M12). */
 uint64_t node_proposals_log_ns(const struct requests *requests);
+/* When log time last advanced, by the monotonic clock. It does not advance while no command can enter the log. */
+uint64_t node_proposals_log_at_ns(const struct requests *requests);
 /* How many accepted proposals wait for their outcome. */
 uint64_t node_proposals_waiting(const struct requests *requests);
 

@@ -70,12 +70,13 @@ void node_ticks_forget_skips(struct requests *requests)
     *requests->ticks = (struct node_ticks){.is_open = requests->ticks->is_open};
 }
 
-/* A tick that is due here was refused in this iteration. The event that makes space for the tick causes the next
- * iteration. */
+/* A tick that is due here was refused in this iteration. A tick that would be due, had log time advanced, would be refused too.
+ * The event that makes space for the tick causes the next iteration. */
 static uint64_t ticks_deadline_ns(const struct requests *requests)
 {
     uint64_t wait_ns = ticks_wait_ns(requests);
     if (wait_ns == 0 || wait_ns == UINT64_MAX) return UINT64_MAX;
+    if (node_proposals_log_at_ns(requests) + wait_ns < requests->now_ns) return UINT64_MAX;
     return requests->now_ns + (wait_ns > TICKS_GAP_NS ? wait_ns : TICKS_GAP_NS);
 }
 

@@ -116,11 +116,12 @@ TEST(clock_that_steps_back_delays_the_tick_by_a_ninth) /* M8 */
     ck_assert_uint_ge(timer->last_tick.time_ns, due_ns);
 }
 
-TEST(tick_waits_quietly_while_the_log_is_full)
+/* Log time stops after the due time, or just before it. */
+TEST_LOOP(tick_waits_quietly_while_the_log_is_full, 0, 2)
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
     timer_set(SECOND);
-    timer->period_ns = 1;
+    timer->period_ns = _i == 0 ? 1 : 8 * CLUSTER_MS;
     run_until(timer->ticks > 0, 2 * SECOND);
     cluster_log_full(cluster, 0, true);
     fill_log();
