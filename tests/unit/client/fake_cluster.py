@@ -164,7 +164,8 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         self.start()
 
     def start(self):
-        self.server = grpc.server(futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1)])
+        # grpcio's probes of the bandwidth are pings by the real clock, which would end a node's silence at any moment.
+        self.server = grpc.server(futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1), ("grpc.http2.bdp_probe", 0)])
         rpc.add_LockstepServicer_to_server(self, self.server)
         rpc.add_AdminServicer_to_server(self, self.server)
         check = grpc.unary_stream_rpc_method_handler(self.health)  # a stream can answer and then fail
