@@ -246,7 +246,8 @@ pub enum Strategy { Resume, Restart, Stop, Escalate }
 /// A handler's result. `Turn::refuse` makes the error.
 pub type Outcome = Result<(), i32>;
 
-// The functions of bridge.c.
+// The functions of bridge.c. They never read the member of a Behaviour that only Rust knows.
+#[allow(improper_ctypes)]
 #[link(wasm_import_module = "lockstep")]
 extern "C" {
     fn tell(turn: &Turn, to: &Address, layout: &Layout, message: *const u8);

@@ -30,7 +30,8 @@ struct lockstep_machine build_and_load(const char *arguments)
     char path[64], text[2048];
     struct version_file file;
     struct plugin plugin;
-    if (strcmp(built, arguments) != 0) ck_assert_msg(build(arguments, text, sizeof text), "%s", text);
+    if (strcmp(built, arguments) != 0)
+        ck_assert_msg(build(arguments, text, sizeof text) && strstr(text, "warning") == NULL, "%s", text);
     built = arguments;
     snprintf(path, sizeof path, "%s/built.so", folder);
     ck_assert_msg(plugin_read(path, &file, text, sizeof text) == 0, "%s", text);
