@@ -134,7 +134,9 @@ struct lockstep_call {
                    size_t prefix_count);
     /* Send the response of a unary query in parts: it has exactly `rest_bytes` after those that are written. Call this once, in
      * the first step. Each step then writes at least a byte, and calls resume() unless the response is complete. The client gets
-     * each part as it reads, and commands run between the parts, so read data that they do not change, or else call fail(). */
+     * each part as it reads, and commands run between the parts, so read data that they do not change, or else call fail().
+     * Call announce() before resume(), and never call send(). A wrong size ends the call with INTERNAL, and a size above
+     * LOCKSTEP_RESPONSE_BYTES_MAX with RESOURCE_EXHAUSTED. */
     void (*announce)(struct lockstep_call *call, uint64_t rest_bytes);
 };
 
