@@ -24,19 +24,7 @@ void buffer_close(struct buffer *buffer)
     memset(buffer, 0, sizeof *buffer);
 }
 
-const uint8_t *buffer_bytes(const struct buffer *buffer)
-{
-    return buffer->first < buffer->end ? buffer->memory + buffer->first : (const uint8_t *)"";
-}
-
-size_t buffer_count(const struct buffer *buffer)
-{
-    lk_assert(buffer->first <= buffer->end);
-    return buffer->end - buffer->first;
-}
-
-/* Make space for count more bytes at the end, regardless of limit_bytes. */
-static uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
+uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
 {
     size_t held = buffer_count(buffer);
     if (buffer->memory != NULL && count <= buffer->capacity_bytes - buffer->end) return buffer->memory + buffer->end;
@@ -54,18 +42,6 @@ static uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
     buffer->first = 0;
     buffer->end = held;
     return buffer->memory + held;
-}
-
-uint8_t *buffer_claim(struct buffer *buffer, size_t count)
-{
-    return count <= buffer->limit_bytes - buffer_count(buffer) ? buffer_make_space(buffer, count) : NULL;
-}
-
-void buffer_commit(struct buffer *buffer, size_t count)
-{
-    lk_assert(count <= buffer->capacity_bytes - buffer->end);
-    buffer->end += count;
-    lk_assert(buffer_count(buffer) <= buffer->limit_bytes);
 }
 
 static bool buffer_refuse(struct buffer *buffer)
@@ -114,11 +90,4 @@ void buffer_truncate(struct buffer *buffer, size_t count)
 {
     lk_assert(count <= buffer_count(buffer));
     buffer->end = buffer->first + count;
-}
-
-void buffer_clear(struct buffer *buffer)
-{
-    buffer->first = 0;
-    buffer->end = 0;
-    buffer->incomplete = false;
 }

@@ -26,7 +26,7 @@ enum {
     FORMAT(CONFIGURATION, 8, 8),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 1, 1),      /* storage/directory/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner/snapshot.c */
-    FORMAT(SESSIONS, 3, 3),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
+    FORMAT(SESSIONS, 4, 4),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer/header.h */

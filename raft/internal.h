@@ -18,6 +18,7 @@
 enum {
     REPLIES_MAX = 2 * RAFT_MEMBERS_MAX, /* replies that wait for the next take */
     REPLIES_PER_STEP_MAX = 2,
+    READ_ROUNDS_MAX = 8,
     LEASE_ROUNDS = 64, /* so many rounds' begin times are kept for leases; the lease of an older round is over */
 };
 
@@ -40,16 +41,20 @@ struct ack_due {
     uint64_t round; /* the newest round that this leader has sent; kept after the ack */
 };
 
-/* Linearizable reads. A read waits for a heartbeat round that begins after the read came. Only one round with reads
- * runs at a time.
- *   ready: tickets 1 to ready | in the running round: to joined | waiting for the next round: to newest */
+/* Linearizable reads. A read waits for a heartbeat round that begins after the read came. Several rounds with reads run
+ * at a time, so that a read waits for little more than one round trip.
+ *   ready: tickets 1 to ready | in the running rounds: to joined | waiting for the next round: to newest */
 struct reads {
     uint64_t newest; /* the last ticket */
-    uint64_t joined; /* reads up to this ticket are answered, have failed, or are in the running round */
+    uint64_t joined; /* reads up to this ticket are answered, have failed, or are in a running round */
     uint64_t ready, failed;
     raft_index ready_index;
-    uint64_t round; /* the running round; 0 = none */
-    raft_index round_index;
+    struct read_round {
+        uint64_t number, last_ticket;
+        raft_index index;
+    } running[READ_ROUNDS_MAX]; /* the oldest first */
+    uint32_t running_count;
+    uint64_t round_trip_ns;         /* of the round with reads that was confirmed last */
     uint64_t sent_ns[LEASE_ROUNDS]; /* when round k began, at index k % LEASE_ROUNDS */
     bool lease_over;                /* this leader has sent TimeoutNow: no more leases in this term */
 };
@@ -221,7 +226,8 @@ void raft_membership_check(const struct raft *r);
 
 /* read.c */
 uint64_t raft_read_ask(struct raft *r);
-bool raft_read_wants_round(const struct raft *r);
+/* When the waiting reads need a new round; UINT64_MAX = not before another event. */
+uint64_t raft_read_round_due_ns(const struct raft *r);
 /* Begins a new round. From now on, all messages to peers contain the new number. */
 void raft_read_round_begin(struct raft *r);
 void raft_read_round_sent(struct raft *r);

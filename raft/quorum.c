@@ -19,6 +19,7 @@ static uint64_t half_reached(const struct raft_configuration *configuration, con
 uint64_t raft_quorum_reached(const struct raft_configuration *configuration, const uint64_t *values)
 {
     uint64_t of_old = half_reached(configuration, values, RAFT_OLD);
+    if (!raft_configuration_is_joint(configuration)) return of_old;
     uint64_t of_new = half_reached(configuration, values, RAFT_NEW);
     return of_old < of_new ? of_old : of_new;
 }

@@ -366,11 +366,11 @@ static void check_read_tickets(const struct raft *r)
     const struct reads *reads = &r->reads;
     lk_assert(reads->joined <= reads->newest);
     lk_assert(reads->ready <= reads->joined && reads->failed <= reads->joined);
-    if (reads->round == 0)
+    if (reads->running_count == 0)
         lk_assert(reads->joined == reads->ready || reads->joined == reads->failed);
     else
-        lk_assert(raft_lead_established(r) && reads->round <= r->round &&
-                  reads->round_index >= r->term_first_index); /* R5 */
+        lk_assert(raft_lead_established(r) && reads->running[reads->running_count - 1].number <= r->round &&
+                  reads->running[0].index >= r->term_first_index); /* R5 */
 }
 
 /* Checks that the queued replies may be sent. */

@@ -17,7 +17,13 @@
  *     timeout, which is longer than the promise;
  *   - there was no transfer of leadership. The target of a transfer may campaign at any later time, and voters then
  *     ignore their promise (T16). So after sending TimeoutNow, a leader has no more leases in this term. */
+#include <string.h>
+#include <sys/param.h>
+
 #include "raft/internal.h"
+
+/* The least time between two running rounds. With a shorter round trip, waiting is cheaper than another round. */
+enum { ROUND_GAP_NS_MIN = 250000 };
 
 /* Returns the newest round that a majority of the voters has answered. The leader counts as having answered all
  * rounds. */
@@ -46,7 +52,7 @@ uint64_t raft_read_ask(struct raft *r)
     if (lease_holds(r)) { /* the lease also answers all waiting reads */
         r->reads.ready = r->reads.joined = r->reads.newest;
         r->reads.ready_index = r->commit_index;
-        r->reads.round = 0;
+        r->reads.running_count = 0;
     }
     return r->reads.newest;
 }
@@ -57,30 +63,41 @@ void raft_read_round_begin(struct raft *r)
     r->reads.sent_ns[r->round % LEASE_ROUNDS] = r->now_ns;
 }
 
-bool raft_read_wants_round(const struct raft *r)
+static bool reads_may_join(const struct raft *r)
 {
-    return r->reads.newest > r->reads.joined && r->reads.round == 0 && raft_lead_established(r);
+    return r->reads.newest > r->reads.joined && r->reads.running_count < READ_ROUNDS_MAX && raft_lead_established(r);
 }
 
-/* Round r->round is being sent. All waiting reads join it, unless an earlier round with reads is still running. */
+/* The running rounds are spread evenly over a round trip. */
+uint64_t raft_read_round_due_ns(const struct raft *r)
+{
+    if (!reads_may_join(r)) return UINT64_MAX;
+    if (r->reads.running_count == 0) return r->now_ns;
+    return r->reads.sent_ns[r->round % LEASE_ROUNDS] + MAX(r->reads.round_trip_ns / READ_ROUNDS_MAX, ROUND_GAP_NS_MIN);
+}
+
+/* Round r->round is being sent, and the waiting reads join it. */
 void raft_read_round_sent(struct raft *r)
 {
-    if (!raft_read_wants_round(r)) return;
-    r->reads.round = r->round;
-    r->reads.round_index = r->commit_index;
+    if (!reads_may_join(r)) return;
+    r->reads.running[r->reads.running_count++] = (struct read_round){r->round, r->reads.newest, r->commit_index};
     r->reads.joined = r->reads.newest;
 }
 
+/* R5: an answer confirms its own round and the earlier rounds, but no read that came after its round began. */
 void raft_read_confirm(struct raft *r)
 {
-    if (r->reads.round == 0 || confirmed_round(r) < r->reads.round) return;
-    r->reads.ready = r->reads.joined;
-    r->reads.ready_index = r->reads.round_index;
-    r->reads.round = 0;
+    struct reads *reads = &r->reads;
+    while (reads->running_count > 0 && reads->running[0].number <= confirmed_round(r)) {
+        reads->ready = reads->running[0].last_ticket;
+        reads->ready_index = reads->running[0].index;
+        reads->round_trip_ns = r->now_ns - reads->sent_ns[reads->running[0].number % LEASE_ROUNDS];
+        memmove(reads->running, reads->running + 1, --reads->running_count * sizeof *reads->running);
+    }
 }
 
 void raft_read_fail_all(struct raft *r)
 {
     r->reads.failed = r->reads.joined = r->reads.newest;
-    r->reads.round = 0;
+    r->reads.running_count = 0;
 }

@@ -252,7 +252,7 @@ static void send_heartbeats(struct raft *r, struct raft_effects *fx)
 void raft_lead_take(struct raft *r, struct raft_effects *fx)
 {
     note_recent(r);
-    if (r->now_ns >= r->heartbeat_due_ns || raft_read_wants_round(r)) send_heartbeats(r, fx);
+    if (r->now_ns >= r->heartbeat_due_ns || r->now_ns >= raft_read_round_due_ns(r)) send_heartbeats(r, fx);
     if (r->log.last_index < r->term_first_index) return;
     for (uint32_t i = 0; i < r->configuration.count; i++)
         if (!is_self(r, i)) send_entries(r, i, fx);
@@ -261,7 +261,8 @@ void raft_lead_take(struct raft *r, struct raft_effects *fx)
 uint64_t raft_lead_deadline(const struct raft *r)
 {
     if (raft_transfer_is_retired(r) && r->transfer.target == 0) return r->now_ns;
-    uint64_t deadline = r->heartbeat_due_ns;
+    uint64_t deadline = raft_read_round_due_ns(r);
+    if (r->heartbeat_due_ns < deadline) deadline = r->heartbeat_due_ns;
     if (r->transfer.target != 0 && r->transfer.deadline_ns < deadline) deadline = r->transfer.deadline_ns;
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         uint64_t pause = r->members[i].progress.pause_until_ns;

@@ -4,12 +4,12 @@
 #pragma GCC target("avx2")
 #endif
 #define XXH_INLINE_ALL
+#define XXH_NO_PREFETCH
 #include <xxhash.h>
 
 #include "statemachine/tree.h"
 
-struct lockstep_hash tree_hash_avx2(const void *bytes, size_t count)
+uint64_t tree_hash_avx2(const void *bytes, size_t count)
 {
-    const XXH128_hash_t hash = XXH3_128bits(bytes, count);
-    return (struct lockstep_hash){hash.low64, hash.high64};
+    return XXH3_64bits(bytes, count);
 }

@@ -11,6 +11,7 @@
 #include <endian.h>
 #include <stdlib.h>
 #include <sys/param.h>
+#define XXH_INLINE_ALL
 #include <xxhash.h>
 #ifdef __x86_64__
 #include <sys/platform/x86.h>
@@ -23,6 +24,7 @@
 enum {
     SLOTS_MAX = 32,
     SLOTS_MIN = SLOTS_MAX / 4, /* of every node but the root */
+    HEIGHT_MAX = 24,           /* 2^64 pairs need fewer levels */
     PREFIX_BYTES_MAX = 64,
     FREES_PER_CHANGE = 16,                      /* more than a change can retire */
     ALLOCATION_BYTES_MIN = 32,                  /* of malloc */
@@ -42,10 +44,11 @@ struct tree_node {
 };
 
 struct tree {
+    struct tree_totals totals; /* must be first, for tree_totals() */
     struct tree_node *root;
-    struct tree_totals totals;
     const struct tree_node *frozen; /* the root of the frozen state; NULL = nothing is frozen */
     uint64_t epoch;                 /* the number of freezes */
+    struct pair *spare;             /* the pair that was released last, or NULL */
     struct buffer retired;          /* pointers to nodes and pairs that have left the tree, the oldest first */
     size_t thawed_count;            /* so many of the oldest belong to no frozen state */
 };
@@ -54,12 +57,26 @@ struct tree {
 
 /* There are only 16 sizes between two powers of two. With exact sizes, a value that grows by a few bytes would never fit into
  * the hole that it has left. Small pairs between such holes would then let the heap grow without end, within any quota. */
+static size_t pair_capacity(size_t bytes)
+{
+    const size_t step_mask = UINT64_MAX >> __builtin_clzll(bytes) >> 5;
+    return (bytes + step_mask) & ~step_mask;
+}
+
 struct pair *pair_allocate(size_t key_bytes, size_t value_bytes)
 {
-    size_t bytes = sizeof(struct pair) + key_bytes + value_bytes;
-    size_t step_mask = UINT64_MAX >> __builtin_clzll(bytes) >> 5;
-    struct pair *pair = malloc((bytes + step_mask) & ~step_mask);
+    struct pair *pair = malloc(pair_capacity(sizeof *pair + key_bytes + value_bytes));
     if (pair != NULL) *pair = (struct pair){(uint32_t)key_bytes, (uint32_t)value_bytes};
+    return pair;
+}
+
+struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t value_bytes)
+{
+    struct pair *pair = tree->spare;
+    if (pair == NULL || pair_capacity(pair_bytes(pair)) != pair_capacity(sizeof *pair + key_bytes + value_bytes))
+        return pair_allocate(key_bytes, value_bytes);
+    tree->spare = NULL;
+    *pair = (struct pair){(uint32_t)key_bytes, (uint32_t)value_bytes};
     return pair;
 }
 
@@ -69,32 +86,29 @@ int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b)
     return order != 0 ? order : (a.count > b.count) - (a.count < b.count);
 }
 
-static struct lockstep_hash pair_hash(const struct pair *pair)
+/* Inlined, XXH3 has its secret as constants. */
+__attribute__((flatten)) static uint64_t pair_hash(const struct pair *pair)
 {
+    const size_t bytes = pair_bytes(pair);
 #ifdef __x86_64__
-    if (pair_bytes(pair) > 240 && CPU_FEATURE_ACTIVE(AVX2)) return tree_hash_avx2(pair, pair_bytes(pair));
+    if (bytes > 240 && CPU_FEATURE_ACTIVE(AVX2)) return tree_hash_avx2(pair, bytes);
 #endif
-    const XXH128_hash_t hash = XXH3_128bits(pair, pair_bytes(pair));
-    return (struct lockstep_hash){hash.low64, hash.high64};
+    return XXH3_64bits(pair, bytes);
 }
 
 void tree_totals_add(struct tree_totals *totals, const struct pair *pair)
 {
-    const struct lockstep_hash hash = pair_hash(pair);
     totals->count++;
     totals->bytes += pair->key_bytes + pair->value_bytes;
-    totals->hash.low += hash.low;
-    totals->hash.high += hash.high;
+    totals->hash += pair_hash(pair);
 }
 
+/* MS5: the pair is hashed again. A stored hash would hide that the machine has written into the pair. */
 static void tree_totals_subtract(struct tree_totals *totals, const struct pair *pair)
 {
-    struct tree_totals one = {0};
-    tree_totals_add(&one, pair);
-    totals->count -= one.count;
-    totals->bytes -= one.bytes;
-    totals->hash.low -= one.hash.low;
-    totals->hash.high -= one.hash.high;
+    totals->count--;
+    totals->bytes -= pair->key_bytes + pair->value_bytes;
+    totals->hash -= pair_hash(pair);
 }
 
 /* The 8 bytes from `offset` on as a big-endian number, filled up with zeros. offset <= key.count */
@@ -113,12 +127,24 @@ static inline uint64_t key_head(struct lockstep_bytes key, size_t offset)
 
 /* --- searching --- */
 
+/* The bits in which the 8 bytes from `offset` on differ. */
+static inline uint64_t word_difference(const uint8_t *a, const uint8_t *b, size_t offset)
+{
+    uint64_t of_a, of_b;
+    memcpy(&of_a, a + offset, sizeof of_a);
+    memcpy(&of_b, b + offset, sizeof of_b);
+    return of_a ^ of_b;
+}
+
 /* Below 0 = the key comes before all keys with the node's prefix; 0 = the key has the prefix. */
 static inline int tree_node_compare_prefix(const struct tree_node *node, struct lockstep_bytes key)
 {
-    if (node->prefix_bytes < sizeof(uint64_t) && key.count >= sizeof(uint64_t)) { /* a single word tells a match */
-        uint64_t difference = key_head(key, 0) ^ key_head((struct lockstep_bytes){node->prefix, sizeof(uint64_t)}, 0);
-        if (difference <= UINT64_MAX >> 8 * node->prefix_bytes) return 0;
+    const size_t bytes = node->prefix_bytes;
+    if (bytes <= 16 && key.count >= MAX(bytes, 8)) { /* two words tell a match */
+        const uint64_t first = word_difference(key.at, node->prefix, 0);
+        if (bytes < 8 ? be64toh(first) <= UINT64_MAX >> 8 * bytes
+                      : (first | word_difference(key.at, node->prefix, bytes - 8)) == 0)
+            return 0;
     }
     return tree_compare_keys((struct lockstep_bytes){key.at, MIN(key.count, node->prefix_bytes)},
                              (struct lockstep_bytes){node->prefix, node->prefix_bytes});
@@ -136,7 +162,8 @@ static inline unsigned tree_node_rank_head(const struct tree_node *node, uint64_
 }
 
 /* The number of the node's keys that come before `key`. *ret_is_equal: the key in the next slot is `key`. */
-static inline unsigned tree_node_search(const struct tree_node *node, struct lockstep_bytes key, bool *ret_is_equal)
+__attribute__((always_inline)) static inline unsigned tree_node_search(const struct tree_node *node,
+                                                                       struct lockstep_bytes key, bool *ret_is_equal)
 {
 #pragma GCC unroll 16
     for (size_t at = CACHE_LINE_BYTES; at < sizeof *node; at += CACHE_LINE_BYTES)
@@ -149,7 +176,9 @@ static inline unsigned tree_node_search(const struct tree_node *node, struct loc
     while (high < node->count && node->heads[high] == head) high++;
     while (low < high) { /* only the whole keys tell equal heads apart */
         unsigned middle = (low + high) / 2;
-        order = tree_compare_keys(pair_key(node->pairs[middle]), key);
+        const struct lockstep_bytes other = pair_key(node->pairs[middle]);
+        const bool ends_in_head = MIN(other.count, key.count) <= node->prefix_bytes + sizeof head;
+        order = ends_in_head ? (other.count > key.count) - (other.count < key.count) : tree_compare_keys(other, key);
         *ret_is_equal = order == 0;
         if (order == 0) return middle;
         if (order < 0)
@@ -299,7 +328,6 @@ static bool tree_retire(struct tree *tree, void *memory)
 
 static void tree_free_retired(struct tree *tree, size_t count)
 {
-    if (count == 0) return;
     for (size_t i = 0; i < count; i++) {
         void *memory;
         memcpy(&memory, buffer_bytes(&tree->retired) + i * sizeof memory, sizeof memory);
@@ -333,9 +361,10 @@ static inline struct tree_node *tree_node_own(struct tree *tree, struct tree_nod
 
 bool tree_release(struct tree *tree, struct pair *pair)
 {
-    if (pair != NULL && tree->frozen != NULL && tree_node_find(tree->frozen, pair_key(pair)) == pair)
-        return tree_retire(tree, pair);
-    free(pair);
+    if (pair == NULL) return true;
+    if (tree->frozen != NULL && tree_node_find(tree->frozen, pair_key(pair)) == pair) return tree_retire(tree, pair);
+    if (tree->spare != NULL) free(tree->spare);
+    tree->spare = pair;
     return true;
 }
 
@@ -441,33 +470,44 @@ static bool tree_child_refill(struct tree *tree, struct tree_node *node, unsigne
 
 /* --- changing the tree --- */
 
-/* The node may be written, and is not full. */
-static bool tree_node_put(struct tree *tree, struct tree_node *node, struct pair *pair, struct pair **ret_old)
+/* The root may be written, and is not full. */
+static bool tree_insert(struct tree *tree, struct pair *pair, struct pair **ret_old)
 {
-    struct lockstep_bytes key = pair_key(pair);
-    if (node->is_leaf) {
-        bool is_equal;
-        unsigned slot = tree_node_search(node, key, &is_equal);
-        *ret_old = is_equal ? node->pairs[slot] : NULL;
-        if (is_equal)
-            node->pairs[slot] = pair;
-        else
-            tree_slot_insert(node, slot, pair);
-    } else {
-        unsigned slot = tree_node_route(node, key);
+    const struct lockstep_bytes key = pair_key(pair);
+    struct {
+        struct tree_node *node;
+        unsigned slot;
+    } path[HEIGHT_MAX], *step = path;
+    struct tree_node *node = tree->root;
+    unsigned slot;
+    bool is_equal;
+    for (;;) {
+        slot = tree_node_search(node, key, &is_equal);
+        if (node->is_leaf) break;
+        slot -= !is_equal && slot > 0;
         struct tree_node *child = tree_node_own(tree, &node->children[slot]);
         if (child == NULL) return false;
         if (child->count == SLOTS_MAX) {
             struct tree_node *right = tree_node_allocate(tree, child->is_leaf);
             if (right == NULL) return false;
             tree_child_split(node, slot, right, key);
-            slot = tree_node_route(node, key);
-            child = node->children[slot];
+            continue;
         }
-        if (!tree_node_put(tree, child, pair, ret_old)) return false;
-        if (node->pairs[slot] != child->pairs[0]) tree_node_set(node, slot, child->pairs[0]);
+        step->node = node;
+        step++->slot = slot;
+        node = child;
     }
-    node->total += *ret_old == NULL;
+    *ret_old = is_equal ? node->pairs[slot] : NULL;
+    if (is_equal)
+        node->pairs[slot] = pair;
+    else
+        tree_slot_insert(node, slot, pair);
+    node->total += !is_equal;
+    for (bool is_first = slot == 0; step > path && (is_first || !is_equal); is_first &= step->slot == 0) {
+        step--;
+        if (is_first) tree_node_set(step->node, step->slot, pair);
+        step->node->total += !is_equal;
+    }
     return true;
 }
 
@@ -492,10 +532,11 @@ static bool tree_grow(struct tree *tree, struct lockstep_bytes key)
 bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old)
 {
     /* Free at least as many bytes as the pair takes, so that the remains of several frozen states cannot pile up. */
-    tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE + pair_bytes(pair) / ALLOCATION_BYTES_MIN));
+    if (tree->thawed_count > 0)
+        tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE + pair_bytes(pair) / ALLOCATION_BYTES_MIN));
     if (tree_node_own(tree, &tree->root) == NULL) return false;
     if (tree->root->count == SLOTS_MAX && !tree_grow(tree, pair_key(pair))) return false;
-    if (!tree_node_put(tree, tree->root, pair, ret_old)) return false;
+    if (!tree_insert(tree, pair, ret_old)) return false;
     tree_totals_add(&tree->totals, pair);
     if (*ret_old != NULL) tree_totals_subtract(&tree->totals, *ret_old);
     return true;
@@ -540,7 +581,7 @@ static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct l
 
 bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret_old)
 {
-    tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE));
+    if (tree->thawed_count > 0) tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE));
     struct tree_node *root = tree_node_own(tree, &tree->root);
     if (root == NULL) return false;
     bool is_done = tree_node_remove(tree, root, key, ret_old);
@@ -620,12 +661,8 @@ void tree_close(struct tree *tree)
     tree_free_retired(tree, tree->thawed_count);
     buffer_close(&tree->retired);
     tree_node_free(tree->root);
+    free(tree->spare);
     free(tree);
-}
-
-const struct tree_totals *tree_totals(const struct tree *tree)
-{
-    return &tree->totals;
 }
 
 struct tree_audit {

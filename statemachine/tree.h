@@ -39,7 +39,7 @@ int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b);
 struct tree_totals {
     uint64_t count;
     uint64_t bytes; /* of keys and values */
-    struct lockstep_hash hash;
+    uint64_t hash;
 };
 
 void tree_totals_add(struct tree_totals *totals, const struct pair *pair);
@@ -50,7 +50,13 @@ struct tree *tree_open(void); /* NULL = out of memory */
 /* Free the tree with its pairs. No other thread may read the frozen state any more. Takes NULL. */
 void tree_close(struct tree *tree);
 
-const struct tree_totals *tree_totals(const struct tree *tree);
+static inline const struct tree_totals *tree_totals(const struct tree *tree)
+{
+    return (const void *)tree; /* the first member */
+}
+
+/* As pair_allocate(), but reuses the pair that tree_release() has got last. So most overwrites need no malloc. */
+struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t value_bytes);
 
 /* These return NULL if there is no such pair. */
 const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key);
@@ -75,8 +81,8 @@ void tree_thaw(struct tree *tree);
 /* Visit the frozen pairs in order, until a visit returns another number than 0. Returns that number, or 0. Any thread. */
 int tree_frozen_each(const struct tree *tree, int (*visit)(void *context, const struct pair *pair), void *context);
 
-/* XXH3-128, for a processor with AVX2. That is faster above 240 bytes, where XXH3 uses vectors. */
-struct lockstep_hash tree_hash_avx2(const void *bytes, size_t count);
+/* XXH3-64, for a processor with AVX2. That is faster above 240 bytes, where XXH3 uses vectors. */
+uint64_t tree_hash_avx2(const void *bytes, size_t count);
 
 /* Assert all invariants, and the totals. Linear time; for tests. */
 void tree_check(const struct tree *tree);

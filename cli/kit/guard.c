@@ -168,10 +168,11 @@ static bool guard_remove(struct lockstep_state *state, struct lockstep_bytes key
     return guard.real->remove(state, key);
 }
 
-static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name, const struct lockstep_bytes *parts,
+                       size_t count)
 {
     guard_expect_command("lockstep_emit");
-    guard.real->emit(state, name, bytes);
+    guard.real->emit(state, name, parts, count);
 }
 
 /* Work may be left after a timer's call, but the calls must bring the work to an end. */

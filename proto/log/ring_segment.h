@@ -84,6 +84,7 @@ static inline uint64_t ring_word_own(const ring_word *word)
 static inline void ring_copy(uint8_t *to, const uint8_t *from, size_t bytes)
 {
     const ring_word *word = (const ring_word *)(const void *)from;
+#pragma GCC unroll 8
     for (size_t i = 0; i < bytes / sizeof *word; i++) {
         uint64_t value = ring_word_copy(&word[i]);
         memcpy(to + i * sizeof value, &value, sizeof value);

@@ -56,7 +56,7 @@ pub struct lockstep_state_calls {
     pub count: unsafe extern "C" fn(*mut lockstep_state, *const lockstep_range) -> u64,
     pub reply: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes),
     pub reject: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes),
-    pub emit: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, lockstep_bytes),
+    pub emit: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, *const lockstep_bytes, usize),
     pub scratch: *const c_void,
     pub format: *const c_void,
     pub usage: unsafe extern "C" fn(*mut lockstep_state) -> lockstep_usage,

@@ -193,7 +193,7 @@ impl State {
 
     /// Tell watchers about an effect of the call, if the call returns `Ok`.
     pub fn emit(&self, name: impl AsRef<[u8]>, bytes: impl AsRef<[u8]>) {
-        unsafe { (self.calls().emit)(self.raw, lend(name.as_ref()), lend(bytes.as_ref())) }
+        unsafe { (self.calls().emit)(self.raw, lend(name.as_ref()), &lend(bytes.as_ref()), 1) }
     }
 
     /// Let [`Machine::on_timer`] get this name and these bytes once, at this log time or later. A timer of the same name is

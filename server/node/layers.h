@@ -6,9 +6,15 @@
 
 #include "server/node/health/health.h"
 
+#define NODE_SLOW_STEPS_NS (5 * NODE_MS)
+
 struct node {
     NODE_LAYER_BELOW(health);
     unsigned modules_open;
+    /* When the slow steps ran last, the log's end then, and whether this iteration leaves them out. */
+    uint64_t slow_steps_ns;
+    raft_index slow_steps_index;
+    bool skips_slow_steps;
 };
 
 /* receive.c: handle the messages that have arrived. If there are more than an iteration's budget, another iteration is

@@ -52,6 +52,7 @@ void node_modules_control_work(struct node *node)
 uint64_t node_deadline_ns(const struct node *node)
 {
     uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX, due_ns;
+    if (node->skips_slow_steps) first_ns = MIN(first_ns, node->slow_steps_ns + NODE_SLOW_STEPS_NS);
 #define DEADLINE(layer, name)                                                                                          \
     due_ns = node_##name##_module.deadline_ns != NULL ? node_##name##_module.deadline_ns(&node->layer) : UINT64_MAX;   \
     first_ns = MIN(first_ns, due_ns);

@@ -221,7 +221,7 @@ static void step_tell_core(struct node *node)
     node_fetch_step(&node->replication, node_state_differs(&node->apply));
     node_observers_step(&node->requests);
     node_install_step(&node->apply);
-    node_snapshots_step(&node->apply);
+    if (!node->skips_slow_steps) node_snapshots_step(&node->apply);
     if (node_snapshots_plan(&node->apply, node_backups_keep_bytes(&node->requests),
                             node_backups_hold_snapshot(&node->requests)))
         node_propose_snapshot(&node->requests);
@@ -231,7 +231,7 @@ static void step_tell_core(struct node *node)
 /* 2. Make requests to the Raft core: a transfer of leadership, a read round, new entries. */
 static void step_ask_core(struct node *node)
 {
-    node_watchdog_step(&node->apply, node_proposals_waiting(&node->requests) != 0);
+    if (!node->skips_slow_steps) node_watchdog_step(&node->apply, node_proposals_waiting(&node->requests) != 0);
     node_stop_step(&node->membership);
     node_upgrade_step(&node->requests);
     node_read_round_step(&node->requests);
@@ -252,6 +252,7 @@ static void step_run_machine(struct node *node)
     node_machine_step(&node->apply);
     node_skip_promises_step(&node->requests);
     node_divergence_step(&node->apply);
+    if (node->skips_slow_steps) return;
     node_verification_step(&node->apply);
     node_dry_run_step(&node->apply);
     node_versions_step(&node->apply, node_dry_run_report(&node->apply)->number != 0);
@@ -284,7 +285,7 @@ static void step_finish(struct node *node)
     node_holds_step(&node->replication);
     node_ticks_step(&node->requests); /* before clients can take the space that was just freed */
     node_lag_step(&node->apply);
-    node_health_step(&node->health);
+    if (!node->skips_slow_steps) node_health_step(&node->health);
     node_application_step(&node->health);
     node_update_overview(node);
     if (node_report_make(&node->apply, node_verification_report(&node->apply), node_dry_run_report(&node->apply))) {
@@ -292,6 +293,22 @@ static void step_finish(struct node *node)
         node_divergence_check(&node->apply);
     }
     node_update_peers(node);
+}
+
+/* No command waits for a slow step. So while new entries come, those steps run only every NODE_SLOW_STEPS_NS. */
+static void node_iterate(struct node *node)
+{
+    node->skips_slow_steps =
+        raft_last_index(node->raft) > node->slow_steps_index && node->now_ns - node->slow_steps_ns < NODE_SLOW_STEPS_NS;
+    if (!node->skips_slow_steps) {
+        node->slow_steps_ns = node->now_ns;
+        node->slow_steps_index = raft_last_index(node->raft);
+    }
+    step_tell_core(node);
+    step_ask_core(node);
+    node_take_and_perform(&node->replication); /* 3. Perform the core's effects: send, persist, commit. */
+    step_run_machine(node);
+    step_finish(node);
 }
 
 /* The iteration of a node that waits for its cluster or for a repair. Each call may make the node operational. */
@@ -317,11 +334,7 @@ void node_drain(struct node *node)
     lk_assert(!node->in_iteration);
     node->in_iteration = true;
     if (node_is_operational(node)) {
-        step_tell_core(node);
-        step_ask_core(node);
-        node_take_and_perform(&node->replication); /* 3. Perform the core's effects: send, persist, commit. */
-        step_run_machine(node);
-        step_finish(node);
+        node_iterate(node);
     } else {
         node_wait_for_start(node);
     }

@@ -12,6 +12,7 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "base/copy.h"
 #include "base/prefetch.h"
 #include "lockstep/errors.h"
 
@@ -39,6 +40,7 @@ struct history {
     log_position outcomes_first, outcomes_last; /* only commands in this range need the node's ring; 0, 0 = none */
     struct history_ring ring;
     uint64_t marks_first, marks_end;
+    uint64_t marks_due; /* a record that ends before this offset changes no mark */
     struct history_mark marks[HISTORY_MARKS];
 };
 
@@ -115,6 +117,7 @@ void history_rewind(struct history *history, log_position position)
     history->outcomes_last = MIN(history->outcomes_last, history->newest);
     if (history->outcomes_first >= position) history->outcomes_first = history->outcomes_last = 0;
     history->edition++;
+    history->marks_due = 0;
 }
 
 /* Drop the marks of the records that the next `bytes` overwrite, and mark the beginning of a command if a mark is due. */
@@ -128,6 +131,8 @@ static void history_move_marks(struct history *history, log_position position, u
         history->tail - history_mark(history, history->marks_end - 1).offset >= history->capacity / HISTORY_MARKS)
         history->marks[history->marks_end++ % HISTORY_MARKS] = (struct history_mark){position, history->tail};
     lk_assert(history->marks_end - history->marks_first <= HISTORY_MARKS);
+    history->marks_due = MIN(history_mark(history, history->marks_first).offset + history->capacity,
+                             history_mark(history, history->marks_end - 1).offset + history->capacity / HISTORY_MARKS);
 }
 
 bool history_add(struct history *history, const struct mailbox_record *record)
@@ -138,16 +143,17 @@ bool history_add(struct history *history, const struct mailbox_record *record)
     memcpy(&head, record->bytes, sizeof head); /* read once, because the machine can change the record */
     if (head.name_bytes > record->count - head_bytes || head.position - history->newest > 1) return false;
 
-    history_move_marks(history, head.position, history_record_bytes(record->count));
+    const uint64_t bytes = history_record_bytes(record->count);
+    if (history->tail + bytes >= history->marks_due) history_move_marks(history, head.position, bytes);
     struct history_record *copy = history_at(history, history->tail);
     prefetch_to_write(copy);
     *copy = (struct history_record){record->type, record->count, head};
-    memcpy(copy + 1, record->bytes + sizeof head, record->count - sizeof head);
-    history->tail += history_record_bytes(record->count);
+    history->tail += bytes;
     history->newest = head.position;
     if (record->type == RECORD_OUTCOME) history->outcomes_last = head.position;
     if (history->outcomes_first == 0) history->outcomes_first = history->outcomes_last;
     history->last_added = copy;
+    copy_bytes((uint8_t *)(copy + 1), record->bytes + sizeof head, record->count - sizeof head);
     return true;
 }
 
@@ -252,15 +258,42 @@ static size_t history_memory_bytes(uint64_t capacity)
     return capacity + history_record_bytes(EVENT_RECORD_BYTES_MAX);
 }
 
+static uint8_t *history_memory_map(uint64_t capacity)
+{
+    void *bytes =
+        mmap(NULL, history_memory_bytes(capacity), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    return bytes != MAP_FAILED ? bytes : NULL;
+}
+
+bool history_grow(struct history *history, uint64_t capacity)
+{
+    lk_assert(capacity >= history->capacity);
+    uint8_t *bytes = history_memory_map(capacity);
+    if (bytes == NULL) return false;
+    for (uint64_t offset = history_mark(history, history->marks_first).offset, count; offset < history->tail;
+         offset += count) {
+        count = history_record_bytes(history_at(history, offset)->count);
+        memcpy(bytes + (offset & (capacity - 1)), history_at(history, offset), count);
+    }
+    munmap(history->bytes, history_memory_bytes(history->capacity));
+    history->bytes = bytes;
+    history->capacity = capacity;
+    /* The marks now lie too close together. */
+    uint64_t end = MIN(history->marks_first + 1, history->marks_end);
+    for (uint64_t mark = end; mark < history->marks_end; mark++)
+        if (history_mark(history, mark).offset - history_mark(history, end - 1).offset >= capacity / HISTORY_MARKS)
+            history->marks[end++ % HISTORY_MARKS] = history_mark(history, mark);
+    history->marks_end = end;
+    return true;
+}
+
 struct history *history_open(uint64_t capacity, const struct history_ring *ring)
 {
     struct history *history = malloc(sizeof *history);
     if (history == NULL) return NULL;
-    void *bytes =
-        mmap(NULL, history_memory_bytes(capacity), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    *history = (struct history){.bytes = bytes, .capacity = capacity, .edition = 1};
+    *history = (struct history){.bytes = history_memory_map(capacity), .capacity = capacity, .edition = 1};
     if (ring != NULL) history->ring = *ring;
-    if (bytes != MAP_FAILED) return history;
+    if (history->bytes != NULL) return history;
     free(history);
     return NULL;
 }

@@ -49,6 +49,8 @@ struct history_ring {
  * Returns NULL if memory has run out. */
 struct history *history_open(uint64_t capacity, const struct history_ring *ring);
 void history_close(struct history *history); /* takes NULL */
+/* Raise the capacity to this power of two. The records and the cursors stay. false = out of memory; nothing has changed. */
+bool history_grow(struct history *history, uint64_t capacity);
 
 /* The next record will be the first of this command. Forget the command and all later commands; or everything, if there
  * would be a gap. */

@@ -60,6 +60,8 @@ static uint64_t name_number_read(const uint8_t **at)
 void name_log_add(struct name_log *log, struct event_place place, struct lockstep_payload name)
 {
     struct name_cursor *end = &log->end;
+    if (place.position < end->place.position)
+        return; /* the log has begun within this command, and covers only later ones */
     size_t bytes = name.count < sizeof end->name ? name.count : sizeof end->name, shared = 0;
     if (end->offset + NAME_HEAD_BYTES_MAX + bytes > sizeof log->last_page->bytes)
         name_page_begin(log, end->page + 1, (struct event_place){end->place.position, end->place.number + 1});

@@ -11,6 +11,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
@@ -57,6 +58,8 @@ struct topic {
 
 struct topics {
     struct history *history;
+    uint64_t history_bytes;
+    bool expects_subscribers; /* W10: until then the history is small, and there are neither topics nor names */
     struct name_log *names;
     struct prefix_node *prefixes[2], *whole_names[2]; /* the index, by history_cursor.commands */
     struct topic_queue by_age, unused;
@@ -288,8 +291,16 @@ static void topic_close(struct topics *topics, struct topic *topic)
     free(topic);
 }
 
+bool topics_expect_subscribers(struct topics *topics)
+{
+    if (topics->expects_subscribers) return true;
+    name_log_rewind(topics->names, history_newest(topics->history) + 1, true);
+    return topics->expects_subscribers = history_grow(topics->history, topics->history_bytes);
+}
+
 bool topics_subscribe(struct topics *topics, struct subscriber *subscriber)
 {
+    if (!topics_expect_subscribers(topics)) return false;
     const struct history_cursor *cursor = &subscriber->cursor;
     struct prefix_node **tree = &(cursor->exact ? topics->whole_names : topics->prefixes)[cursor->commands];
     struct topic *topic = prefix_tree_find(*tree, cursor->prefix);
@@ -521,27 +532,33 @@ static void topics_lose_command(struct topics *topics, struct event_place place,
     }
 }
 
-bool topics_add(struct topics *topics, const struct mailbox_record *record, size_t *spent_bytes)
+/* Hand the history's newest record to its topics. Inlined, this would slow down the records that nobody can want. */
+__attribute__((noinline)) static void topics_distribute(struct topics *topics, bool is_command, size_t *spent_bytes)
 {
-    if (!history_add(topics->history, record)) return false;
-    bool is_command = record->type != RECORD_EVENT;
-    if (is_command && !topics_want_commands(topics)) return true;
     struct history_item item;
     if (!history_last_added(topics->history, &item)) {
         topics_lose_command(topics, item_place(&item), spent_bytes);
-        return true;
+        return;
     }
     if (!is_command) name_log_add(topics->names, item_place(&item), item.name);
 
     struct topic_match match = topics_match_begin(topics, is_command, item.name);
     struct topic *topic = topics_match_next(&match, item.name);
-    if (topic == NULL) return true;
+    if (topic == NULL) return;
     struct topic_copy *copy = topic_copy_make(&item);
     for (; topic != NULL; topic = topics_match_next(&match, item.name)) {
         topic_append(topics, topic, item_place(&item), copy);
         *spent_bytes += TOPIC_APPEND_BYTES;
     }
     if (copy != NULL && --copy->references == 0) free(copy);
+}
+
+bool topics_add(struct topics *topics, const struct mailbox_record *record, size_t *spent_bytes)
+{
+    if (!topics->expects_subscribers) return history_add(topics->history, record);
+    if (!history_add(topics->history, record)) return false;
+    const bool is_command = record->type != RECORD_EVENT;
+    if (!is_command || topics_want_commands(topics)) topics_distribute(topics, is_command, spent_bytes);
     return true;
 }
 
@@ -574,7 +591,8 @@ struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ri
     TAILQ_INIT(&topics->ready);
     TAILQ_INIT(&topics->queued);
     TAILQ_INIT(&topics->searched);
-    topics->history = history_open(history_bytes, ring);
+    topics->history = history_open(MIN(history_bytes, TOPICS_UNWATCHED_BYTES), ring);
+    topics->history_bytes = history_bytes;
     topics->names = name_log_open(history_bytes / 4);
     if (topics->history != NULL && topics->names != NULL) return topics;
     topics_close(topics);

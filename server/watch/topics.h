@@ -14,10 +14,11 @@
 #include "server/watch/history.h"
 
 enum {
-    TOPIC_BYTES_MAX = 4 << 20,   /* of a topic's copies; a subscriber that lags further reads the history */
-    TOPICS_BYTES_MAX = 64 << 20, /* of all copies; above this limit, the largest topics lose their oldest copies */
-    TOPICS_UNUSED_MAX = 16384,   /* topics that wait for their subscribers to come back */
-    TOPIC_KEEP_SECONDS = 60,     /* copies and unused topics are kept for once or twice this time */
+    TOPIC_BYTES_MAX = 4 << 20,        /* of a topic's copies; a subscriber that lags further reads the history */
+    TOPICS_BYTES_MAX = 64 << 20,      /* of all copies; above this limit, the largest topics lose their oldest copies */
+    TOPICS_UNWATCHED_BYTES = 4 << 20, /* W10: of the history, until subscribers are expected */
+    TOPICS_UNUSED_MAX = 16384,        /* topics that wait for their subscribers to come back */
+    TOPIC_KEEP_SECONDS = 60,          /* copies and unused topics are kept for once or twice this time */
 };
 
 struct topics;
@@ -44,6 +45,8 @@ struct subscriber {
 /* As history_open(). The log of names takes a quarter of history_bytes more. */
 struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ring);
 void topics_close(struct topics *topics); /* takes NULL; the subscribers become invalid */
+/* W10: give the history its full size, and begin the log of names. The first subscriber does so, too. false = out of memory. */
+bool topics_expect_subscribers(struct topics *topics);
 const struct history *topics_history(const struct topics *topics);
 /* Whether there is a topic of commands. It outlives its last subscriber by TOPIC_KEEP_SECONDS or more. */
 bool topics_want_commands(const struct topics *topics);

@@ -105,8 +105,8 @@ static void skip_spaces(struct text *text)
 /* Read up to the next space or the end. Empty at the end. */
 static struct lockstep_bytes read_bare(struct text *text)
 {
-    const uint8_t *begin = text->at;
-    while (text->at < text->end && *text->at != ' ') text->at++;
+    const uint8_t *begin = text->at, *space = memchr(begin, ' ', (size_t)(text->end - begin));
+    text->at = space != NULL ? space : text->end;
     return (struct lockstep_bytes){begin, (size_t)(text->at - begin)};
 }
 
@@ -199,7 +199,7 @@ static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct locks
 static int kv_set(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
     lockstep_put(state, key, value);
-    lockstep_emit(state, key, kv_join(state, lockstep_text("put "), value));
+    lockstep_emit_parts(state, key, (struct lockstep_bytes[]){lockstep_text("put "), value}, 2);
     return 0;
 }
 
@@ -271,7 +271,7 @@ static int kv_append(struct lockstep_state *state, struct text *text)
     (void)lockstep_get(state, key, &present);
     if (bytes.count > VALUE_BYTES_MAX - present.count) return REJECT_TOO_LONG;
     lockstep_put(state, key, kv_join(state, present, bytes));
-    lockstep_emit(state, key, kv_join(state, lockstep_text("append "), bytes));
+    lockstep_emit_parts(state, key, (struct lockstep_bytes[]){lockstep_text("append "), bytes}, 2);
     return lockstep_printf(state, "%zu", present.count + bytes.count);
 }
 

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
+#include "base/copy.h"
 #include "statemachine/managed/managed_internal.h"
 
 enum {
@@ -112,7 +113,7 @@ static bool managed_changes_undo(struct managed_call *call)
 }
 
 /* false = out of memory; the list keeps the pairs that are left. */
-static bool managed_changes_release(struct managed_call *call)
+static inline bool managed_changes_release(struct managed_call *call)
 {
     size_t count;
     struct change *changes = managed_changes(call, &count);
@@ -125,7 +126,7 @@ static bool managed_changes_release(struct managed_call *call)
 }
 
 /* The list only ever grows by whole changes, so they are aligned. */
-static struct change *managed_change_claim(struct managed_call *call)
+static inline struct change *managed_change_claim(struct managed_call *call)
 {
     if (call->progress_left > 0) {
         call->progress_left--;
@@ -164,7 +165,7 @@ void managed_call_put(struct managed_call *call, struct tree *tree, struct locks
 {
     size_t value_bytes = 0;
     for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
-    struct pair *pair = pair_allocate(key.count, value_bytes);
+    struct pair *pair = tree_allocate_pair(tree, key.count, value_bytes);
     uint8_t *end = pair != NULL ? mempcpy(pair->bytes, key.at, key.count) : NULL;
     for (size_t i = 0; pair != NULL && i < part_count; i++)
         if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
@@ -201,9 +202,8 @@ static void managed_put(struct lockstep_state *state, struct lockstep_bytes key,
     if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||
         !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
         return;
-    struct pair *pair = pair_allocate(key.count, value.count);
-    if (pair != NULL) memcpy(pair->bytes, key.at, key.count);
-    if (pair != NULL && value.count > 0) memcpy(pair->bytes + key.count, value.at, value.count);
+    struct pair *pair = tree_allocate_pair(call->tree, key.count, value.count);
+    if (pair != NULL) copy_bytes(copy_bytes(pair->bytes, key.at, key.count), value.at, value.count);
     managed_call_store(call, call->tree, pair);
 }
 
@@ -299,23 +299,27 @@ static void managed_reject(struct lockstep_state *state, struct lockstep_bytes w
     managed_reply_append(call, why);
 }
 
-static void managed_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+static void managed_emit(struct lockstep_state *state, struct lockstep_bytes name, const struct lockstep_bytes *parts,
+                         size_t part_count)
 {
     struct managed_call *call = managed_call_of(state);
+    size_t bytes = 0;
+    for (size_t i = 0; i < part_count; i++)
+        if (__builtin_add_overflow(bytes, parts[i].count, &bytes)) bytes = SIZE_MAX;
     if (!managed_call_allows_change(call, "lockstep_emit") ||
         !managed_call_allows_size(call, "the name of an event", name.count, 1, LOCKSTEP_EVENT_NAME_BYTES_MAX) ||
-        !managed_call_allows_size(call, "an event", bytes.count, 0, LOCKSTEP_EVENT_BYTES_MAX))
+        !managed_call_allows_size(call, "an event", bytes, 0, LOCKSTEP_EVENT_BYTES_MAX))
         return;
-    const struct held_event event = {(uint32_t)name.count, (uint32_t)bytes.count};
-    uint8_t *to = buffer_claim(&call->events, sizeof event + name.count + bytes.count);
+    const struct held_event event = {(uint32_t)name.count, (uint32_t)bytes};
+    uint8_t *to = buffer_claim(&call->events, sizeof event + name.count + bytes);
     if (to == NULL) {
         managed_call_lacks_memory(call);
         return;
     }
     memcpy(to, &event, sizeof event);
-    memcpy(to + sizeof event, name.at, name.count);
-    if (bytes.count > 0) memcpy(to + sizeof event + name.count, bytes.at, bytes.count);
-    buffer_commit(&call->events, sizeof event + name.count + bytes.count);
+    to = copy_bytes(to + sizeof event, name.at, name.count);
+    for (size_t i = 0; i < part_count; i++) to = copy_bytes(to, parts[i].at, parts[i].count);
+    buffer_commit(&call->events, sizeof event + name.count + bytes);
 }
 
 /* --- timers and jobs --- */
@@ -364,7 +368,7 @@ static void managed_hold_job_event(struct lockstep_replies *events, const void *
                                    const void *bytes, size_t count)
 {
     struct managed_call *call = (void *)((char *)events - offsetof(struct managed_call, job_events));
-    managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, (struct lockstep_bytes){bytes, count});
+    managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, &(struct lockstep_bytes){bytes, count}, 1);
 }
 
 static const char *managed_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)

@@ -178,13 +178,12 @@ static struct lockstep_hash managed_hash(void *machine)
 {
     const struct managed *managed = machine;
     const struct {
-        uint64_t quota_bytes;
-        struct lockstep_hash rows;
+        uint64_t quota_bytes, map, rows;
         struct background_state counts;
-    } rest = {managed->quota_bytes, tree_totals(managed->call.rows)->hash, managed->counts};
-    const struct lockstep_hash pairs = tree_totals(managed->call.tree)->hash;
-    const XXH128_hash_t hash = XXH3_128bits(&rest, sizeof rest);
-    return (struct lockstep_hash){pairs.low + hash.low64, pairs.high + hash.high64};
+    } parts = {managed->quota_bytes, tree_totals(managed->call.tree)->hash, tree_totals(managed->call.rows)->hash,
+               managed->counts};
+    const XXH128_hash_t hash = XXH3_128bits(&parts, sizeof parts);
+    return (struct lockstep_hash){hash.low64, hash.high64};
 }
 
 static void managed_close(void *machine)
@@ -230,7 +229,7 @@ static bool managed_find(void *machine, struct lockstep_bytes key, struct lockst
 const struct lockstep_runtime managed_runtime = {
     .size = sizeof managed_runtime,
     .kind = RUNTIME_MANAGED,
-    .version = {"managed " LOCKSTEP_VERSION, .format = 2, .format_min = 2},
+    .version = {"managed " LOCKSTEP_VERSION, .format = 3, .format_min = 3},
     .answer = managed_query_method,
     .report = managed_report,
     .find = managed_find,

@@ -23,7 +23,7 @@ struct managed_head {
     struct background_state counts;
     uint64_t checksum; /* of the other members, because the state's hash does not cover time_ns */
 };
-static_assert(sizeof(struct managed_head) == 216, "no padding is written");
+static_assert(sizeof(struct managed_head) == 200, "no padding is written");
 
 uint64_t managed_head_checksum(const void *head)
 {

@@ -5,11 +5,12 @@
  * records until their command is finished (W2 in README.md). */
 #include <string.h>
 
+#include "base/copy.h"
 #include "statemachine/runner/internal.h"
 
 enum { EVENTS_TYPICAL_BYTES_MAX = 256 << 10 }; /* a command with more may have to wait for the node within apply() */
 
-static uint8_t *events_claim(struct runner *runner, size_t bytes)
+static inline uint8_t *events_claim(struct runner *runner, size_t bytes)
 {
     uint8_t *place = mailbox_claim(&runner->channel.events, bytes);
     if (place == NULL) runner->env.wake_node(runner->env.context);
@@ -22,16 +23,17 @@ bool runner_events_have_space(struct runner *runner)
 }
 
 /* The node empties the mailbox in every iteration, whatever its watchers do (W5). */
-static inline void events_put(struct runner *runner, enum record_type type, const void *head, size_t head_bytes,
-                              struct lockstep_payload name, struct lockstep_payload content)
+__attribute__((always_inline)) static inline void events_put(struct runner *runner, enum record_type type,
+                                                             const void *head, size_t head_bytes,
+                                                             struct lockstep_payload name,
+                                                             struct lockstep_payload content)
 {
     size_t bytes = head_bytes + name.count + content.count;
     uint8_t *place;
     if (!runner->setup.keeps_events) return;
     while ((place = events_claim(runner, bytes)) == NULL) runner->env.wait(runner->env.context, RUNNER_MACHINE);
     memcpy(place, head, head_bytes);
-    if (name.count > 0) memcpy(place + head_bytes, name.bytes, name.count);
-    if (content.count > 0) memcpy(place + head_bytes + name.count, content.bytes, content.count);
+    copy_bytes(copy_bytes(place + head_bytes, name.bytes, name.count), content.bytes, content.count);
     mailbox_publish(&runner->channel.events, type, bytes);
 }
 

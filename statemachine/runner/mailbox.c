@@ -4,29 +4,6 @@
 
 #include <string.h>
 
-#include "base/assert.h"
-#include "base/prefetch.h"
-
-/* In place of a record's header, this value means: continue at the beginning of the memory. */
-static const uint64_t GAP = UINT64_MAX;
-
-/* How much memory a record of `bytes` needs. */
-static uint64_t record_bytes(uint64_t bytes)
-{
-    return MAILBOX_RECORD_HEADER_BYTES + ((bytes + 7) & ~UINT64_C(7));
-}
-
-/* The header is atomic so that the consumer loads it exactly once, and uses the length that it has checked (B3). */
-static _Atomic uint64_t *record_header(const struct mailbox *box, uint64_t position)
-{
-    return (_Atomic uint64_t *)(void *)(box->bytes + (position & (box->capacity - 1)));
-}
-
-static uint64_t mailbox_to_end(const struct mailbox *box, uint64_t position)
-{
-    return box->capacity - (position & (box->capacity - 1));
-}
-
 /* Whether the consumer has freed the memory up to the position `end`. */
 static bool mailbox_is_free(struct mailbox *box, uint64_t end)
 {
@@ -45,32 +22,19 @@ static bool mailbox_is_free(struct mailbox *box, uint64_t end)
 
 static bool mailbox_wraps_early(struct mailbox *box, uint64_t bytes)
 {
-    uint64_t offset = box->position & (box->capacity - 1), needed = box->warm_bytes + record_bytes(bytes);
+    uint64_t offset = box->position & (box->capacity - 1), needed = box->warm_bytes + mailbox_record_bytes(bytes);
     if (box->warm_bytes == 0 || offset < needed) return false;
     box->seen = atomic_load_explicit(&box->counters->head, memory_order_acquire); /* as in mailbox_is_free() */
     return box->position - box->seen <= offset - needed;
 }
 
-uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes)
+uint8_t *mailbox_find_space(struct mailbox *box, uint64_t bytes)
 {
     lk_assert(bytes <= mailbox_record_bytes_max(box->capacity));
     uint64_t to_end = mailbox_to_end(box, box->position);
-    box->open = box->position + (to_end < record_bytes(bytes) || mailbox_wraps_early(box, bytes) ? to_end : 0);
-    if (!mailbox_is_free(box, box->open + record_bytes(bytes))) return NULL;
-    return (uint8_t *)(record_header(box, box->open) + 1);
-}
-
-void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes)
-{
-    lk_assert(box->open >= box->position);
-    lk_assert(record_bytes(bytes) <= mailbox_to_end(box, box->open));
-    if (box->open != box->position) atomic_store_explicit(record_header(box, box->position), GAP, memory_order_relaxed);
-    atomic_store_explicit(record_header(box, box->open), (uint64_t)type << 32 | bytes, memory_order_relaxed);
-    box->position = box->open + record_bytes(bytes);
-    prefetch_to_write(record_header(box, box->position));
-    /* release: pairs with the acquire in mailbox_peek(). A single store publishes gap and record, so a gap is never
-     * the last thing in the queue. */
-    atomic_store_explicit(&box->counters->tail, box->position, memory_order_release);
+    box->open = box->position + (to_end < mailbox_record_bytes(bytes) || mailbox_wraps_early(box, bytes) ? to_end : 0);
+    if (!mailbox_is_free(box, box->open + mailbox_record_bytes(bytes))) return NULL;
+    return (uint8_t *)(mailbox_header_at(box, box->open) + 1);
 }
 
 bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count)
@@ -85,30 +49,6 @@ bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t
 bool mailbox_holds_at_most(struct mailbox *box, uint64_t bytes)
 {
     return mailbox_is_free(box, box->position + box->capacity - bytes);
-}
-
-bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
-{
-    uint64_t at = box->position;
-    /* acquire: pairs with the release in mailbox_publish() */
-    if (at == box->seen) box->seen = atomic_load_explicit(&box->counters->tail, memory_order_acquire);
-    if (at == box->seen || box->broken) return false;
-    if (atomic_load_explicit(record_header(box, at), memory_order_relaxed) == GAP) at += mailbox_to_end(box, at);
-    uint64_t header = atomic_load_explicit(record_header(box, at), memory_order_relaxed);
-    *ret = (struct mailbox_record){.type = (uint32_t)(header >> 32),
-                                   .count = (uint32_t)header,
-                                   .bytes = (const uint8_t *)(record_header(box, at) + 1)};
-    box->open = at + record_bytes(ret->count);
-    if (box->seen - at > PREFETCH_AHEAD_BYTES) prefetch_to_read(ret->bytes);
-    box->broken = box->seen - box->position > box->capacity || box->open > box->seen ||
-                  record_bytes(ret->count) > mailbox_to_end(box, at);
-    return !box->broken;
-}
-
-void mailbox_pass(struct mailbox *box)
-{
-    lk_assert(box->open > box->position);
-    box->position = box->open;
 }
 
 bool mailbox_release(struct mailbox *box)
@@ -129,7 +69,7 @@ uint64_t mailbox_unread_bytes(const struct mailbox *box)
     uint64_t bytes = 0;
     for (unsigned i = 0; i < RECORDS_MAX; i++) {
         if (!mailbox_peek(&view, &record)) return bytes;
-        bytes += record_bytes(record.count);
+        bytes += mailbox_record_bytes(record.count);
         mailbox_pass(&view);
     }
     return bytes + atomic_load_explicit(&box->counters->tail, memory_order_relaxed) - view.position;

@@ -16,6 +16,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/assert.h"
+#include "base/prefetch.h"
+
 /* The shared words of a mailbox. All zero = empty. */
 struct mailbox_counters {
     _Atomic uint64_t tail;
@@ -53,13 +56,60 @@ static inline uint64_t mailbox_record_bytes_max(uint64_t capacity)
     return capacity / 2 - MAILBOX_RECORD_HEADER_BYTES;
 }
 
+/* --- only for the functions below. Those are inline, because each command needs them several times. --- */
+
+/* In place of a record's header, this value means: continue at the beginning of the memory. */
+#define MAILBOX_GAP UINT64_MAX
+
+/* How much memory a record of `bytes` needs. */
+static inline uint64_t mailbox_record_bytes(uint64_t bytes)
+{
+    return MAILBOX_RECORD_HEADER_BYTES + ((bytes + 7) & ~UINT64_C(7));
+}
+
+/* The header is atomic so that the consumer loads it exactly once, and uses the length that it has checked (B3). */
+static inline _Atomic uint64_t *mailbox_header_at(const struct mailbox *box, uint64_t position)
+{
+    return (_Atomic uint64_t *)(void *)(box->bytes + (position & (box->capacity - 1)));
+}
+
+static inline uint64_t mailbox_to_end(const struct mailbox *box, uint64_t position)
+{
+    return box->capacity - (position & (box->capacity - 1));
+}
+
+/* As mailbox_claim(). May look at the consumer's counter, and return to the beginning of the memory. */
+uint8_t *mailbox_find_space(struct mailbox *box, uint64_t bytes);
+
 /* --- for the producer --- */
 
 /* Get space for a record of up to `bytes` (at most mailbox_record_bytes_max), aligned to 8 bytes. A second claim
  * replaces the first. NULL = there is no space now; the consumer will be told to wake the producer. */
-uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes);
+static inline uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes)
+{
+    const uint64_t offset = box->position & (box->capacity - 1), needed = mailbox_record_bytes(bytes);
+    if (offset >= box->warm_bytes + needed || offset + needed > box->capacity ||
+        box->position + needed - box->seen > box->capacity)
+        return mailbox_find_space(box, bytes);
+    box->open = box->position;
+    return box->bytes + offset + MAILBOX_RECORD_HEADER_BYTES;
+}
+
 /* Publish the claimed record. `bytes` may be smaller than the claim. */
-void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes);
+static inline void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes)
+{
+    lk_assert(box->open >= box->position);
+    lk_assert(mailbox_record_bytes(bytes) <= mailbox_to_end(box, box->open));
+    if (box->open != box->position)
+        atomic_store_explicit(mailbox_header_at(box, box->position), MAILBOX_GAP, memory_order_relaxed);
+    atomic_store_explicit(mailbox_header_at(box, box->open), (uint64_t)type << 32 | bytes, memory_order_relaxed);
+    box->position = box->open + mailbox_record_bytes(bytes);
+    prefetch_to_write(mailbox_header_at(box, box->position));
+    /* release: pairs with the acquire in mailbox_peek(). A single store publishes gap and record, so a gap is never
+     * the last thing in the queue. */
+    atomic_store_explicit(&box->counters->tail, box->position, memory_order_release);
+}
+
 /* Claim, copy and publish. false = no space, as for mailbox_claim(). */
 bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count);
 /* Whether the consumer has released all but so many bytes, in which a gap counts. If not, it will be told to wake the producer. */
@@ -68,9 +118,32 @@ bool mailbox_holds_at_most(struct mailbox *box, uint64_t bytes);
 /* --- for the consumer --- */
 
 /* Look at the next record. false = there is none, or the mailbox is broken. */
-bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret);
+static inline bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
+{
+    uint64_t at = box->position;
+    /* acquire: pairs with the release in mailbox_publish() */
+    if (at == box->seen) box->seen = atomic_load_explicit(&box->counters->tail, memory_order_acquire);
+    if (at == box->seen || box->broken) return false;
+    if (atomic_load_explicit(mailbox_header_at(box, at), memory_order_relaxed) == MAILBOX_GAP)
+        at += mailbox_to_end(box, at);
+    uint64_t header = atomic_load_explicit(mailbox_header_at(box, at), memory_order_relaxed);
+    *ret = (struct mailbox_record){.type = (uint32_t)(header >> 32),
+                                   .count = (uint32_t)header,
+                                   .bytes = (const uint8_t *)(mailbox_header_at(box, at) + 1)};
+    box->open = at + mailbox_record_bytes(ret->count);
+    if (box->seen - at > PREFETCH_AHEAD_BYTES) prefetch_to_read(ret->bytes);
+    box->broken = box->seen - box->position > box->capacity || box->open > box->seen ||
+                  mailbox_record_bytes(ret->count) > mailbox_to_end(box, at);
+    return !box->broken;
+}
+
 /* Move past the peeked record. Its bytes stay valid until mailbox_release(). */
-void mailbox_pass(struct mailbox *box);
+static inline void mailbox_pass(struct mailbox *box)
+{
+    lk_assert(box->open > box->position);
+    box->position = box->open;
+}
+
 /* Give the passed records' space back. true = the producer waits and now has space: wake the producer. */
 bool mailbox_release(struct mailbox *box);
 /* About how much memory the records take that were not passed yet. Any number, if the producer writes garbage. */

@@ -18,7 +18,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define XXH_INLINE_ALL
 #include <xxhash.h>
 
 #include "proto/api/pb.h"
@@ -200,9 +199,20 @@ static bool is_hash_index(const struct runner *runner, raft_index index)
     return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
 }
 
+/* M6: add the place and the sessions to the reply hash. */
+static void fold_entry(struct runner *runner)
+{
+    const struct lockstep_hash before = runner->reply_hash, sessions = sessions_hash(runner->sessions);
+    const uint64_t words[] = {
+        before.low, before.high, sessions.low, sessions.high, runner->run.header.index, runner->run.cursor.position};
+    const XXH128_hash_t hash = XXH3_128bits(words, sizeof words);
+    runner->reply_hash = (struct lockstep_hash){hash.low64, hash.high64};
+}
+
 static void leave_entry(struct runner *runner)
 {
     struct run *run = &runner->run;
+    if (run->header.count > 0) fold_entry(runner);
     mailbox_pass(&runner->channel.inbox);
     run->in_entry = false;
     run->at_checkpoint =
@@ -245,28 +255,13 @@ static bool reserve_command(struct runner *runner)
 
 /* --- apply, and the functions that the machine calls --- */
 
-/* M6, H2: add a reply to the reply hash. U12: the runner's own answers have only codes and numbers. Inlined, the hash of a record of fixed size needs no branch. */
-__attribute__((flatten)) static void fold_reply(struct runner *runner, int32_t code, const void *bytes,
-                                                size_t bytes_count)
+/* M6, H2: add a reply to the reply hash. Each step is a bijection, so a difference stays. U12: the runner's own answers have
+ * only codes and numbers. code: 0 = OK; above 0: REJECT; below 0: an error of the sessions. */
+static void fold_reply(struct runner *runner, int32_t code, const void *bytes, size_t bytes_count)
 {
-    struct {
-        struct lockstep_hash before;
-        raft_index index;
-        log_position position;
-        int64_t code; /* 0 = OK; above 0: REJECT; below 0: an error of the sessions */
-        XXH128_hash_t reply;
-        struct lockstep_hash sessions;
-    } record = {
-        .sessions = sessions_hash(runner->sessions),
-        .before = runner->reply_hash,
-        .index = runner->run.command.index,
-        .position = runner->run.command.position,
-        .code = code,
-        .reply = XXH3_128bits(bytes, bytes_count),
-    };
-    static_assert(sizeof record == 72, "no padding is hashed");
-    XXH128_hash_t hash = XXH3_128bits(&record, sizeof record);
-    runner->reply_hash = (struct lockstep_hash){hash.low64, hash.high64};
+    const uint64_t sum =
+        runner->reply_hash.low + (uint32_t)code + (bytes_count > 0 ? XXH3_64bits(bytes, bytes_count) : 1);
+    runner->reply_hash.low = (sum ^ sum >> 29) * UINT64_C(0xbf58476d1ce4e5b9);
 }
 
 static void announce(struct runner *runner)

@@ -12,6 +12,8 @@
  *     client can ask for, still forgets the same replies at the same time.
  *   - A bucket holds the offset of its newest reply, and each reply holds the offset of the next older reply in the
  *     bucket. The chain ends at an offset that no longer exists, so nothing is ever removed from a chain.
+ *   - Consecutive commands of one session and one entry share a record if their replies are empty and their codes equal.
+ *     The seqs of such a record lie in one group of REPLY_GROUP_SEQS, and a group has one bucket.
  *   - A word with the bit FILL says how many bytes to skip: at the ring's end, and where a restored
  *     table lacks a reply.
  *
@@ -40,6 +42,7 @@
 enum {
     SEEN_WORDS = SESSIONS_WINDOW_MAX / 64,
     REPLY_BYTES_TYPICAL = 128, /* one bucket for so many bytes of the ring */
+    REPLY_GROUP_SEQS = 64,
     COPIED_ITEMS = 64,
     STATE_MAGIC = 0x53534b4c,
     FIRST_OFFSET = 8, /* because 0 means "no offset" */
@@ -79,8 +82,9 @@ struct kept_reply {
     uint64_t session, seq; /* or a key's id */
     raft_index index;
     log_position position;
-    uint32_t bytes;
-    int32_t code; /* or LOCKSTEP_ESKIPPED */
+    uint32_t bytes : 24;
+    uint32_t more : 8; /* so many further seqs, at the next positions, have the same empty reply */
+    int32_t code;      /* or LOCKSTEP_ESKIPPED */
 };
 static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
 
@@ -98,6 +102,7 @@ struct frozen {
     struct before slots, buckets;
     uint32_t slot;      /* the next session to write; NONE = all are written */
     uint64_t next, end; /* offsets of the replies that are still to write */
+    uint8_t last_more;  /* `more` of the last reply, which later commands may raise */
     uint64_t reply_count;
     uint64_t needless_end;  /* the offset of the first needed reply, or `end` */
     log_position keys_from; /* the replies of keys before this position are needless */
@@ -118,13 +123,15 @@ struct sessions {
     uint32_t *buckets; /* slot + 1; 0 = the bucket is empty */
     uint32_t bucket_mask;
     uint8_t *replies;
-    uint64_t first, end;   /* offsets of the oldest reply and of the ring's end */
-    uint64_t needless_end; /* no client can ever ask for a reply before this offset; a freeze begins here */
+    uint64_t first, end;           /* offsets of the oldest reply and of the ring's end */
+    uint64_t needless_end;         /* no client can ever ask for a reply before this offset; a freeze begins here */
+    struct kept_reply *last_reply; /* the reply at the ring's end; NULL = there is none */
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
-    struct lockstep_hash hash;
-    struct frozen *frozen; /* NULL = the state is not frozen */
-    struct tally *tallies; /* numbered from 1; tally 0 stays empty */
+    struct lockstep_hash hash; /* of all sessions but that in the slot `unhashed` */
+    uint32_t unhashed;         /* the slot that has changed last, or NONE. So a batch of one session costs no hashing */
+    struct frozen *frozen;     /* NULL = the state is not frozen */
+    struct tally *tallies;     /* numbered from 1; tally 0 stays empty */
     uint32_t *tally_buckets;
     uint32_t tallies_used, tally_free;
     struct keys *keys;
@@ -204,7 +211,7 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
     uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_TYPICAL;
     s->limits = *limits;
     s->hash_key = hash_key;
-    s->free = s->oldest = s->newest = NONE;
+    s->free = s->oldest = s->newest = s->unhashed = NONE;
     s->bucket_mask = (uint32_t)(buckets - 1);
     s->reply_bucket_mask = reply_buckets - 1;
     s->first = s->end = FIRST_OFFSET;
@@ -298,7 +305,7 @@ static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
     return &s->buckets[session_id_hash(s, id) & s->bucket_mask];
 }
 
-static uint32_t session_slot_of(const struct sessions *s, uint64_t id)
+static inline uint32_t session_slot_of(const struct sessions *s, uint64_t id)
 {
     if (s->newest != NONE && s->slots[s->newest].id == id) return s->newest; /* a batch is mostly of one session */
     uint32_t slot = *session_bucket_of(s, id) - 1;                           /* an empty bucket, 0, becomes NONE */
@@ -315,27 +322,22 @@ static uint32_t session_slot_for(const struct sessions *s, uint64_t id, const ch
 
 /* A session's part of the hash of all sessions. The parts are added up, so the order of the sessions does not
  * matter. Multiplications keep the cost per command low. An attacker could construct equal hashes, but a bug or
- * defective memory will not. */
-static struct lockstep_hash hash_of(const struct session *session)
+ * defective memory will not. sign: 1 or -1. */
+static void session_hash_add(struct lockstep_hash *sum, const struct session *session, int sign)
 {
     uint64_t inner = session->touched_ns + session->highest * UINT64_C(0x9e3779b97f4a7c15) +
                      session->seen_sum * UINT64_C(0xc2b2ae3d27d4eb4f) + 1;
-    uint64_t weight = session->weight;
-    return (struct lockstep_hash){weight * inner, (weight ^ UINT64_C(0x165667b19e3779f9)) * (inner ^ inner >> 32)};
+    sum->low += (uint64_t)sign * session->weight * inner;
+    sum->high += (uint64_t)sign * (session->weight ^ UINT64_C(0x165667b19e3779f9)) * (inner ^ inner >> 32);
 }
 
-static void hash_add(struct sessions *s, const struct session *session)
+/* Call this before the time or the seqs of a session change. */
+static inline void slot_leave_hash(struct sessions *s, uint32_t slot)
 {
-    struct lockstep_hash hash = hash_of(session);
-    s->hash.low += hash.low;
-    s->hash.high += hash.high;
-}
-
-static void hash_take(struct sessions *s, const struct session *session)
-{
-    struct lockstep_hash hash = hash_of(session);
-    s->hash.low -= hash.low;
-    s->hash.high -= hash.high;
+    if (slot == s->unhashed) return;
+    if (s->unhashed != NONE) session_hash_add(&s->hash, &s->slots[s->unhashed], 1);
+    session_hash_add(&s->hash, &s->slots[slot], -1);
+    s->unhashed = slot;
 }
 
 static void session_list_add(struct sessions *s, uint32_t slot)
@@ -392,7 +394,8 @@ static uint32_t slot_take(struct sessions *s, uint64_t id, const struct session_
 static void slot_give(struct sessions *s, uint32_t slot)
 {
     struct session *session = &s->slots[slot];
-    hash_take(s, session);
+    slot_leave_hash(s, slot);
+    s->unhashed = NONE;
     session_list_take(s, slot);
     uint32_t *bucket = session_bucket_of(s, session->id);
     slot_changes(s, slot);
@@ -412,9 +415,10 @@ static void slot_give(struct sessions *s, uint32_t slot)
     s->count--;
 }
 
-/* Call this between hash_take() and hash_add(). */
-static void touch(struct sessions *s, uint32_t slot)
+/* Afterwards the caller may change the session's seqs. */
+static inline void touch(struct sessions *s, uint32_t slot)
 {
+    slot_leave_hash(s, slot);
     slot_changes(s, slot);
     s->slots[slot].touched_ns = s->now_ns;
     if (s->newest == slot) return;
@@ -448,7 +452,9 @@ uint64_t sessions_skipped_count(const struct sessions *sessions)
 struct lockstep_hash sessions_hash(const struct sessions *sessions)
 {
     struct lockstep_hash keys = keys_hash(sessions->keys);
-    return (struct lockstep_hash){sessions->hash.low + keys.low, sessions->hash.high + keys.high};
+    struct lockstep_hash hash = {sessions->hash.low + keys.low, sessions->hash.high + keys.high};
+    if (sessions->unhashed != NONE) session_hash_add(&hash, &sessions->slots[sessions->unhashed], 1);
+    return hash;
 }
 
 uint64_t sessions_resumed_ns(const struct sessions *sessions)
@@ -461,9 +467,8 @@ static void sessions_rewind(struct sessions *s, uint64_t time_ns)
 {
     for (uint32_t slot = s->newest; slot != NONE && s->slots[slot].touched_ns > time_ns; slot = s->slots[slot].older) {
         slot_changes(s, slot);
-        hash_take(s, &s->slots[slot]);
+        slot_leave_hash(s, slot);
         s->slots[slot].touched_ns = time_ns;
-        hash_add(s, &s->slots[slot]);
     }
     s->floor_ns = time_ns;
 }
@@ -484,7 +489,7 @@ int sessions_begin(struct sessions *sessions, uint64_t id, const char *client, c
     uint32_t slot = slot_take(sessions, id, &owner);
     if (slot == NONE) return LOCKSTEP_EFULL;
     sessions->slots[slot].touched_ns = sessions->now_ns;
-    hash_add(sessions, &sessions->slots[slot]);
+    session_hash_add(&sessions->hash, &sessions->slots[slot], 1);
     return 0;
 }
 
@@ -492,9 +497,7 @@ int sessions_keep(struct sessions *sessions, uint64_t id, const char *client)
 {
     uint32_t slot = session_slot_for(sessions, id, client);
     if (slot == NONE) return LOCKSTEP_ENOTFOUND;
-    hash_take(sessions, &sessions->slots[slot]);
     touch(sessions, slot);
-    hash_add(sessions, &sessions->slots[slot]);
     return 0;
 }
 
@@ -560,11 +563,9 @@ static void raise(const struct sessions *s, struct session *session, uint64_t se
 
 /* --- replies --- */
 
-/* Neighbouring seqs have neighbouring buckets, for the processor's cache. Each window of seqs begins at a secret bucket. */
 static uint64_t *reply_bucket_of(const struct sessions *s, uint64_t session, uint64_t seq)
 {
-    uint64_t first = scramble(session_id_hash(s, session) + seq / SESSIONS_WINDOW_MAX);
-    return &s->reply_buckets[(first + seq) & s->reply_bucket_mask];
+    return &s->reply_buckets[scramble(session_id_hash(s, session) + seq / REPLY_GROUP_SEQS) & s->reply_bucket_mask];
 }
 
 static uint8_t *at(const struct sessions *s, uint64_t offset)
@@ -589,6 +590,7 @@ static void advance(struct sessions *s, uint64_t end)
 {
     if (s->frozen != NULL && end > s->limits.replies_bytes) frozen_replies(s, s->frozen, end - s->limits.replies_bytes);
     s->end = end;
+    s->last_reply = NULL;
     while (end - s->first > s->limits.replies_bytes) {
         struct kept_reply reply;
         memcpy(&reply.older, at(s, s->first), sizeof reply.older);
@@ -631,11 +633,22 @@ static void reply_put(struct sessions *s, struct kept_reply *header, const uint8
     fill_to(s, offset);
     advance(s, offset + reply_capacity(header->bytes));
     prefetch_to_write(at(s, offset));
-    prefetch_to_write(bucket);
     header->older = *bucket;
     *bucket = offset;
-    memcpy(at(s, offset), header, sizeof *header);
+    s->last_reply = memcpy(at(s, offset), header, sizeof *header);
     if (header->bytes > 0) memcpy(at(s, offset) + sizeof *header, bytes, header->bytes);
+}
+
+/* Let the last record cover this answer, too. false = the answer needs a record of its own. */
+static bool reply_extend(struct kept_reply *last, uint64_t session, uint64_t seq, const struct reply *answer)
+{
+    if (last == NULL || last->session != session || last->bytes != 0 || answer->body_bytes != 0) return false;
+    const uint64_t count = last->more + 1u;
+    if (seq != last->seq + count || seq % REPLY_GROUP_SEQS == 0 || answer->position != last->position + count ||
+        answer->index != last->index || answer->code != last->code)
+        return false;
+    last->more++;
+    return true;
 }
 
 /* Find a reply. false = it was overwritten. */
@@ -645,12 +658,12 @@ static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq,
     struct kept_reply reply;
     for (; offset >= s->first; offset = reply.older) {
         memcpy(&reply, at(s, offset), sizeof reply);
-        if (reply.session != session || reply.seq != seq) continue;
+        if (reply.session != session || seq - reply.seq > reply.more) continue;
         *ret = (struct reply){
             .error = reply.code < 0 ? reply.code : 0,
             .code = reply.code < 0 ? 0 : reply.code,
             .index = reply.index,
-            .position = reply.position,
+            .position = reply.position + (seq - reply.seq),
             .body = at(s, offset) + sizeof reply,
             .body_bytes = reply.bytes,
         };
@@ -685,13 +698,11 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
     }
     struct session *known = &sessions->slots[slot];
     bool is_new = !find_seq(sessions, known, seq, ret);
-    hash_take(sessions, known);
     touch(sessions, slot);
     if (is_new) {
         if (seq > known->highest) raise(sessions, known, seq);
         see_seq(known, seq);
     }
-    hash_add(sessions, known);
     return is_new;
 }
 
@@ -730,13 +741,16 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
     } else if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
         struct session *known = &sessions->slots[session_slot_of(sessions, session)];
         known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
+    } else if (reply_extend(sessions->last_reply, session, seq, answer)) {
+        return;
     }
+    lk_assert(answer->body_bytes <= LOCKSTEP_REPLY_BYTES_MAX);
     struct kept_reply header = {
         .session = session,
         .seq = seq,
         .index = answer->index,
         .position = answer->position,
-        .bytes = (uint32_t)answer->body_bytes,
+        .bytes = answer->body_bytes & 0xffffff,
         .code = code,
     };
     if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
@@ -816,6 +830,7 @@ int sessions_freeze(struct sessions *sessions)
     frozen->slot = sessions->oldest;
     frozen->next = sessions->needless_end > sessions->first ? sessions->needless_end : sessions->first;
     frozen->end = frozen->needless_end = sessions->end;
+    if (sessions->last_reply != NULL) frozen->last_more = sessions->last_reply->more;
     sessions->frozen = frozen;
     return 0;
 }
@@ -839,7 +854,7 @@ static bool frozen_needs(const struct sessions *s, const struct frozen *frozen, 
 {
     if (session_is_key(reply->session)) return reply->position >= frozen->keys_from;
     const struct session *session = frozen_find(s, frozen, reply->session);
-    return session != NULL && !is_below_window(s, session, reply->seq);
+    return session != NULL && !is_below_window(s, session, reply->seq + reply->more);
 }
 
 /* Write the needed frozen replies before offset `to`. */
@@ -857,6 +872,7 @@ static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint
         memcpy(&reply, at(s, offset), sizeof reply);
         uint64_t bytes = reply.bytes, capacity = reply_capacity(bytes);
         frozen->next += capacity;
+        if (frozen->next == frozen->end) reply.more = frozen->last_more;
         if (!frozen_needs(s, frozen, &reply)) continue;
         reply.older = offset;
         memcpy(frozen->reply_to, &reply, sizeof reply);
@@ -924,7 +940,7 @@ static int session_read(struct sessions *s, const uint8_t *from)
         session->seen_sum += scramble(seq);
         found++;
     }
-    hash_add(s, session);
+    session_hash_add(&s->hash, session, 1);
     return seen == found && (state.highest == 0 || is_seen(session, state.highest)) ? 0 : LOCKSTEP_ECORRUPT;
 }
 
@@ -933,13 +949,14 @@ static bool reply_is_known(const struct sessions *s, const struct kept_reply *re
 {
     if (session_is_key(reply->session)) {
         const struct key *key = keys_find(s->keys, (struct key_id){reply->session, reply->seq});
-        return key != NULL && key->position == reply->position && key->code == reply->code;
+        return key != NULL && key->position == reply->position && key->code == reply->code && reply->more == 0;
     }
     uint32_t slot = session_slot_of(s, reply->session);
     if (slot == NONE) return false;
     const struct session *session = &s->slots[slot];
-    return reply->seq != 0 && reply->seq <= session->highest && !is_below_window(s, session, reply->seq) &&
-           is_seen(session, reply->seq);
+    const uint64_t last = reply->seq + reply->more;
+    return reply->seq != 0 && last / REPLY_GROUP_SEQS == reply->seq / REPLY_GROUP_SEQS && last <= session->highest &&
+           !is_below_window(s, session, last) && is_seen(session, last);
 }
 
 /* Read a reply from a snapshot. ret  the number of bytes read; 0 = corrupt */
@@ -966,6 +983,7 @@ static void empty(struct sessions *s)
     keys_clear(s->keys);
     memset(s->reply_buckets, 0, (s->reply_bucket_mask + 1) * sizeof *s->reply_buckets);
     s->first = s->end = FIRST_OFFSET;
+    s->last_reply = NULL;
     s->now_ns = s->floor_ns = s->skipped_count = 0;
 }
 

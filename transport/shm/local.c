@@ -90,6 +90,9 @@ struct local {
     struct reader readers[READERS_MAX];
     struct counters counters[RAFT_MEMBERS_MAX], of_observers;
     struct party parties[LOCAL_CONNECTIONS_MAX];
+    /* No later peer and no later reader has ever had a connection, so an iteration looks no further. */
+    unsigned peers_used, readers_used;
+    bool has_ended_party;
     uint64_t ticket;        /* of the newest question */
     unsigned observer_next; /* observer whose question is looked for first */
 
@@ -144,7 +147,9 @@ static void reader_drop(struct local *local, struct reader *reader)
 
 static void connection_end(struct local *local, unsigned connection)
 {
-    if (connection != NO_CONNECTION) local->parties[connection].kind = PARTY_ENDED;
+    if (connection == NO_CONNECTION) return;
+    local->parties[connection].kind = PARTY_ENDED;
+    local->has_ended_party = true;
 }
 
 static void source_end(struct local *local, struct source *source)
@@ -237,7 +242,10 @@ static int link_judge(void *context, unsigned connection, const struct local_han
     reader_end(local, reader); /* the newer connection belongs to the running process */
     raft_member member = handshake->kind == LOCAL_FOLLOWER ? handshake->member_id : 0;
     *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};
-    local->parties[connection] = (struct party){PARTY_READER, (uint8_t)(reader - local->readers)};
+    const unsigned index = (unsigned)(reader - local->readers);
+    local->parties[connection] = (struct party){PARTY_READER, (uint8_t)index};
+    local->readers_used = MAX(local->readers_used, index + 1);
+    if (index < RAFT_MEMBERS_MAX) local->peers_used = MAX(local->peers_used, index + 1);
     *ret_grant = (struct local_grant){.ring_fd = ring_fd(ring), .page_fd = page_fd};
     return 0;
 }
@@ -322,6 +330,7 @@ static void source_dial(struct local *local, unsigned index, const struct transp
     if (local->link->ops->dial(local->link, &handshake, &connection) != 0) return;
     source->connection = connection;
     local->parties[connection] = (struct party){PARTY_SOURCE, (uint8_t)index};
+    local->peers_used = MAX(local->peers_used, index + 1);
 }
 
 static void listen_again(struct local *local, uint64_t now)
@@ -423,7 +432,7 @@ static bool next_ack(struct local *local, struct transport_message *ret)
     struct ring_ack ack;
     uint64_t epoch = leading_epoch(local);
     if (epoch == 0) return false;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+    for (unsigned i = 0; i < local->peers_used; i++) {
         struct reader *reader = &local->readers[i];
         if (reader->served || !reader_has_news(reader, epoch, &ack)) continue;
         reader->served = true;
@@ -464,8 +473,8 @@ static bool source_next_message(struct local *local, unsigned index, struct tran
 
 static bool next_pull(struct local *local, struct transport_message *ret)
 {
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && local->pulls < PULLS_PER_ITERATION_MAX; i++) {
-        unsigned index = (local->source_next + i) % RAFT_MEMBERS_MAX;
+    for (unsigned i = 0; i < local->peers_used && local->pulls < PULLS_PER_ITERATION_MAX; i++) {
+        unsigned index = (local->source_next + i) % local->peers_used;
         if (local->sources[index].epoch == 0 || !source_next_message(local, index, ret)) continue;
         local->source_next = index + 1;
         local->pulls++;
@@ -482,7 +491,7 @@ static void sleep_end(struct local *local)
     if (!local->asleep) return;
     local->asleep = false;
     if (ring != NULL) ring_sleeps(ring, false);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+    for (unsigned i = 0; i < local->peers_used; i++)
         if (local->sources[i].page != NULL) ring_sleeps_store(&local->sources[i].page->sleeps, false);
 }
 
@@ -490,9 +499,9 @@ static bool anything_moved(struct local *local)
 {
     struct ring_ack ack;
     uint64_t epoch = leading_epoch(local);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+    for (unsigned i = 0; i < local->peers_used; i++)
         if (source_has_news(&local->sources[i])) return true;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && epoch != 0; i++)
+    for (unsigned i = 0; i < local->peers_used && epoch != 0; i++)
         if (reader_has_news(&local->readers[i], epoch, &ack)) return true;
     return false;
 }
@@ -502,7 +511,7 @@ static void sleep_begin(struct local *local, struct ring *ring)
 {
     local->asleep = true;
     ring_sleeps(ring, true);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+    for (unsigned i = 0; i < local->peers_used; i++)
         if (local->sources[i].epoch != 0) ring_sleeps_store(&local->sources[i].page->sleeps, true);
     if (anything_moved(local)) local->owner.wake(local->owner.context);
 }
@@ -546,7 +555,7 @@ static uint64_t reader_delay_ns(const struct local *local, unsigned index, uint6
     uint32_t count = 0;
     uint64_t passed_ns = now_ns - reader->woken_ns;
     if (passed_ns >= LOCAL_SPARE_NS || !reader_follows(reader, epoch) || local->owner.can_spare == NULL) return 0;
-    for (const struct reader *other = local->readers; other < local->readers + RAFT_MEMBERS_MAX; other++)
+    for (const struct reader *other = local->readers; other < local->readers + local->peers_used; other++)
         if (reader_follows(other, epoch) && reader_is_ahead(other, reader)) ahead[count++] = other->member;
     bool is_spared = local->owner.can_spare(local->owner.context, index, reader->member, ahead, count);
     return is_spared ? LOCAL_SPARE_NS - passed_ns : 0;
@@ -557,7 +566,7 @@ static void doorbells_ring_all(struct local *local, uint64_t now_ns)
 {
     struct ring_view view;
     local->flush_within_ns = UINT64_MAX;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+    for (unsigned i = 0; i < local->peers_used; i++) {
         struct source *source = &local->sources[i];
         source->settled = source->last;
         if (!source->spoke) continue;
@@ -566,7 +575,7 @@ static void doorbells_ring_all(struct local *local, uint64_t now_ns)
                                 &local->counters[i]);
     }
     if (local->own == NULL || ring_reader_look(local->own, &view) != 0) return;
-    for (unsigned i = 0; i < READERS_MAX; i++) {
+    for (unsigned i = 0; i < local->readers_used; i++) {
         struct reader *reader = &local->readers[i];
         if (reader->connection == NO_CONNECTION) continue;
         if (!reader->is_owed && !reader_needs_doorbell(reader, &local->seen, &view)) continue;
@@ -585,6 +594,7 @@ static void doorbells_ring_all(struct local *local, uint64_t now_ns)
 
 static void connections_end_marked(struct local *local)
 {
+    local->has_ended_party = false;
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++) {
         if (local->parties[i].kind != PARTY_ENDED) continue;
         local->parties[i].kind = PARTY_NONE;
@@ -658,12 +668,12 @@ static void local_flush(struct transport *t)
     if (local->beat_due && ring_epoch(ring) == local->beat_epoch) ring_beat(ring, local->beat_round);
     local->beat_due = false;
     doorbells_ring_all(local, now_ns);
-    connections_end_marked(local);
+    if (local->has_ended_party) connections_end_marked(local);
     /* If the node has left messages unread, it starts another iteration by itself and sleeps after that. */
     if (local->exhausted) sleep_begin(local, ring);
     local->in_iteration = local->exhausted = false;
     local->pulls = 0;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) local->readers[i].served = false;
+    for (unsigned i = 0; i < local->peers_used; i++) local->readers[i].served = false;
 }
 
 static uint64_t local_flush_within_ns(const struct transport *t)
@@ -751,7 +761,7 @@ static void local_observers(struct transport *t, struct transport_observers *ret
 static bool local_question_next(struct transport *t, struct transport_question *ret)
 {
     struct local *local = local_of(t);
-    for (unsigned i = 0; i < LOCAL_OBSERVERS_MAX; i++) {
+    for (unsigned i = 0; i < LOCAL_OBSERVERS_MAX && local->readers_used > RAFT_MEMBERS_MAX; i++) {
         unsigned observer = (local->observer_next + i) % LOCAL_OBSERVERS_MAX;
         struct reader *reader = &local->readers[RAFT_MEMBERS_MAX + observer];
         if (reader->question.ticket == 0 || reader->taken) continue;

@@ -116,8 +116,9 @@ struct tcp {
     unsigned self;
     uint64_t queued_bytes_max;
     struct peer peers[RAFT_MEMBERS_MAX];
-    unsigned cursor;   /* peer that next() looks at first */
-    bool cursor_whole; /* next() returned a complete message, which consume() removes */
+    unsigned peers_used; /* no later peer has ever had a name */
+    unsigned cursor;     /* peer that next() looks at first */
+    bool cursor_whole;   /* next() returned a complete message, which consume() removes */
 
     const struct tls_policy *tls; /* NULL without [tls] */
     uint64_t look_ms;             /* when to look at the certificates of all connections; UINT64_MAX = never */

@@ -331,8 +331,8 @@ static bool tcp_entries_idle(struct transport *t, unsigned number)
 static bool tcp_next(struct transport *t, struct transport_message *ret)
 {
     struct tcp *tcp = tcp_of(t);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        unsigned number = (tcp->cursor + i) % RAFT_MEMBERS_MAX;
+    for (unsigned i = 0; i < tcp->peers_used; i++) {
+        unsigned number = (tcp->cursor + i) % tcp->peers_used;
         struct peer *peer = &tcp->peers[number];
         if (peer->name[0] == 0 || number == tcp->self) continue;
         int rc = receive_next(&peer->receive, ret);
@@ -360,14 +360,14 @@ static void tcp_consume(struct transport *t)
     struct tcp *tcp = tcp_of(t);
     struct peer *peer = &tcp->peers[tcp->cursor];
     if (tcp->cursor_whole) receive_consume(&peer->receive);
-    tcp->cursor = (tcp->cursor + 1) % RAFT_MEMBERS_MAX;
+    tcp->cursor = (tcp->cursor + 1) % tcp->peers_used;
     if (peer->in != NULL && receive_has_space(&peer->receive)) tcp_connection_poll(peer->in, UV_READABLE);
 }
 
 static void tcp_flush(struct transport *t)
 {
     struct tcp *tcp = tcp_of(t);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+    for (unsigned i = 0; i < tcp->peers_used; i++) {
         struct peer *peer = &tcp->peers[i];
         if (!peer->status.connected_out || sendq_empty(peer->queue)) continue;
         if (peer->out->events & UV_WRITABLE) continue; /* the socket is full; tcp_connection_event() continues */
@@ -379,6 +379,7 @@ static void tcp_flush(struct transport *t)
 static int peer_memory(struct peer *peer)
 {
     if (peer->queue != NULL) return 0;
+    peer->tcp->peers_used = MAX(peer->tcp->peers_used, peer->number + 1);
     int rc = receive_open(&peer->receive);
     if (rc == 0) rc = sendq_open(RING_PIN_PEER + peer->number, peer->tcp->queued_bytes_max, &peer->queue);
     if (rc != 0) receive_close(&peer->receive);

@@ -86,7 +86,8 @@ struct lockstep_state_calls {
     uint64_t (*count)(struct lockstep_state *state, const struct lockstep_range *range);
     void (*reply)(struct lockstep_state *state, struct lockstep_bytes bytes);
     void (*reject)(struct lockstep_state *state, struct lockstep_bytes why);
-    void (*emit)(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes);
+    void (*emit)(struct lockstep_state *state, struct lockstep_bytes name, const struct lockstep_bytes *parts,
+                 size_t count);
     void *(*scratch)(struct lockstep_state *state, size_t bytes);
     struct lockstep_bytes (*format)(struct lockstep_state *state, const char *format, va_list arguments);
     struct lockstep_usage (*usage)(struct lockstep_state *state);
@@ -291,7 +292,14 @@ static inline int lockstep_reject(struct lockstep_state *state, int code, const 
 /* Tell watchers about an effect of the call, if the call returns 0. The limits are those of `event` in machine.h. */
 static inline void lockstep_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    state->calls->emit(state, name, bytes);
+    state->calls->emit(state, name, &bytes, 1);
+}
+
+/* The same for an event that consists of `count` parts, one after the other. That saves a copy of a large event. */
+static inline void lockstep_emit_parts(struct lockstep_state *state, struct lockstep_bytes name,
+                                       const struct lockstep_bytes *parts, size_t count)
+{
+    state->calls->emit(state, name, parts, count);
 }
 
 #ifdef __cplusplus

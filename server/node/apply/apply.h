@@ -21,6 +21,7 @@ struct apply {
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
+    bool was_watched;                 /* events.c, and the reports of other members: W10 */
 
     /* Events for the layers above. node.c sets these functions. */
     void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
@@ -417,6 +418,7 @@ enum report_flag {
     REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
     REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
     REPORT_ALLOWS_SHARDS = 64,
+    REPORT_WAS_WATCHED = 128, /* W10 */
 };
 enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");

@@ -76,6 +76,7 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
                    strnlen(report.dry_run.why, sizeof report.dry_run.why));
     if (report_comes_too_early(apply, &peer->report, &report))
         memcpy(report.hashes, peer->report.hashes, sizeof report.hashes);
+    apply->was_watched |= (report.flags & REPORT_WAS_WATCHED) != 0;
     peer->report = report;
     peer->heard_ns = apply->now_ns;
     peer->boot_seen = node_peer_at(&apply->replication, message->peer)->boot_seen;
@@ -348,7 +349,7 @@ static void report_fill(struct apply *apply, struct report *own)
                  (node_replay_differs(apply) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
                  (node_replay_abstains(apply) != 0 ? REPORT_ABSTAINS : 0u) |
                  (node_machine_lacks_memory(apply) ? REPORT_LACKS_MEMORY : 0u) |
-                 (apply->reports->differing != 0 ? REPORT_ALARM : 0u) |
+                 (apply->reports->differing != 0 ? REPORT_ALARM : 0u) | (apply->was_watched ? REPORT_WAS_WATCHED : 0u) |
                  (apply->options.allows_shards ? REPORT_ALLOWS_SHARDS : 0u) |
                  (node_version_is_stored(apply, &node_record(apply)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;

@@ -239,7 +239,7 @@ void node_disk_step(struct replication *replication, struct install_progress ins
     storage_status_read(replication->storage, &status);
     disk_measure(replication, &status);
     d->trouble = disk_trouble_judge(replication, &status);
-    disk_trouble_say(replication, d->trouble);
+    if (d->trouble != TROUBLE_NONE || d->why[0] != 0) disk_trouble_say(replication, d->trouble);
     if (d->trouble == TROUBLE_JOURNAL_STALLED) {
         disk_withdraw(replication);
         return;

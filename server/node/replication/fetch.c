@@ -274,7 +274,7 @@ const struct fetch_progress *node_fetch_progress(const struct replication *repli
 
 bool node_fetch_holds_snapshot(const struct replication *replication)
 {
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+    for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         const struct fetch_progress *p = &replication->fetch->progress[peer];
         uint64_t hold_ns = p->is_for_log ? HOLD_TIMEOUTS * replication->options.election_timeout_ns : HOLD_NS;
         if (p->index == 0 || p->has_failed || replication->now_ns - p->moved_ns >= hold_ns) continue;

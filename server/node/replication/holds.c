@@ -17,7 +17,7 @@ void node_holds_step(struct replication *replication)
     ring_pos lowest[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = ring_pinned(replication->ring, RING_PIN_JOURNAL),
                                      [NODE_HOLDER_LOG] = ring_pinned(replication->ring, RING_PIN_LOG),
                                      [NODE_HOLDER_PEERS] = UINT64_MAX};
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+    for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         ring_pos pos = ring_pinned(replication->ring, RING_PIN_PEER + peer);
         if (pos < lowest[NODE_HOLDER_PEERS]) lowest[NODE_HOLDER_PEERS] = pos;
     }

@@ -78,7 +78,7 @@ static void load_entries_ready(struct replication *replication, unsigned peer, r
 
 void node_loads_step(struct replication *replication)
 {
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+    for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         struct node_load *load = &replication->loads->of[peer];
         int state = atomic_load_explicit(&load->state, memory_order_acquire); /* pairs with control's release */
         if (state == NODE_LOAD_WANTED) load_begin(replication, peer);

@@ -283,6 +283,7 @@ static void peers_assign(struct replication *replication, unsigned number, enum 
     if (s->kind != kind || s->id != id) replication->changed = true;
     if (s->id != id) s->boot_seen = s->acked = s->handshake_number = s->far_term = 0;
     if (strcmp(options->peer, address) != 0) s->dials_second = false;
+    if (replication->peers_used <= number) replication->peers_used = number + 1;
     s->kind = (uint8_t)kind;
     s->id = id;
     snprintf(options->name, sizeof options->name, "%s", name);
@@ -482,7 +483,7 @@ static const char *address_to_dial(const struct replication *replication, unsign
 static void acks_note(struct replication *replication)
 {
     if (!node_is_operational(replication) || !raft_is_leader(replication->raft)) return;
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+    for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         struct node_peer *s = &replication->peers->table[peer];
         raft_index index = s->id != 0 ? raft_acked_index(replication->raft, s->id) : 0;
         if (index <= s->acked) continue;
@@ -943,7 +944,7 @@ static int peers_open(struct replication *replication)
 {
     const struct node_options *o = &replication->options;
     struct node_peer *own = &replication->peers->table[o->self];
-    replication->listed_count = o->member_count;
+    replication->listed_count = replication->peers_used = o->member_count;
     replication->peers->led_ns = node_clock_ns(replication);
     memcpy(replication->peers->listed, o->members, sizeof replication->peers->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);

@@ -35,7 +35,8 @@ struct replication {
     struct raft_effects effects; /* the effects that were performed last */
     raft_term ring_term;         /* the term and the role in the ring's header */
     bool ring_leads;
-    raft_member leader; /* leadership.c; 0 = no leader is known */
+    raft_member leader;  /* leadership.c; 0 = no leader is known */
+    unsigned peers_used; /* peers.c: no later peer number was ever given out, so a loop iteration looks no further */
 
     /* The layers above set these fields. */
     bool declines_leadership; /* watchdog.c: the core was told not to lead, because of the machine (M5, X4, X10) */

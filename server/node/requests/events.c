@@ -6,8 +6,8 @@
  *
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
- * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
- * progress; W8 prompt-at-followers; W9 commands-from-the-ring. */
+ * Rules, worded in server/watch/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
+ * progress; W8 prompt-at-followers; W9 commands-from-the-ring; W10 small-until-watched. */
 #include <string.h>
 
 #include "server/node/requests/requests.h"
@@ -152,6 +152,7 @@ void node_events_step(struct requests *requests)
     if (e->commit != raft_commit_index(requests->raft)) e->quiet_ns = requests->now_ns + EVENTS_QUIET_NS;
     e->commit = raft_commit_index(requests->raft);
     if (requests->now_ns >= events_deadline_ns(requests)) events_ask(requests);
+    if (requests->was_watched) (void)topics_expect_subscribers(e->topics); /* the next iteration tries again */
     topics_expire(e->topics, requests->now_ns);
     if (node_state_differs(&requests->apply)) node_events_distrust(requests);
     if (!child_runs(child)) return;
@@ -175,6 +176,8 @@ struct node_watch_view requests_watch_view(struct requests *requests)
     struct node_events *e = requests->events;
     if (!node_is_operational(requests)) return (struct node_watch_view){.topics = e->topics};
     if (!events_are_watched(requests)) node_wake(requests, NODE_LOOP);
+    if (!requests->was_watched) node_reports_soon(&requests->apply);
+    requests->was_watched = true;
     e->watched_until_ns = node_clock_ns(requests) + EVENTS_FRESH_NS;
     return (struct node_watch_view){
         .topics = e->topics,

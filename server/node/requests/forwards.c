@@ -370,7 +370,7 @@ void node_forwards_hangup(struct requests *requests, unsigned peer)
 
 void node_forwards_step(struct requests *requests)
 {
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) forward_backlog_send(requests, peer);
+    for (unsigned peer = 0; peer < requests->peers_used; peer++) forward_backlog_send(requests, peer);
     if (requests->now_ns < requests->forwards->sweep_ns) return;
     requests->forwards->sweep_ns = requests->now_ns + NODE_FORWARD_SWEEP_NS;
     for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
@@ -382,7 +382,7 @@ void node_forwards_step(struct requests *requests)
 
 static bool forwards_have_backlog(const struct requests *requests)
 {
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+    for (unsigned peer = 0; peer < requests->peers_used; peer++)
         if (requests->forwards->backlogs[peer].bytes > 0) return true;
     return false;
 }

@@ -104,7 +104,7 @@ static void exposures_update(struct requests *requests)
     struct node_skip_promises *p = requests->skip_promises;
     bool is_due = requests->now_ns >= p->look_ns;
     if (is_due) p->look_ns = requests->now_ns + SKIP_PROMISES_LOOK_NS;
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+    for (unsigned peer = 0; peer < requests->peers_used; peer++) {
         struct exposure *e = &p->exposures[peer];
         const struct node_peer *known = node_peer_at(&requests->replication, peer);
         raft_member id = known->kind == NODE_PEER_MEMBER ? known->id : 0;

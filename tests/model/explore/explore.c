@@ -31,7 +31,7 @@
 #include "tests/model/explore/local.h"
 #include "tests/unit/scenario/show.h"
 
-enum { PACKETS_MAX = 96 };
+enum { PACKETS_MAX = 96, READS_MAX = 2 };
 
 enum fault { FAULT_CRASH, FAULT_REPEAT, FAULT_QUORUM_LOST, FAULT_READ, FAULT_TRANSFER, FAULT_CHANGE, FAULTS };
 
@@ -93,7 +93,8 @@ struct global {
     struct {
         uint8_t term, in; /* the entry's term; the term of the leader that committed it */
     } committed[LOCAL_ENTRIES_MAX + 1];
-    uint8_t read_needs[LOCAL_MEMBERS_MAX]; /* the commit index that the waiting read must see, + 1; 0 = no read */
+    /* For each waiting read, the oldest first: the commit index that the read must see, + 1; 0 = no read. */
+    uint8_t read_needs[LOCAL_MEMBERS_MAX][READS_MAX];
     uint16_t packet_count;
     uint32_t packets[PACKETS_MAX]; /* ascending, without duplicates */
 };
@@ -230,7 +231,7 @@ static void rename_state(const struct global *g, uint32_t renaming, struct globa
     memcpy(ret, g, bytes_of(g));
     for (uint32_t i = 0; i < run.members; i++) {
         ret->members[to[i]] = local_rename(g->members[i], renaming);
-        ret->read_needs[to[i]] = g->read_needs[i];
+        memcpy(ret->read_needs[to[i]], g->read_needs[i], READS_MAX);
     }
     for (uint32_t i = 0; i < LOCAL_TERMS_MAX; i++)
         if (g->leaders[i] != 0) ret->leaders[i] = to[g->leaders[i] - 1] + 1;
@@ -491,11 +492,15 @@ static void check_committed_entries(struct global *g, const struct local_view *v
 
 static void check_read_answer(struct global *g, uint32_t member, const struct local_outcome *o)
 {
-    uint8_t *need = &g->read_needs[member];
-    if (o->read_ready && *need == 0) cluster_rule_broken("a read is answered that nobody asked");
-    if (o->read_ready && o->read_index + 1 < *need)
-        cluster_rule_broken("R5: a read misses what was committed before it was asked");
-    if (o->read_ready || o->read_refused) *need = 0;
+    uint8_t *needs = g->read_needs[member];
+    for (unsigned i = 0; i < o->reads_ready; i++) {
+        if (needs[0] == 0) cluster_rule_broken("a read is answered that nobody asked");
+        if (o->read_index + 1 < needs[0])
+            cluster_rule_broken("R5: a read misses what was committed before it was asked");
+        needs[0] = needs[1];
+        needs[1] = 0;
+    }
+    if (o->read_refused) memset(needs, 0, READS_MAX);
 }
 
 /* ---- events ---- */
@@ -538,12 +543,12 @@ static bool take_action(const struct global *g, struct action a, struct global *
         break;
     case LOCAL_CRASH:
         ret->left[FAULT_CRASH]--;
-        ret->read_needs[a.member] = 0;
+        memset(ret->read_needs[a.member], 0, READS_MAX);
         break;
     case LOCAL_QUORUM_LOST: ret->left[FAULT_QUORUM_LOST]--; break;
     case LOCAL_READ:
         ret->left[FAULT_READ]--;
-        ret->read_needs[a.member] = g->committed_last + 1;
+        ret->read_needs[a.member][g->read_needs[a.member][0] != 0] = g->committed_last + 1;
         break;
     case LOCAL_TRANSFER: ret->left[FAULT_TRANSFER]--; break;
     case LOCAL_CHANGE: ret->left[FAULT_CHANGE]--; break;
@@ -557,7 +562,7 @@ static bool take_action(const struct global *g, struct action a, struct global *
         check_matching(ret, a.member);
     if (o->became_leader) check_elected_leader(ret, after);
     if (after->commit > before->commit) check_committed_entries(ret, after);
-    if (o->read_ready || o->read_refused) check_read_answer(ret, a.member, o);
+    check_read_answer(ret, a.member, o);
     return true;
 }
 
@@ -588,7 +593,7 @@ static void expand_state(const struct global *g)
         if (leads && v.round < run.rounds) try_action(g, (struct action){.type = LOCAL_HEARTBEAT, .member = m});
         if (leads && g->left[FAULT_QUORUM_LOST] > 0)
             try_action(g, (struct action){.type = LOCAL_QUORUM_LOST, .member = m});
-        if (leads && g->left[FAULT_READ] > 0 && !v.reads)
+        if (leads && g->left[FAULT_READ] > 0 && g->read_needs[m][READS_MAX - 1] == 0)
             try_action(g, (struct action){.type = LOCAL_READ, .member = m});
         if (v.may_transfer && g->left[FAULT_TRANSFER] > 0)
             for (uint8_t to = 0; to < run.members; to++)

@@ -165,8 +165,10 @@ static void normalise(void)
     raft->recent_index = raft->recent_next_index = 0; /* only for laggards; explored changes are forced */
     raft->recent_due_ns = NOW_NS + raft->options.heartbeat_ns;
     struct reads *reads = &raft->reads;
-    if (reads->newest == reads->joined && reads->round == 0) /* no read waits, so tickets may start again */
-        reads->newest = reads->joined = reads->ready = reads->failed = reads->ready_index = reads->round_index = 0;
+    reads->round_trip_ns = 0;
+    memset(reads->running + reads->running_count, 0, (READ_ROUNDS_MAX - reads->running_count) * sizeof *reads->running);
+    if (reads->newest == reads->joined && reads->running_count == 0) /* no read waits, so tickets may start again */
+        reads->newest = reads->joined = reads->ready = reads->failed = reads->ready_index = 0;
     lk_assert(raft->reply_count == 0 && !raft->must_take);
 }
 
@@ -204,7 +206,6 @@ static void note_view(uint32_t state)
         .may_propose = raft_may_propose(raft, 1) && member.last < options.entries_max,
         .may_transfer = raft_lead_established(raft) && raft->transfer.target == 0,
         .is_fresh = raft->role == RAFT_FOLLOWER && raft->leader != 0 && raft->failover_ns > NOW_NS,
-        .reads = raft->reads.newest > 0,
     };
     memcpy(v->log, member.log, sizeof v->log);
     memcpy(v->disk, member.disk, sizeof v->disk);
@@ -758,7 +759,8 @@ static void compute(uint32_t state, struct local_event event)
     uint64_t ready = raft->reads.ready, failed = raft->reads.failed;
     trace_before = (struct show_before){.commit = member.commit, .ready = ready, .failed = failed};
     run_event(event);
-    outcome.read_ready = raft->reads.ready > ready;
+    outcome.reads_ready =
+        (uint8_t)(raft->reads.ready > ready ? raft->reads.ready - (ready > failed ? ready : failed) : 0);
     outcome.read_refused = raft->reads.failed > failed;
     outcome.read_index = (uint8_t)raft->reads.ready_index;
     outcome.after = save();

@@ -83,7 +83,7 @@ struct local_view {
     uint8_t last, commit, disk_last;
     uint8_t pending; /* the number of unfinished persists */
     uint8_t round;
-    bool may_campaign, may_propose, may_transfer, is_fresh, reads;
+    bool may_campaign, may_propose, may_transfer, is_fresh;
     struct local_entry log[LOCAL_ENTRIES_MAX + 1], disk[LOCAL_ENTRIES_MAX + 1];
 };
 
@@ -91,7 +91,8 @@ struct local_outcome {
     uint32_t after;
     const char *broken; /* the broken rule; NULL = none */
     bool became_leader;
-    bool read_ready, read_refused;
+    uint8_t reads_ready; /* so many of the oldest waiting reads */
+    bool read_refused;   /* all other waiting reads */
     uint8_t read_index;
     uint8_t sent_count;
     uint32_t sent[LOCAL_SENT_MAX];

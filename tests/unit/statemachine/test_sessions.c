@@ -320,6 +320,50 @@ static struct sessions *copy_of(struct sessions *sessions, const struct session_
     return copy;
 }
 
+/* Command `seq` of session 7 has the position 1000 + seq, and each entry has 100 commands. Every 90th command is refused. */
+static void apply_with_empty_replies(struct sessions *sessions, uint64_t first, uint64_t last)
+{
+    for (uint64_t seq = first; seq <= last; seq++) {
+        ck_assert(sessions_judge(sessions, 7, "ann", seq, &answer));
+        sessions_answered(sessions, 7, seq,
+                          &(struct reply){.code = seq % 90 == 0, .index = seq / 100, .position = 1000 + seq});
+    }
+}
+
+TEST(consecutive_empty_replies_share_a_record_also_across_a_snapshot) /* E3, E6 */
+{
+    struct session_limits limits = small; /* the ring holds 85 records */
+    struct sessions *copy;
+    uint64_t bytes, copy_bytes;
+    limits.window = SESSIONS_WINDOW_MAX;
+    set_up_with(limits);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
+    apply_with_empty_replies(table, 1, 1050);
+    ck_assert_int_eq(sessions_freeze(table), 0);
+    apply_with_empty_replies(table, 1051, 1060);
+    while (!sessions_freeze_step(table, SESSIONS_STEP_BYTES_MIN)) continue;
+    uint8_t *state = sessions_thaw(table, &bytes);
+    ck_assert_int_eq(sessions_open(&limits, 2, &copy), 0);
+    ck_assert_int_eq(sessions_read(copy, state, bytes), 0);
+    free(state);
+    apply_with_empty_replies(copy, 1051, 1060);
+
+    state = written(table, &bytes);
+    uint8_t *copy_state = written(copy, &copy_bytes);
+    ck_assert_uint_eq(copy_bytes, bytes);
+    ck_assert_mem_eq(copy_state, state, bytes);
+    for (uint64_t seq = 1060 - SESSIONS_WINDOW_MAX + 1; seq <= 1060; seq++) {
+        ck_assert(!sessions_judge(copy, 7, "ann", seq, &answer));
+        ck_assert_int_eq(answer.error, 0);
+        ck_assert_int_eq(answer.code, seq % 90 == 0);
+        ck_assert_uint_eq(answer.index, seq / 100);
+        ck_assert_uint_eq(answer.position, 1000 + seq);
+    }
+    free(state);
+    free(copy_state);
+    sessions_close(copy);
+}
+
 TEST(an_empty_table_can_be_written_and_read)
 {
     sessions_close(copy_of(table, &small));
