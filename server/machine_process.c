@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_process.c - see machine_process.h.
  * Threads: the machine's, and the writer of snapshots. The process runs until its node kills it or dies. The process
- * holds no descriptor of the node's files or sockets, and none of the node's memory but the channel. */
+ * holds no descriptor of the node's files or sockets, and none of the node's memory but the channel. The process can read
+ * the log, through a mapping (J9). */
 #include "server/machine_process.h"
 
+#include <fcntl.h>
 #include <limits.h>
 #include <signal.h>
 #include <stdio.h>
@@ -24,6 +26,11 @@
 #include "statemachine/runner/crash.h"
 
 static struct machine_page *page;
+static struct {
+    uint8_t *at;
+    size_t bytes;
+    bool was_read; /* since the pages were last unmapped */
+} log_mapping;
 
 static void page_wake_node(void *context)
 {
@@ -114,6 +121,34 @@ static void machine_process_load(struct channel_board *board, const char *direct
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, why);
 }
 
+/* J9. The file is opened read-only, so no mprotect() can make the mapping writable. Without a mapping the node sends copies. */
+static bool log_mapping_open(const char *directory, uint64_t bytes)
+{
+    char path[PATH_MAX];
+    struct rlimit space; /* a limited address space is better left to the machine */
+    if (bytes == 0 || getrlimit(RLIMIT_AS, &space) != 0 || space.rlim_cur != RLIM_INFINITY) return false;
+    snprintf(path, sizeof path, "%s/data.mdb", directory);
+    const int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return false;
+    log_mapping.at = mmap(NULL, log_mapping.bytes = bytes, PROT_READ, MAP_SHARED, fd, 0);
+    (void)close(fd);
+    return log_mapping.at != MAP_FAILED && madvise(log_mapping.at, bytes, MADV_DONTDUMP) == 0;
+}
+
+static const uint8_t *log_mapping_at(void *context, uint64_t offset)
+{
+    (void)context;
+    log_mapping.was_read = true;
+    return log_mapping.at + offset;
+}
+
+/* Otherwise the whole log would count as resident in this process. The pages stay in the page cache, and pointers stay valid. */
+static void log_mapping_drop_pages(void)
+{
+    if (log_mapping.was_read) (void)madvise(log_mapping.at, log_mapping.bytes, MADV_DONTNEED);
+    log_mapping.was_read = false;
+}
+
 struct memory_limit {
     struct rlimit inherited;
     uint64_t runner_bytes;  /* in use before the machine was opened */
@@ -163,13 +198,13 @@ static bool machine_process_has_memory(void *context)
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
-    const struct runner_env env = {.context = &limit,
-                                   .wake_node = page_wake_node,
-                                   .wake = page_wake,
-                                   .wait = page_wait,
-                                   .snapshotting = machine_process_snapshotting,
-                                   .now_ns = page_now_ns,
-                                   .has_memory = machine_process_has_memory};
+    struct runner_env env = {.context = &limit,
+                             .wake_node = page_wake_node,
+                             .wake = page_wake,
+                             .wait = page_wait,
+                             .snapshotting = machine_process_snapshotting,
+                             .now_ns = page_now_ns,
+                             .has_memory = machine_process_has_memory};
     struct stat memory;
     static struct plugin plugin;
     struct runner *runner = NULL;
@@ -186,6 +221,7 @@ void machine_process_main(int argc, char **argv)
     if (board->setup.verifies) (void)!nice(10);
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+    if (log_mapping_open(argv[2], board->setup.map_bytes)) env.log_at = log_mapping_at;
     machine_process_load(board, argv[2], &plugin);
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
@@ -196,6 +232,8 @@ void machine_process_main(int argc, char **argv)
     /* The sessions are read into a buffer that doubles. */
     machine_process_limit(&limit, QUARTERS_START,
                           board->setup.restores ? 2 * sessions_state_bytes_max(&board->setup.sessions) : 0);
-    for (;;)
-        if (!runner_work(runner)) page_wait(NULL, RUNNER_MACHINE);
+    for (;; page_wait(NULL, RUNNER_MACHINE)) {
+        while (runner_work(runner)) continue;
+        log_mapping_drop_pages();
+    }
 }

@@ -13,6 +13,7 @@
 #include "server/server.h"
 
 #include <errno.h>
+#include <malloc.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -104,6 +105,9 @@ static void process_prepare(struct server *server)
     (void)sigaction(SIGHUP, &reload, NULL);
     (void)sigaction(SIGBUS, &bus, NULL);
     (void)sigaction(SIGPIPE, &ignore, NULL);
+    /* LMDB allocates the pages of each transaction anew. Without this, malloc would return them to the kernel each time. */
+    (void)mallopt(M_MMAP_THRESHOLD, ENTRY_BYTES_MAX);
+    (void)mallopt(M_TRIM_THRESHOLD, 4 * ENTRY_BYTES_MAX);
     struct rlimit files;
     (void)getrlimit(RLIMIT_NOFILE, &files); /* fails only for a wrong argument */
     if (setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max}) == 0)

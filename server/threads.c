@@ -4,8 +4,6 @@
 
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <sys/resource.h>
-#include <unistd.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
@@ -26,8 +24,6 @@ struct threads {
     struct thread thread[NODE_THREADS];
 };
 
-enum { SNAPSHOTS_NICE = 10 }; /* snapshots are long work that is not urgent: other threads get the processor first */
-
 bool threads_end(const struct threads *threads)
 {
     /* acquire: pairs with the release in threads_close(). */
@@ -38,8 +34,6 @@ static void *threads_run(void *context)
 {
     struct thread *thread = context;
     struct threads *threads = thread->threads;
-    if (thread->which == NODE_SNAPSHOTS) /* on Linux, this sets the priority of a single thread */
-        setpriority(PRIO_PROCESS, (id_t)gettid(), SNAPSHOTS_NICE);
     while (!threads_end(threads)) {
         uint64_t ns = threads->work(threads->context, thread->which);
         if (ns > 0) park_sleep(&thread->park, ns);

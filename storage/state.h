@@ -233,7 +233,7 @@ static inline uint64_t storage_hard_state_space_bytes(const struct storage *stor
 /* With this many bytes of committed entries, a transaction begins at once. */
 static inline uint64_t storage_enough_bytes(const struct storage *storage)
 {
-    return storage->ring_bytes / 8 < 1 << 20 ? storage->ring_bytes / 8 : 1 << 20;
+    return storage->ring_bytes / 8 < 3 << 20 ? storage->ring_bytes / 8 : 3 << 20;
 }
 
 /* Set the final error; only the first call counts (R8). why: a static string. */

@@ -354,6 +354,28 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     return rc;
 }
 
+int storage_read_range(struct storage_reader *reader, raft_index first, raft_index last, uint64_t bytes_max,
+                       struct storage_range *ret)
+{
+    const uint8_t *entry;
+    struct entry_header header;
+    ret->bytes = ret->count = 0;
+    int rc = storage_read(reader, first, &entry, &header);
+    if (rc != 0) return rc;
+    do {
+        ret->entries[ret->count++] = (struct iovec){(void *)(uintptr_t)entry, header.bytes};
+        ret->bytes += header.bytes;
+    } while (ret->count < STORAGE_RANGE_ENTRIES_MAX && first + ret->count <= last &&
+             table_entry_read(reader->storage->kv, reader->txn, first + ret->count, &entry, &header) == 0 &&
+             ret->bytes + header.bytes <= bytes_max);
+    return 0;
+}
+
+uint64_t storage_entry_offset(const struct storage_reader *reader, const void *entry)
+{
+    return reader->storage->kv->offset_of(reader->txn, entry);
+}
+
 int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret)
 {
     const struct kv *kv = reader->storage->kv;

@@ -20,6 +20,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/uio.h>
 
 #include "base/ids.h"
 #include "proto/peer/local_packet.h"
@@ -97,7 +98,7 @@ struct transport_message {
 };
 
 /* A message to send. `body` and `more` are copied at once. Entries can also be written without a copy, either from
- * the ring, starting at ring_from, or from `entries`, whose memory must not change until entries_idle() returns
+ * the ring, starting at ring_from, or from `entries`, whose parts and bytes must stay until entries_idle() returns
  * true. */
 struct transport_send {
     unsigned peer;
@@ -109,7 +110,8 @@ struct transport_send {
     size_t more_bytes;
     ring_pos ring_from;
     uint64_t ring_bytes;
-    const uint8_t *entries;
+    /* As many parts as make entries_bytes. Between two calls of the transport, the owner may point the parts to copies. */
+    const struct iovec *entries;
     size_t entries_bytes;
 };
 

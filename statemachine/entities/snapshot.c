@@ -143,13 +143,17 @@ static struct row migration_head(const struct entities *e, const struct migratio
     return head;
 }
 
+static bool restore_refuse_rows(struct entities *e, const struct rows *rows)
+{
+    return why_say(e->why, rows_have_failed(rows) ? "out of memory" : STATE_CORRUPT);
+}
+
 static bool restore_put(struct entities *e, const struct row *old, uint8_t type, struct row head, const void *record)
 {
     struct rows *rows = entities_store_of(e, type);
-    struct slot slot = rows_find(rows, type, row_key(old), old->key_bytes);
-    if (slot.row != NULL) return why_say(e->why, STATE_CORRUPT);
-    rows_put(rows, &slot, head, record);
-    return !rows_have_failed(rows) || why_say(e->why, "out of memory");
+    head.type = type;
+    head.key_bytes = old->key_bytes;
+    return rows_restore(rows, head, row_key(old), record) || restore_refuse_rows(e, rows);
 }
 
 static bool restore_entity(struct entities *e, struct restoring *r, const struct migration *m, const struct row *old)
@@ -220,6 +224,9 @@ static bool restore_all(struct entities *e, struct restoring *r)
     }
     for (uint64_t i = 0; i < r->head.row_count; i++)
         if (!restore_row(e, r)) return false;
+    struct rows *const stores[] = {e->rows, e->system_rows, e->kept_rows};
+    for (size_t i = 0; i < sizeof stores / sizeof *stores; i++)
+        if (!rows_link_restored(stores[i])) return restore_refuse_rows(e, stores[i]);
     return restore_shard(e) && (indexes_build(e) || why_say(e->why, "out of memory"));
 }
 

@@ -202,6 +202,12 @@ bool channel_entry_is_unknown(uint16_t type)
            (type & ENTRY_TYPE_IGNORABLE) == 0;
 }
 
+static bool channel_skip_reaches(const struct skipped_command *skip, const struct entry_header *header)
+{
+    return header->type == ENTRY_COMMANDS && skip->position < header->first_position + header->count &&
+           skip->last >= header->first_position;
+}
+
 bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count)
 {
@@ -209,10 +215,26 @@ bool channel_put_entry(struct channel *channel, const uint8_t *entry, const stru
     if (copy == NULL) return false;
     memcpy(copy, entry, header->bytes);
     if (channel_entry_is_unknown(header->type)) channel->has_unknown_entry = true;
-    for (size_t i = 0; header->type == ENTRY_COMMANDS && i < skip_count; i++)
-        if (skips[i].position < header->first_position + header->count && skips[i].last >= header->first_position)
-            channel_mark_skipped(copy, entry, header, &skips[i]);
+    for (size_t i = 0; i < skip_count; i++)
+        if (channel_skip_reaches(&skips[i], header)) channel_mark_skipped(copy, entry, header, &skips[i]);
     mailbox_publish(&channel->inbox, RECORD_ENTRY, header->bytes);
+    return true;
+}
+
+bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uint64_t offset,
+                              const struct skipped_command *skips, size_t skip_count, uint8_t **ret_space)
+{
+    struct entry_header header;
+    memcpy(&header, entry, sizeof header);
+    bool needs_copy =
+        offset == UINT64_MAX || (channel->board->flags & RUNNER_MAPS_LOG) == 0 || channel_entry_is_unknown(header.type);
+    for (size_t i = 0; i < skip_count; i++) needs_copy |= channel_skip_reaches(&skips[i], &header);
+    *ret_space = NULL;
+    if (needs_copy) return channel_put_entry(channel, entry, &header, skips, skip_count);
+    uint8_t *place = mailbox_claim(&channel->inbox, sizeof offset + header.bytes);
+    if (place == NULL) return false;
+    *ret_space = mempcpy(place, &offset, sizeof offset);
+    mailbox_publish(&channel->inbox, RECORD_MAPPED_ENTRY, sizeof offset + header.bytes);
     return true;
 }
 

@@ -41,6 +41,7 @@ struct runner_setup {
     char machine[64];       /* the name that the machine must have */
     struct version_id file; /* the file to load */
     uint64_t memory_bytes;  /* how much the machine may allocate; 0 = no limit */
+    uint64_t map_bytes;     /* J9: how much of data.mdb the process maps; 0 = nothing */
     uint64_t replies_bytes; /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
     uint64_t queries_bytes; /* size of `queries`; a power of two */
     struct session_limits sessions;
@@ -101,6 +102,7 @@ enum runner_flag {
     RUNNER_HASH_COMPARED = 128, /* N4: the snapshot that the runner started from had a hash to compare with */
     RUNNER_HAS_RUNTIME = 256,   /* N5: a runtime compares its hash with the bytes that it writes */
     RUNNER_SPOOLS = 512,        /* N6: the machine writes its snapshots into memory, between two commands */
+    RUNNER_MAPS_LOG = 1024,     /* J9: the runner can read a RECORD_MAPPED_ENTRY */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -126,6 +128,7 @@ struct channel_board {
     _Atomic raft_index paused_index;
     /* W9: the commands of earlier entries go into `events` with their bytes, and later commands only as outcomes. */
     _Atomic raft_index outcomes_from;
+    _Atomic raft_index copied_index;   /* J9: the mapped entries up to this index are in the inbox now */
     _Atomic uint32_t watched;          /* wake the node for new events */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
     struct runner_setup setup;
@@ -138,6 +141,8 @@ struct channel_board {
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
+    _Atomic raft_index
+        unmapped_index; /* J9: the answer to copied_index. The machine has no pointer to those originals */
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
     _Atomic uint64_t shards; /* the runtime writes these two */
     _Atomic uint32_t served_epochs[BUCKETS];
@@ -174,7 +179,8 @@ enum record_type {
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
     /* SV21: a chunk of the large step. The first takes its query out of the order, so that RECORD_QUERIED means the next query */
     RECORD_LARGE_CHUNK,
-    RECORD_LARGE_END, /* the last chunk */
+    RECORD_LARGE_END,    /* the last chunk */
+    RECORD_MAPPED_ENTRY, /* J9: the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
 };
 
 struct state_begin {
@@ -266,6 +272,10 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 /* Copy a checked entry into the inbox, and mark those of its commands that are among `skips`. false = no space. */
 bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count);
+/* J9: the same, but the runner reads the entry at this offset of data.mdb, unless a command has to be marked.
+ * ret_space  where the node must put a copy before it raises copied_index; NULL = the entry was copied already */
+bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uint64_t offset,
+                              const struct skipped_command *skips, size_t skip_count, uint8_t **ret_space);
 
 /* Whether the process has answered CRASH_SIGNAL_HANG during its present call. */
 bool channel_shows_hang(const struct channel_board *board);

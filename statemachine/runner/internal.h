@@ -44,10 +44,13 @@ struct run {
     uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
     bool complete;               /* the run takes no further entry */
+    bool has_mapped_entry;       /* J9: the node waits for the end of this run */
     /* The current entry, which the next run continues if this run ends within it. */
     bool in_entry;
     log_position answer_from, end_position;
     const uint8_t *entry;
+    const uint8_t
+        *inbox_entry; /* J9: the entry's space in the inbox, which differs from `entry` while that is mapped */
     struct entry_header header;
     struct entry_cursor cursor;
     /* The current command. */
@@ -106,6 +109,7 @@ struct runner {
     bool opened, started, stopped, parked, at_end;
     bool has_refused_metric;
     log_position pause_position; /* see runner_pause_at() */
+    raft_index copied_index;     /* J9: the board's word, as of the beginning of the run */
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;

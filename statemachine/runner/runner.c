@@ -8,6 +8,7 @@
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is space again;
+ *   - before a command if the node has copied the mapped entries (J9);
  *   - before and after a command that is suspected of a fault (X3).
  * Rules, worded in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
  * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
@@ -153,6 +154,32 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
 
 /* --- entries --- */
 
+/* J9: turn a RECORD_MAPPED_ENTRY into the entry. */
+static void mapped_entry_find(struct runner *runner, struct mailbox_record *record)
+{
+    uint64_t offset;
+    memcpy(&offset, record->bytes, sizeof offset);
+    record->count -= (uint32_t)sizeof offset;
+    runner->run.inbox_entry = record->bytes += sizeof offset;
+    if (runner->base.index >= runner->copied_index) record->bytes = runner->env.log_at(runner->env.context, offset);
+    runner->run.has_mapped_entry = true;
+}
+
+/* J9: go on in the copies that the node has made. The machine may use a payload until apply() returns, so this happens
+ * between two runs. */
+static void mapped_entries_leave(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    runner->copied_index = runner->board->copied_index;
+    if (run->in_entry && run->header.index <= runner->copied_index) {
+        run->cursor.at = run->inbox_entry + (run->cursor.at - run->entry);
+        run->cursor.end = run->inbox_entry + (run->cursor.end - run->entry);
+        run->entry = run->inbox_entry;
+    }
+    board_set(&runner->board->unmapped_index, runner->copied_index);
+    runner->unannounced++;
+}
+
 /* Begin the next entry of the inbox. false = the run ends before this entry. */
 static bool enter_entry(struct runner *runner)
 {
@@ -160,6 +187,8 @@ static bool enter_entry(struct runner *runner)
     const struct entry_header *header = &run->header;
     struct mailbox_record record;
     if (!mailbox_peek(&runner->channel.inbox, &record)) return false;
+    run->inbox_entry = record.bytes;
+    if (record.type == RECORD_MAPPED_ENTRY && runner->env.log_at != NULL) mapped_entry_find(runner, &record);
     if (entry_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
         runner_stop(runner, CAUSE_GARBAGE, 0, "");
         return false;
@@ -245,6 +274,7 @@ static bool reserve_command(struct runner *runner)
     runner->at_end = run->cursor.position == run->end_position;
     if (runner->at_end || run->cursor.position == runner->pause_position) return false;
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
+    if (runner->copied_index != runner->board->copied_index) return false;
     run->out_of_space = !runner_events_have_space(runner);
     if (run->out_of_space) return false;
     if (run->cursor.position < run->answer_from) return true;
@@ -601,6 +631,7 @@ static void apply_run(struct runner *runner)
     struct run *run = &runner->run;
     raft_index before = runner->base.index;
     run->bytes = 0;
+    run->has_mapped_entry &= run->in_entry;
     run->began_ns = runner_clock_ns(runner);
     run->complete = run->ended = run->at_checkpoint = run->out_of_space = false;
     if (stage_command(runner)) {
@@ -615,9 +646,10 @@ static void apply_run(struct runner *runner)
         board_count(&runner->board->batches);
     }
     if (runner->stopped) return;
-    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_dry_run || runner->board->watched)
+    runner_publish_applied(runner); /* J9: first, so that the node copies no entry into a space that is free again */
+    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_dry_run || runner->board->watched ||
+        run->has_mapped_entry)
         runner->unannounced++;
-    runner_publish_applied(runner);
     bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_entries(runner);
     if (hash_due && runner->base.index != before && !run->in_entry) runner_publish_hashes(runner);
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
@@ -801,6 +833,7 @@ static void runner_start(struct runner *runner)
     runner->board->runtime = runner->runtime->version;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
                            (runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
+                           (runner->env.log_at != NULL ? RUNNER_MAPS_LOG : 0u) |
                            (runner->runtime->kind == RUNTIME_ENTITIES ? RUNNER_HAS_ENTITIES : 0u) |
                            (runner->runtime->kind != RUNTIME_NONE ? RUNNER_HAS_RUNTIME : 0u));
     announce(runner);
@@ -825,6 +858,7 @@ static void runner_describe_application(struct runner *runner)
 bool runner_work(struct runner *runner)
 {
     if (!runner->started && !runner->stopped) runner_start(runner);
+    if (runner->copied_index != runner->board->copied_index) mapped_entries_leave(runner);
     if (runner->started && has_entries(runner)) apply_run(runner);
     if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
     if (!runner->started || runner->stopped) return false;

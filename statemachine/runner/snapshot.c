@@ -17,6 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/copy.h"
 #include "base/crc32c.h"
 #include "base/formats.h"
 #include "statemachine/runner/internal.h"
@@ -407,6 +408,14 @@ static bool source_refill(struct source *source)
     return record.type == RECORD_STATE;
 }
 
+static inline void source_copy(struct source *source, void *to, size_t count)
+{
+    source->at += count;
+    source->left -= count;
+    source->taken += count;
+    copy_bytes(to, source->at - count, count);
+}
+
 /* Read exactly `count` bytes. false = source->error has the reason. */
 static bool source_take(struct source *source, void *to, size_t count)
 {
@@ -416,12 +425,9 @@ static bool source_take(struct source *source, void *to, size_t count)
             break;
         }
         size_t step = count < source->left ? count : source->left;
-        memcpy(at, source->at, step);
+        source_copy(source, at, step);
         at += step;
         count -= step;
-        source->at += step;
-        source->left -= step;
-        source->taken += step;
     }
     return source->error == 0;
 }
@@ -429,6 +435,11 @@ static bool source_take(struct source *source, void *to, size_t count)
 static int source_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     struct source *source = (struct source *)(void *)reader;
+    if (capacity < source->left && capacity < source->run_left && source->error == 0) { /* most reads are short */
+        source->run_left -= (uint32_t)(*ret_count = capacity);
+        source_copy(source, to, capacity);
+        return 0;
+    }
     *ret_count = 0;
     if (source->run_left == 0 && !source->ended && capacity > 0) {
         if (!source_take(source, &source->run_left, sizeof source->run_left)) return source->error;

@@ -49,7 +49,7 @@ struct kv {
      * left_bytes  keep this much of the disk free */
     int (*grow)(struct kv_map *map, uint64_t bytes, uint64_t left_bytes);
     uint64_t (*file_bytes)(struct kv_map *map);
-    /* The place in the file of a value from a read transaction, for messages; UINT64_MAX = unknown. */
+    /* The place in the file of a value from a read transaction; UINT64_MAX = unknown. */
     uint64_t (*offset_of)(struct kv_txn *txn, const void *value);
     /* Free space without growing the file. ret_tail_bytes: bytes after the used part, certainly usable. ret_free: bytes
      * of free pages in the used part; LMDB takes these first, but they may be fragmented. O(free pages). Conditions and

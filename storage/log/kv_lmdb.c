@@ -527,7 +527,7 @@ static uint64_t lmdb_file_bytes(struct kv_map *map)
 
 static uint64_t lmdb_offset_of(struct kv_txn *txn, const void *value)
 {
-    return value_offset(txn->map, value);
+    return txn->map->mapping != NULL ? (uint64_t)((const uint8_t *)value - txn->map->mapping) : UINT64_MAX;
 }
 
 const struct kv *kv_lmdb(void)

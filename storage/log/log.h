@@ -5,6 +5,8 @@
 #ifndef LOCKSTEP_STORAGE_LOG_LOG_H
 #define LOCKSTEP_STORAGE_LOG_LOG_H
 
+#include <sys/uio.h>
+
 #include <stdint.h>
 
 #include "base/ids.h"
@@ -27,6 +29,24 @@ void storage_reader_close(struct storage_reader *reader); /* takes NULL; before 
  * storage's status names the entry (J7). */
 int storage_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_entry,
                  struct entry_header *ret_header);
+
+enum { STORAGE_RANGE_ENTRIES_MAX = 4096 };
+/* J9: for so long a machine or a peer may read a range in place. LMDB reuses no page that is freed meanwhile. */
+#define STORAGE_RANGE_NS UINT64_C(1000000000)
+
+/* Consecutive entries, each at its own place in LMDB's map. */
+struct storage_range {
+    uint32_t count;
+    uint64_t bytes;
+    struct iovec entries[STORAGE_RANGE_ENTRIES_MAX];
+};
+
+/* As storage_read() for the entry `first`. The range also gets the next entries up to `last`, as long as they can be read and
+ * fit into bytes_max. After an error the range is empty. */
+int storage_read_range(struct storage_reader *reader, raft_index first, raft_index last, uint64_t bytes_max,
+                       struct storage_range *ret);
+/* The offset in data.mdb of an entry that this reader holds; UINT64_MAX = not known. */
+uint64_t storage_entry_offset(const struct storage_reader *reader, const void *entry);
 /* Release LMDB's pages. Call when no entry from this reader is in use. */
 void storage_read_end(struct storage_reader *reader);
 

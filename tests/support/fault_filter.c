@@ -22,6 +22,7 @@
 #include "base/random.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "storage/log/log.h"
 
 enum { FILE_POLL_MS = 20, RETRY_MS = 1, PARTS_A_WHOLE = 100000 /* a percentage with three decimal places */ };
 enum direction { DIRECTION_OUT, DIRECTION_IN, DIRECTIONS };
@@ -336,14 +337,15 @@ static int fault_send(struct transport *t, const struct transport_send *send)
     const uint8_t *ring_bytes = NULL;
     if (send->ring_bytes > 0) ring_bytes = ring_at(fault->owner.ring(fault->owner.context), send->ring_from);
     /* iovec has no const, but the memory is only read */
-    const struct iovec parts[] = {
-        {(void *)(uintptr_t)send->body, send->body_bytes},
-        {(void *)(uintptr_t)send->more, send->more_bytes},
-        {(void *)(uintptr_t)ring_bytes, send->ring_bytes},
-        {(void *)(uintptr_t)send->entries, send->entries_bytes},
-    };
+    static struct iovec parts[3 + STORAGE_RANGE_ENTRIES_MAX];
+    unsigned count = 0;
+    parts[count++] = (struct iovec){(void *)(uintptr_t)send->body, send->body_bytes};
+    parts[count++] = (struct iovec){(void *)(uintptr_t)send->more, send->more_bytes};
+    parts[count++] = (struct iovec){(void *)(uintptr_t)ring_bytes, send->ring_bytes};
+    for (size_t done = 0, i = 0; done < send->entries_bytes; done += send->entries[i++].iov_len)
+        parts[count++] = send->entries[i];
     for (unsigned i = fate == FATE_HELD_TWICE ? 0 : 1; i < 2; i++)
-        delay_line_hold(fault, send->peer, DIRECTION_OUT, head, parts, 4);
+        delay_line_hold(fault, send->peer, DIRECTION_OUT, head, parts, count);
     return 0;
 }
 

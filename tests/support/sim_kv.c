@@ -349,8 +349,7 @@ static int kv_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 static uint64_t kv_offset_of(struct kv_txn *txn, const void *value)
 {
     (void)txn;
-    (void)value;
-    return UINT64_MAX;
+    return (uintptr_t)value; /* a simulated process shares the memory of its node */
 }
 
 static uint64_t kv_file_bytes(struct kv_map *map)

@@ -247,8 +247,8 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
     to += send->more_bytes;
     if (send->ring_bytes > 0)
         memcpy(to, ring_at(end->owner.ring(end->owner.context), send->ring_from), send->ring_bytes);
-    else if (send->entries_bytes > 0)
-        memcpy(to, send->entries, send->entries_bytes);
+    for (size_t done = 0, i = 0; done < send->entries_bytes; done += send->entries[i++].iov_len)
+        memcpy(to + done, send->entries[i].iov_base, send->entries[i].iov_len);
     if (send->type == MESSAGE_REPORT && end->net->edit_report[end->peer] != NULL)
         end->net->edit_report[end->peer](packet->body, &packet->bytes);
     return packet;

@@ -100,10 +100,20 @@ static uint64_t env_spent_ns(void *context)
     return ((struct sim_process *)context)->spent_ns;
 }
 
+static const uint8_t *env_log_at(void *context, uint64_t offset)
+{
+    (void)context;
+    return (const uint8_t *)(uintptr_t)offset; /* see kv_offset_of() */
+}
+
 static void process_load(struct sim_process *process)
 {
-    const struct runner_env env = {
-        .context = process, .wake_node = env_wake_node, .wake = env_wake, .wait = env_wait, .now_ns = env_spent_ns};
+    const struct runner_env env = {.context = process,
+                                   .wake_node = env_wake_node,
+                                   .wake = env_wake,
+                                   .wait = env_wait,
+                                   .now_ns = env_spent_ns,
+                                   .log_at = env_log_at};
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);

@@ -23,7 +23,7 @@ enum {
     CONNECT_MS =
         1000, /* from connect() to the accepted peer handshake; a finished TLS handshake starts this time again */
     BACKOFF_MS_MAX = 1000,
-    IOV_MAX_A_WRITE = 64,
+    IOV_MAX_A_WRITE = 1024,
 };
 
 /* --- failures --- */

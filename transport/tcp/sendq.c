@@ -26,10 +26,8 @@ enum segment_kind { SEGMENT_COPIED, SEGMENT_RING, SEGMENT_MEMORY };
 struct segment {
     enum segment_kind kind;
     uint64_t bytes;
-    union {
-        ring_pos from;         /* for SEGMENT_RING */
-        const uint8_t *memory; /* for SEGMENT_MEMORY */
-    };
+    uint64_t from;             /* SEGMENT_RING: a position in the ring. SEGMENT_MEMORY: an offset in the first part */
+    const struct iovec *parts; /* for SEGMENT_MEMORY */
 };
 
 struct sendq {
@@ -130,11 +128,21 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
     }
     if (send->entries_bytes > 0) {
         segment_add(queue,
-                    (struct segment){.kind = SEGMENT_MEMORY, .bytes = send->entries_bytes, .memory = send->entries});
+                    (struct segment){.kind = SEGMENT_MEMORY, .bytes = send->entries_bytes, .parts = send->entries});
         queue->memory_bytes += send->entries_bytes;
     }
     queue->entries_bytes += entries_bytes;
     return 0;
+}
+
+static size_t segment_peek_parts(const struct segment *s, struct iovec *iov, size_t iov_max)
+{
+    size_t count = 0;
+    for (uint64_t left = s->bytes, from = s->from; left > 0 && count < iov_max; from = 0, count++) {
+        iov[count] = (struct iovec){(uint8_t *)s->parts[count].iov_base + from, s->parts[count].iov_len - from};
+        left -= iov[count].iov_len;
+    }
+    return count;
 }
 
 size_t sendq_peek(struct sendq *queue, const struct ring *ring, struct iovec *iov, size_t iov_max)
@@ -155,7 +163,7 @@ size_t sendq_peek(struct sendq *queue, const struct ring *ring, struct iovec *io
         }
         /* iovec has no const, but sendmsg() only reads */
         case SEGMENT_RING: iov[count++] = (struct iovec){(void *)(uintptr_t)ring_at(ring, s->from), s->bytes}; break;
-        case SEGMENT_MEMORY: iov[count++] = (struct iovec){(void *)(uintptr_t)s->memory, s->bytes}; break;
+        case SEGMENT_MEMORY: count += segment_peek_parts(s, iov + count, iov_max - count); break;
         }
     }
     return count;
@@ -196,7 +204,8 @@ void sendq_written(struct sendq *queue, struct ring *ring, size_t bytes)
             if (s->bytes == 0) queue->ring_segments--;
             break;
         case SEGMENT_MEMORY:
-            s->memory += part;
+            for (s->from += part; s->bytes > 0 && s->from >= s->parts->iov_len; s->parts++)
+                s->from -= s->parts->iov_len;
             queue->entries_bytes -= part;
             queue->memory_bytes -= part;
             break;

@@ -5,6 +5,7 @@
  *   read the snapshot's head ─> choose the version ─> get its file ─> start the process ─> send the snapshot ─> send entries
  *
  * - The loop copies entries from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
+ * - The machine reads older entries in LMDB's map, one range at a time. Only a machine that is too slow gets copies (J9).
  * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
  *   fields marked so. A job is short and never waits for the child.
  * - A child knows the machine changes as of its start. A later one about an earlier entry ends all children (X6). */
@@ -13,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
@@ -44,9 +46,11 @@ struct child_private {
     struct machine_version writer; /* the version that wrote the snapshot */
     struct skipped_command *skips;
     size_t skip_count;
-    uint64_t woken_ns; /* when the child was last woken for new entries */
-    bool wake_due;     /* the inbox has got entries since */
-    bool has_written;  /* the child has written a whole snapshot */
+    uint64_t woken_ns;       /* when the child was last woken for new entries */
+    bool wake_due;           /* the inbox has got entries since */
+    bool has_written;        /* the child has written a whole snapshot */
+    uint64_t copy_due_ns;    /* J9: when the range will be copied */
+    raft_index copied_index; /* as on the board */
 
     /* The snapshot that this child is writing. */
     enum state_purpose wanted, streaming;
@@ -63,6 +67,10 @@ struct child_private {
     uint8_t head[RUNNER_PEEK_BYTES];
     size_t head_bytes;
     raft_index given; /* the last entry in the inbox */
+    struct storage_reader *reader;
+    raft_index mapped_index; /* the last entry of the range; 0 = the reader holds no range */
+    struct storage_range range;
+    uint8_t *spaces[STORAGE_RANGE_ENTRIES_MAX]; /* see channel_put_mapped_entry() */
 };
 
 struct node_children {
@@ -111,15 +119,19 @@ static int job_state(struct child_private *c)
 
 static int job_entries(struct apply *apply, struct child_private *c)
 {
-    const uint8_t *entry;
-    struct entry_header header;
-    int rc = 0;
-    for (size_t sent = 0; sent < ITERATION_BYTES_MAX && c->given < c->child.granted; sent += header.bytes, c->given++) {
-        rc = storage_read(apply->machine_reader, c->given + 1, &entry, &header);
-        if (rc != 0 || !channel_put_entry(&c->child.channel, entry, &header, c->skips, c->skip_count)) break;
+    int rc = c->reader == NULL ? storage_reader_open(apply->storage, &c->reader) : 0;
+    if (rc == 0) rc = storage_read_range(c->reader, c->given + 1, c->child.granted, ENTRY_BYTES_MAX, &c->range);
+    if (rc != 0) return rc;
+    uint32_t count = 0;
+    for (; count < c->range.count; count++) {
+        const uint8_t *entry = c->range.entries[count].iov_base;
+        if (!channel_put_mapped_entry(&c->child.channel, entry, storage_entry_offset(c->reader, entry), c->skips,
+                                      c->skip_count, &c->spaces[count]))
+            break;
     }
-    storage_read_end(apply->machine_reader);
-    return rc;
+    c->range.count = count;
+    c->mapped_index = c->given += count;
+    return 0;
 }
 
 void node_children_work(struct apply *apply)
@@ -277,6 +289,7 @@ static void child_look(const struct apply *apply, struct child_private *c)
     if (c->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
     bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
                      board->answers.wanted == 0 && paused_index == 0;
+    has_input |= board->unmapped_index < c->copied_index;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + apply->passed_ns : 0;
@@ -286,11 +299,12 @@ static void child_look(const struct apply *apply, struct child_private *c)
 }
 
 /* X1: whether the words that only the node writes are unchanged. Otherwise answers could be missing for ever. */
-static bool child_orders_are_intact(const struct child *child)
+static bool child_orders_are_intact(const struct child_private *c)
 {
+    const struct child *child = &c->child;
     const struct channel_board *board = child->channel.board;
     return board->answer_from == child->plan.answer_from && board->end_index == child->end.index &&
-           board->end_position == child->end.position;
+           board->end_position == child->end.position && board->copied_index == c->copied_index;
 }
 
 /* Whether the board shows something that no runner would write. */
@@ -334,7 +348,7 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
         child_blame(apply, child, (struct machine_fault){call, (uint16_t)child->process->ended, child->process->detail},
                     "");
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
-               !child_orders_are_intact(child)) {
+               !child_orders_are_intact(c)) {
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child_has_timed_out(apply, c)) {
         child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
@@ -522,6 +536,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
+        .map_bytes = verifies ? 0 : o->map_bytes,
         .is_unconfined = o->confinement == CONFINEMENT_OFF,
         .has_reserve = child->plan.follows_fault || child->plan.is_dry_run,
         .replies_bytes = o->replies_bytes,
@@ -575,7 +590,7 @@ static void child_find_file(struct apply *apply, struct child_private *c)
 
 static bool child_has_space_for_job(struct child *child)
 {
-    return mailbox_claim(&child->channel.inbox, ENTRY_BYTES_MAX) != NULL;
+    return mailbox_claim(&child->channel.inbox, sizeof(uint64_t) + ENTRY_BYTES_MAX) != NULL;
 }
 
 static enum child_job child_send_state(struct child_private *c)
@@ -599,14 +614,35 @@ static raft_index child_limit(const struct apply *apply, const struct child *chi
                                                                             : node_machine_limit(apply);
 }
 
+/* J9: end the read transaction when the machine has left the range. If that takes too long, give the machine copies. */
+static void child_release_range(const struct apply *apply, struct child_private *c)
+{
+    struct child *child = &c->child;
+    if (child->status.applied_index >= c->mapped_index ||
+        (c->copied_index == c->mapped_index && child->channel.board->unmapped_index == c->mapped_index)) {
+        storage_read_end(c->reader);
+        c->mapped_index = 0;
+    } else if (apply->now_ns >= c->copy_due_ns && c->copied_index != c->mapped_index) {
+        /* The space of an applied entry may belong to a later entry by now. */
+        const uint64_t left = MIN(c->mapped_index - child->status.applied_index, c->range.count);
+        for (uint64_t i = c->range.count - left; i < c->range.count; i++)
+            if (c->spaces[i] != NULL) memcpy(c->spaces[i], c->range.entries[i].iov_base, c->range.entries[i].iov_len);
+        child->channel.board->copied_index = c->copied_index = c->mapped_index;
+        child->process->wake(child->process, RUNNER_MACHINE);
+    }
+}
+
 /* Copy committed entries from the ring. The ring drops an entry only after the log has stored it. */
 static enum child_job child_send_entries(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
     raft_index limit = child_limit(apply, child), in_ring = ring_first_index(apply->ring);
     if (child->end.index != 0 && limit > child->end.index) limit = child->end.index;
-    if (c->given >= limit) return JOB_NONE;
+    if (c->mapped_index != 0) child_release_range(apply, c);
+    if (c->given >= limit || c->mapped_index != 0) return JOB_NONE;
     if (c->given + 1 < in_ring) {
+        if (!child->status.started) return JOB_NONE;
+        c->copy_due_ns = apply->now_ns + STORAGE_RANGE_NS;
         child->granted = limit < in_ring ? limit : in_ring - 1;
         return child_has_space_for_job(child) ? JOB_ENTRIES : JOB_NONE;
     }
@@ -671,6 +707,7 @@ static void child_free(struct child_private **place)
     if (c == NULL) return;
     if (c->child.process != NULL) c->child.process->close(c->child.process);
     storage_content_close(c->content);
+    storage_reader_close(c->reader);
     free(c->skips);
     free(c);
     *place = NULL;

@@ -24,6 +24,7 @@
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
+enum { TIME_PER_BUSY_WORK = 5 }; /* N8 */
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -75,6 +76,7 @@ struct node_snapshots {
     struct mailbox_counters counters;
     struct mailbox sink; /* the loop's end of taking.records */
     _Atomic int step;    /* enum taking_step */
+    _Atomic bool hurries; /* N8: the thread "snapshots" does not rest */
     uint64_t began_ns, cost_ns;
     uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
     bool abort_due;
@@ -211,10 +213,9 @@ uint64_t node_snapshot_worth_ns(const struct apply *apply)
 /* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
 
 /* How long to rest after working this long without a rest; 0 = go on working. The rests let background work give way to
- * urgent work. A low priority alone was not enough. A thread that wakes up waits until the running thread sleeps or its
- * time slice ends, even if the running thread has a low priority; tests/bench/README.md has the figures. (The kernel's
- * idle class gives way at once, but gets no time on a busy host, and a process without privileges cannot leave that
- * class.) */
+ * urgent work. A low priority would not: a thread that wakes up waits until the running thread sleeps or its time slice
+ * ends, whatever its priority. And a process without privileges could not raise the priority again when the snapshot
+ * must hurry. tests/bench/README.md has the figures. */
 static uint64_t pace_rest_ns(uint64_t worked_ns)
 {
     return worked_ns < PACE_STEP_NS ? 0 : MIN(worked_ns, PACE_REST_NS_MAX);
@@ -244,7 +245,7 @@ static int taking_write(struct apply *apply, struct node_taking *t, const struct
         if (rc != 0) return rc;
         uint64_t rest_ns = pace_rest_ns(node_clock_ns(apply) - t->since_ns);
         if (rest_ns == 0) continue;
-        if (!apply->env.pause(apply->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
+        if (!apply->env.pause(apply->env.context, apply->snapshots->hurries ? 0 : rest_ns)) return LOCKSTEP_ECLOSED;
         t->since_ns = node_clock_ns(apply);
     }
     return 0;
@@ -406,7 +407,7 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
     if (apply->options.snapshot_work_ns == 0 || apply->options.snapshot_after_bytes == 0) return false;
-    if (s->cost_ns == 0) s->cost_ns = 2 * child->start_ns; /* writing takes about as long as restoring */
+    if (s->cost_ns == 0) s->cost_ns = child->start_ns; /* writing takes about as long as restoring */
     uint64_t interval_ns = MAX(apply->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
     uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(apply));
     if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
@@ -432,6 +433,14 @@ static bool snapshots_suit_idle_machine(struct apply *apply, const struct child 
     return is_idle && apply_ns >= child->saved_ns + MAX(work_ns / WORK_PER_SHORT_REPLAY, s->cost_ns / WORK_PER_COST);
 }
 
+/* N8: rests keep a light load quick. But commands may wait for this snapshot, and a busy machine adds to the next replay meanwhile. */
+static bool snapshot_must_hurry(const struct apply *apply, const struct child *child)
+{
+    if (!child_runs(child)) return false;
+    return child->channel.board->paused_index != 0 ||
+           child->status.apply_ns - child->saved_ns > (apply->now_ns - apply->snapshots->began_ns) / TIME_PER_BUSY_WORK;
+}
+
 void node_snapshots_step(struct apply *apply)
 {
     struct storage_status status;
@@ -440,6 +449,7 @@ void node_snapshots_step(struct apply *apply)
     space_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
+    if (apply->snapshots->step == TAKING_WRITING) apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 

@@ -1,24 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* loads.c - reads old entries from the disk, for peers that lag behind the ring.
- * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a buffer for each such peer.
+ * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a reader for each such peer.
+ * J9: the transport sends the entries from LMDB's map. Only a peer that is too slow gets them from a copy.
  *
- *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the buffer] -> DONE [control] -> IDLE [the core is told] */
+ *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the previous load] -> DONE [control] -> IDLE [the core is told] */
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/replication/replication.h"
-
-static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)ENTRY_BYTES_MAX,
-              "a load buffer holds one AppendEntries or one entry");
 
 /* Old entries that the control thread reads from the disk for one peer. */
 struct node_load {
     /* enum node_load_state. The loop sets IDLE/DONE -> WANTED -> READING, control sets READING -> DONE (release). */
     _Atomic int state;
     struct raft_load wanted;
-    uint8_t *buffer; /* allocated at the peer's first load */
-    raft_index ret_last;
-    uint64_t ret_bytes;
-    bool on_its_way; /* the transport still sends from the buffer, until its entries_idle() returns true */
+    struct storage_reader *reader; /* this and the memory are allocated at the peer's first load */
+    struct load_memory {
+        struct storage_range range;
+        uint8_t copy[ENTRY_BYTES_MAX];
+    } * memory;
+    uint64_t copy_due_ns; /* 0 = the reader holds no entries */
+    bool on_its_way;      /* the transport still sends from the range, until its entries_idle() returns true */
     /* The core asked for something else during this read. When the read is done, the core is told to ask again. */
     bool dropped;
 };
@@ -50,10 +52,25 @@ void node_loads_want(struct replication *replication, const struct raft_effects 
 void node_load_lend(struct replication *replication, const struct raft_send *s, struct transport_send *send)
 {
     struct node_load *load = &replication->loads->of[send->peer];
-    lk_assert(s->first == load->wanted.first && s->last <= load->ret_last);
-    send->entries = load->buffer;
-    send->entries_bytes = load->ret_bytes;
+    lk_assert(s->first == load->wanted.first && s->last - s->first < load->memory->range.count);
+    send->entries = load->memory->range.entries;
+    send->entries_bytes = load->memory->range.bytes;
     load->on_its_way = true;
+}
+
+/* End the read transaction when the entries are sent, or have waited too long. */
+static void load_release(struct replication *replication, unsigned peer)
+{
+    struct node_load *load = &replication->loads->of[peer];
+    if (!load->on_its_way || !replication->transport->ops->entries_idle(replication->transport, peer)) {
+        if (replication->now_ns < load->copy_due_ns) return;
+        struct storage_range *range = &load->memory->range;
+        uint8_t *to = load->memory->copy;
+        for (struct iovec *entry = range->entries; entry < range->entries + range->count; to += entry++->iov_len)
+            entry->iov_base = memcpy(to, entry->iov_base, entry->iov_len);
+    }
+    storage_read_end(load->reader);
+    load->copy_due_ns = 0;
 }
 
 static void load_begin(struct replication *replication, unsigned peer)
@@ -61,8 +78,10 @@ static void load_begin(struct replication *replication, unsigned peer)
     struct node_load *load = &replication->loads->of[peer];
     if (load->on_its_way && !replication->transport->ops->entries_idle(replication->transport, peer)) return;
     load->on_its_way = false;
-    if (load->buffer == NULL) load->buffer = node_reserve(&replication->common, ENTRY_BYTES_MAX);
-    if (load->buffer == NULL) return; /* every iteration tries again */
+    if (load->memory == NULL) load->memory = node_reserve(&replication->common, sizeof *load->memory);
+    if (load->reader == NULL) (void)storage_reader_open(replication->storage, &load->reader);
+    if (load->memory == NULL || load->reader == NULL) return; /* every iteration tries again */
+    load->copy_due_ns = replication->now_ns + STORAGE_RANGE_NS;
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
     node_wake(replication, NODE_CONTROL);
@@ -81,33 +100,15 @@ void node_loads_step(struct replication *replication)
     for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         struct node_load *load = &replication->loads->of[peer];
         int state = atomic_load_explicit(&load->state, memory_order_acquire); /* pairs with control's release */
+        if (load->copy_due_ns != 0 && state != NODE_LOAD_READING) load_release(replication, peer);
         if (state == NODE_LOAD_WANTED) load_begin(replication, peer);
         if (state != NODE_LOAD_DONE) continue;
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        load_entries_ready(replication, peer, load->wanted.first, load->ret_last, load->ret_bytes);
+        const struct storage_range *range = &load->memory->range;
+        load_entries_ready(replication, peer, load->wanted.first, load->wanted.first + range->count - 1, range->bytes);
         if (load->dropped) load_entries_ready(replication, peer, 1, 0, 0);
         load->dropped = false;
     }
-}
-
-/* Thread: control. */
-static void load_read(struct replication *replication, struct node_load *load)
-{
-    load->ret_bytes = 0;
-    load->ret_last = load->wanted.first - 1;
-    for (raft_index index = load->wanted.first; index <= load->wanted.last; index++) {
-        const uint8_t *entry;
-        struct entry_header header;
-        /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
-         * corrupt entry will be removed, and the peer then needs a snapshot (J7). */
-        if (storage_read(replication->control_reader, index, &entry, &header) != 0) break;
-        if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->wanted.bytes_max) break;
-        if (load->ret_bytes + header.bytes > ENTRY_BYTES_MAX) break;
-        memcpy(load->buffer + load->ret_bytes, entry, header.bytes);
-        load->ret_bytes += header.bytes;
-        load->ret_last = index;
-    }
-    storage_read_end(replication->control_reader);
 }
 
 static void loads_control_work(struct replication *replication)
@@ -116,11 +117,20 @@ static void loads_control_work(struct replication *replication)
         struct node_load *load = &replication->loads->of[peer];
         /* acquire: pairs with load_begin()'s release */
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
-        load_read(replication, load);
+        /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
+         * corrupt entry will be removed, and the peer then needs a snapshot (J7). */
+        (void)storage_read_range(load->reader, load->wanted.first, load->wanted.last,
+                                 MIN(load->wanted.bytes_max, sizeof load->memory->copy), &load->memory->range);
         /* release: pairs with the acquire loads on the loop; the entries must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
         node_wake(replication, NODE_LOOP);
     }
 }
 
-const struct replication_module node_loads_module = {NODE_STATE(loads), .control_work = loads_control_work};
+static void loads_close(struct replication *replication)
+{
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) storage_reader_close(replication->loads->of[peer].reader);
+}
+
+const struct replication_module node_loads_module = {NODE_STATE(loads), .close = loads_close,
+                                                     .control_work = loads_control_work};

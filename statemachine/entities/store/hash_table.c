@@ -35,10 +35,11 @@ static uint32_t subtable_spread(const struct subtable *subtable, uint32_t homes,
 {
     uint32_t end = 0;
     for (uint32_t i = 0; i < subtable->capacity; i++) {
-        if (subtable->entries[i] == 0) continue;
-        uint32_t home = subtable_home(homes, subtable->entries[i]);
-        end = (home > end ? home : end) + 1;
-        if (to != NULL) to[end - 1] = subtable->entries[i];
+        const uint64_t entry = subtable->entries[i];
+        const uint32_t home = subtable_home(homes, entry);
+        end = home > end ? home : end;
+        if (to != NULL) to[end] = entry; /* a free entry is copied onto a free one, which is cheaper than a branch */
+        end += entry != 0;
     }
     return end > homes ? end : homes;
 }
@@ -98,8 +99,10 @@ void hash_table_sample(const struct hash_table *table, uint32_t number, uint32_t
 void hash_table_prefetch(const struct hash_table *table, uint64_t hash)
 {
     const struct subtable *subtable = &table->subtables[hash >> HASH_TABLE_TAG_BITS];
-    if (subtable->count != 0)
-        __builtin_prefetch(&subtable->entries[subtable_home(subtable->homes, hash << HASH_TABLE_PLACE_BITS)]);
+    if (subtable->count == 0) return;
+    const uint64_t *home = &subtable->entries[subtable_home(subtable->homes, hash << HASH_TABLE_PLACE_BITS)];
+    __builtin_prefetch(home);
+    __builtin_prefetch(home + SPARE_ENTRIES - 1);
 }
 
 bool hash_table_add(struct hash_table *table, uint64_t hash, uint64_t place)

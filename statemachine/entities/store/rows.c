@@ -29,6 +29,7 @@ enum {
     LOCKS = 32,                    /* so that the two threads rarely want the same lock */
     CURSOR_HALF_BITS = (HASH_TABLE_HASH_BITS + 1) / 2,
     CURSOR_ROUNDS = 8,
+    UNLINKED_ROWS_MAX = 32,
 };
 static_assert(sizeof(struct row) == 16, "no padding is hashed or written");
 static_assert(SIZE_CLASS_ROWS_MAX == 1 << NUMBER_BITS, "each row has a place");
@@ -57,6 +58,10 @@ struct rows {
     } secrets;
     uint64_t seeds[ROW_TYPES], counts[ROW_TYPES], stopped_counts[ROW_TYPES];
     uint64_t total, used_bytes;
+    struct {
+        uint64_t hash, place;
+    } unlinked[UNLINKED_ROWS_MAX]; /* restored rows that the hash table lacks. Together their cache misses overlap */
+    uint32_t unlinked_count;
     bool keeps_undo;
     struct buffer undo; /* for each change: the key, the record, and a struct undo */
     struct lockstep_hash hash;
@@ -280,10 +285,10 @@ uint64_t rows_address_hash(const struct rows *rows, uint8_t type, const char *ke
     return bucket << HASH_TABLE_TAG_BITS | (hash ^ rows->seeds[type]) >> (64 - HASH_TABLE_TAG_BITS);
 }
 
-struct slot rows_find(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes)
+static struct slot rows_find_by_hash(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes, uint64_t hash)
 {
     lk_assert(key_bytes <= UINT8_MAX);
-    struct slot slot = {NULL, key, type, (uint8_t)key_bytes, rows_address_hash(rows, type, key, key_bytes), 0};
+    struct slot slot = {NULL, key, type, (uint8_t)key_bytes, hash, 0};
     for (uint32_t nth = 0; slot.row == NULL && (slot.place = hash_table_place(&rows->table, slot.hash, nth)) != 0;
          nth++) {
         const struct row *row = rows_at(rows, slot.place);
@@ -292,6 +297,11 @@ struct slot rows_find(const struct rows *rows, uint8_t type, const char *key, si
             slot.row = row;
     }
     return slot;
+}
+
+struct slot rows_find(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes)
+{
+    return rows_find_by_hash(rows, type, key, key_bytes, rows_address_hash(rows, type, key, key_bytes));
 }
 
 void rows_prefetch(const struct rows *rows, uint64_t *hashes, size_t count)
@@ -479,6 +489,16 @@ void rows_remove(struct rows *rows, const struct slot *slot)
         free(size_class->pages[size_class->count >> size_class->page_shift]);
 }
 
+static void rows_fill(struct rows *rows, uint64_t place, struct row head, const char *key, const void *record)
+{
+    struct row *row = rows_unfreeze(rows, place);
+    rows_set_due(rows, place, row, head.due_ns);
+    *row = head;
+    char *end = mempcpy(mempcpy(row + 1, key, head.key_bytes), record, head.record_bytes);
+    memset(end, 0, (size_t)((char *)row + rows->size_classes[place >> NUMBER_BITS].row_bytes - end));
+    rows_account(rows, row, 1);
+}
+
 void rows_put(struct rows *rows, const struct slot *slot, struct row head, const void *record)
 {
     if (rows->keeps_undo) rows_keep_undo(rows, slot);
@@ -497,12 +517,34 @@ void rows_put(struct rows *rows, const struct slot *slot, struct row head, const
         if (rows->failed) return;
         rows_account_size(rows, head.type, bytes, 1);
     }
-    struct row *row = rows_unfreeze(rows, place);
-    rows_set_due(rows, place, row, head.due_ns);
-    *row = head;
-    char *end = mempcpy(mempcpy(row + 1, slot->key, head.key_bytes), record, head.record_bytes);
-    memset(end, 0, (size_t)((char *)row + bytes - end));
-    rows_account(rows, row, 1);
+    rows_fill(rows, place, head, slot->key, record);
+}
+
+bool rows_restore(struct rows *rows, struct row head, const char *key, const void *record)
+{
+    const uint32_t bytes = row_bytes(&head);
+    lk_assert(bytes != 0);
+    const uint64_t hash = rows_address_hash(rows, head.type, key, head.key_bytes), place = rows_append(rows, bytes);
+    rows->failed |= place == 0;
+    if (rows->failed) return false;
+    rows_account_size(rows, head.type, bytes, 1);
+    rows_fill(rows, place, head, key, record);
+    rows->unlinked[rows->unlinked_count].hash = hash;
+    rows->unlinked[rows->unlinked_count++].place = place;
+    return rows->unlinked_count < UNLINKED_ROWS_MAX || rows_link_restored(rows);
+}
+
+bool rows_link_restored(struct rows *rows)
+{
+    const uint32_t count = rows->unlinked_count;
+    rows->unlinked_count = 0;
+    for (uint32_t i = 0; i < count; i++) hash_table_prefetch(&rows->table, rows->unlinked[i].hash);
+    for (uint32_t i = 0; i < count && !rows->failed; i++) {
+        const struct row *row = rows_at(rows, rows->unlinked[i].place);
+        if (rows_find_by_hash(rows, row->type, row_key(row), row->key_bytes, rows->unlinked[i].hash).row != NULL) return false;
+        rows->failed = !hash_table_add(&rows->table, rows->unlinked[i].hash, rows->unlinked[i].place);
+    }
+    return !rows->failed;
 }
 
 /* --- undoing --- */

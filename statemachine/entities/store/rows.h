@@ -67,6 +67,10 @@ void rows_name_type(struct rows *rows, uint8_t type, const char *name);
 struct slot rows_find(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes);
 /* Add or replace the row at this slot. The slot provides the head's type and key. `record` must not lie in a row. */
 void rows_put(struct rows *rows, const struct slot *slot, struct row head, const void *record);
+/* Add a row of a snapshot, with a complete head. After the last row, call rows_link_restored() before any other function.
+ * Both return false if two rows have the same address, or if rows_have_failed(). */
+bool rows_restore(struct rows *rows, struct row head, const char *key, const void *record);
+bool rows_link_restored(struct rows *rows);
 /* Does nothing if the slot has no row. */
 void rows_remove(struct rows *rows, const struct slot *slot);
 /* Whether memory has run out. Changes are then ignored, and the state must be thrown away. */

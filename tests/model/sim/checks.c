@@ -691,7 +691,8 @@ void checks_sent(struct world *world, unsigned from, unsigned to, const struct t
     if (send->more_bytes > 0) hash = trace_hash(hash, send->more, send->more_bytes);
     if (send->ring_bytes > 0)
         hash = trace_hash(hash, ring_at(world->members[from].host.node->ring, send->ring_from), send->ring_bytes);
-    if (send->entries_bytes > 0 && send->entries != NULL) hash = trace_hash(hash, send->entries, send->entries_bytes);
+    for (size_t done = 0, i = 0; done < send->entries_bytes; done += send->entries[i++].iov_len)
+        hash = trace_hash(hash, send->entries[i].iov_base, send->entries[i].iov_len);
     if (send->type == MESSAGE_RAFT)
         note_message(world, from, to, send->raft, hash);
     else

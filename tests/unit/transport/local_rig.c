@@ -442,7 +442,8 @@ void rig_publish(unsigned number, raft_term term, uint32_t payload_bytes)
 int rig_send(unsigned node, unsigned to, const struct raft_message *message, uint64_t ring_bytes,
              uint64_t entries_bytes)
 {
-    static const uint8_t entries[64];
+    static uint8_t bytes[64];
+    const struct iovec entries[] = {{bytes, entries_bytes}};
     const struct transport_send send = {.peer = to,
                                         .type = MESSAGE_RAFT,
                                         .raft = message,

@@ -269,7 +269,7 @@ TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corrup
     const struct transport_send send = {.peer = 0,
                                         .type = MESSAGE_RAFT,
                                         .raft = &append,
-                                        .entries = entries,
+                                        .entries = &(struct iovec){entries, header.bytes + next.bytes},
                                         .entries_bytes = header.bytes + next.bytes};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     for (unsigned ms = 0; ms < 1000 && cluster_runs(a->cluster, 0); ms++) cluster_run(a->cluster, CLUSTER_MS);
@@ -376,8 +376,11 @@ TEST(node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead) /* M5 */
                                                           .prev_log_term = own.term,
                                                           .last_index = header.index,
                                                           .commit = own.index + (i == 0)}};
-        const struct transport_send send = {
-            .peer = i, .type = MESSAGE_RAFT, .raft = &append, .entries = entry, .entries_bytes = sizeof entry};
+        const struct transport_send send = {.peer = i,
+                                            .type = MESSAGE_RAFT,
+                                            .raft = &append,
+                                            .entries = &(struct iovec){entry, sizeof entry},
+                                            .entries_bytes = sizeof entry};
         ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     }
     bool led = false;
