@@ -18,7 +18,6 @@
  *   - there was no transfer of leadership. The target of a transfer may campaign at any later time, and voters then
  *     ignore their promise (T16). So after sending TimeoutNow, a leader has no more leases in this term. */
 #include <string.h>
-#include <sys/param.h>
 
 #include "raft/internal.h"
 
@@ -73,7 +72,8 @@ uint64_t raft_read_round_due_ns(const struct raft *r)
 {
     if (!reads_may_join(r)) return UINT64_MAX;
     if (r->reads.running_count == 0) return r->now_ns;
-    return r->reads.sent_ns[r->round % LEASE_ROUNDS] + MAX(r->reads.round_trip_ns / READ_ROUNDS_MAX, ROUND_GAP_NS_MIN);
+    const uint64_t gap_ns = r->reads.round_trip_ns / READ_ROUNDS_MAX;
+    return r->reads.sent_ns[r->round % LEASE_ROUNDS] + (gap_ns > ROUND_GAP_NS_MIN ? gap_ns : ROUND_GAP_NS_MIN);
 }
 
 /* Round r->round is being sent, and the waiting reads join it. */

@@ -92,7 +92,9 @@ static void env_wake(void *context, enum node_thread thread)
 static bool env_pause(void *context, uint64_t ns)
 {
     const struct loop *loop = context;
-    if (ns > 0) (void)nanosleep(&(struct timespec){.tv_sec = (time_t)(ns / 1000000000), .tv_nsec = (long)(ns % 1000000000)}, NULL);
+    if (ns > 0)
+        (void)nanosleep(&(struct timespec){.tv_sec = (time_t)(ns / 1000000000), .tv_nsec = (long)(ns % 1000000000)},
+                        NULL);
     return !threads_end(loop->threads);
 }
 

@@ -26,6 +26,7 @@ enum {
     SLOTS_MIN = SLOTS_MAX / 4, /* of every node but the root */
     HEIGHT_MAX = 24,           /* 2^64 pairs need fewer levels */
     PREFIX_BYTES_MAX = 64,
+    SPARE_BYTES_MAX = 4096,
     FREES_PER_CHANGE = 16,                      /* more than a change can retire */
     ALLOCATION_BYTES_MIN = 32,                  /* of malloc */
     PAIR_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES, /* a pair of 88 bytes can lie on three lines */
@@ -48,7 +49,7 @@ struct tree {
     struct tree_node *root;
     const struct tree_node *frozen; /* the root of the frozen state; NULL = nothing is frozen */
     uint64_t epoch;                 /* the number of freezes */
-    struct pair *spare;             /* the pair that was released last, or NULL */
+    struct pair *spare;             /* the small pair that was released last, or NULL */
     struct buffer retired;          /* pointers to nodes and pairs that have left the tree, the oldest first */
     size_t thawed_count;            /* so many of the oldest belong to no frozen state */
 };
@@ -363,8 +364,12 @@ bool tree_release(struct tree *tree, struct pair *pair)
 {
     if (pair == NULL) return true;
     if (tree->frozen != NULL && tree_node_find(tree->frozen, pair_key(pair)) == pair) return tree_retire(tree, pair);
-    if (tree->spare != NULL) free(tree->spare);
-    tree->spare = pair;
+    struct pair *unwanted = pair;
+    if (pair_bytes(pair) <= SPARE_BYTES_MAX) {
+        unwanted = tree->spare;
+        tree->spare = pair;
+    }
+    if (unwanted != NULL) free(unwanted);
     return true;
 }
 

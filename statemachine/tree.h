@@ -55,7 +55,7 @@ static inline const struct tree_totals *tree_totals(const struct tree *tree)
     return (const void *)tree; /* the first member */
 }
 
-/* As pair_allocate(), but reuses the pair that tree_release() has got last. So most overwrites need no malloc. */
+/* As pair_allocate(), but reuses the small pair that tree_release() has got last. So most overwrites need no malloc. */
 struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t value_bytes);
 
 /* These return NULL if there is no such pair. */

@@ -282,6 +282,7 @@ struct storage_reader {
     struct storage *storage;
     struct kv_txn *txn;
     bool active;
+    raft_index stored; /* the active transaction sees the entries up to this index */
 };
 
 int storage_reader_open(struct storage *s, struct storage_reader **ret)
@@ -341,13 +342,16 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     struct storage *s = reader->storage;
     /* Load `stored` before the transaction begins. The transaction then sees all entries up to `stored`. */
     raft_index stored = storage_stored(s);
-    storage_read_end(reader);
     if (index > stored) return LOCKSTEP_ENOTFOUND;
     if (is_gone(s, index)) return LOCKSTEP_EGONE;
-    int rc = s->kv->renew(reader->txn);
-    if (rc != 0) return rc;
-    reader->active = true;
-    rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
+    if (!reader->active || index > reader->stored) {
+        storage_read_end(reader);
+        int rc = s->kv->renew(reader->txn);
+        if (rc != 0) return rc;
+        reader->active = true;
+        reader->stored = stored;
+    }
+    int rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
     if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is corruption, not the end */
     if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_entry, index);
@@ -360,8 +364,12 @@ int storage_read_range(struct storage_reader *reader, raft_index first, raft_ind
     const uint8_t *entry;
     struct entry_header header;
     ret->bytes = ret->count = 0;
+    storage_read_end(reader);
     int rc = storage_read(reader, first, &entry, &header);
-    if (rc != 0) return rc;
+    if (rc != 0) {
+        storage_read_end(reader);
+        return rc;
+    }
     do {
         ret->entries[ret->count++] = (struct iovec){(void *)(uintptr_t)entry, header.bytes};
         ret->bytes += header.bytes;

@@ -10,7 +10,6 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
-#include "base/prefetch.h"
 #include "lockstep/errors.h"
 
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
@@ -145,23 +144,6 @@ struct entry_cursor entry_cursor(const uint8_t *entry, const struct entry_header
     uint32_t bytes = header->type == ENTRY_COMMANDS ? header->bytes : ENTRY_HEADER_BYTES;
     return (struct entry_cursor){
         .at = entry + ENTRY_HEADER_BYTES, .end = entry + bytes, .position = header->first_position};
-}
-
-bool entry_cursor_next(struct entry_cursor *cursor, struct command_view *ret)
-{
-    lk_assert(cursor->at <= cursor->end);
-    if (cursor->at == cursor->end) return false;
-    size_t capacity = (size_t)(cursor->end - cursor->at);
-    lk_assert(capacity >= COMMAND_HEADER_BYTES); /* the entry was checked */
-    memcpy(&ret->header, cursor->at, sizeof ret->header);
-    size_t bytes = command_bytes((size_t)ret->header.bytes + ret->header.client_bytes);
-    lk_assert(bytes <= capacity);
-    ret->payload = cursor->at + COMMAND_HEADER_BYTES;
-    ret->client = ret->header.client_bytes != 0 ? (const char *)ret->payload + ret->header.bytes : "";
-    ret->position = cursor->position++;
-    cursor->at += bytes;
-    prefetch_to_read(cursor->at);
-    return true;
 }
 
 struct call_view call_view_of(const uint8_t *payload, size_t payload_bytes)

@@ -20,9 +20,12 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
+#include "base/assert.h"
 #include "base/formats.h"
 #include "base/ids.h"
+#include "base/prefetch.h"
 
 enum {
     ENTRY_MAGIC = 0x4b4c534c, /* "LSLK" */
@@ -183,6 +186,21 @@ struct entry_cursor {
     log_position position;
 };
 struct entry_cursor entry_cursor(const uint8_t *entry, const struct entry_header *header);
-bool entry_cursor_next(struct entry_cursor *cursor, struct command_view *ret);
+static inline bool entry_cursor_next(struct entry_cursor *cursor, struct command_view *ret)
+{
+    lk_assert(cursor->at <= cursor->end);
+    if (cursor->at == cursor->end) return false;
+    size_t capacity = (size_t)(cursor->end - cursor->at);
+    lk_assert(capacity >= COMMAND_HEADER_BYTES); /* the entry was checked */
+    memcpy(&ret->header, cursor->at, sizeof ret->header);
+    size_t bytes = command_bytes((size_t)ret->header.bytes + ret->header.client_bytes);
+    lk_assert(bytes <= capacity);
+    ret->payload = cursor->at + COMMAND_HEADER_BYTES;
+    ret->client = ret->header.client_bytes != 0 ? (const char *)ret->payload + ret->header.bytes : "";
+    ret->position = cursor->position++;
+    cursor->at += bytes;
+    prefetch_to_read(cursor->at);
+    return true;
+}
 
 #endif

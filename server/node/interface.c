@@ -6,14 +6,16 @@
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_iteration);
+    const uint64_t sealed = node->counters.entries_appended;
     int rc =
         node_propose_from(&node->requests, command, command->is_traced ? NODE_ORIGIN_TRACED : NODE_ORIGIN_HERE, tag);
-    /* A stream repeats a refused command after every iteration. A full disk may last for hours, so the loop must
-     * sleep. */
-    if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(node, NODE_LOOP);
-    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
-    if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
-    return node_forward_command(&node->requests, command, tag);
+    if (rc == LOCKSTEP_ENOTLEADER && may_forward)
+        rc = command->payload_bytes > node->options.command_bytes_max
+                 ? LOCKSTEP_ETOOBIG
+                 : node_forward_command(&node->requests, command, tag);
+    /* A stream repeats a refused command after every iteration. So the loop may sleep unless an entry was sealed. */
+    if (rc != LOCKSTEP_EFULL || node->counters.entries_appended != sealed) node_wake(node, NODE_LOOP);
+    return rc;
 }
 
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)

@@ -131,6 +131,9 @@ void node_close(struct node *node)
     storage_reader_close(node->machine_reader);
     storage_reader_close(node->snapshot_reader);
     storage_reader_close(node->control_reader);
+    storage_reader_close(node->loop_reader);
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) storage_reader_close(node->peer_readers[i]);
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) storage_reader_close(node->child_readers[i]);
     storage_close(node->storage);
     identity_close(node->directory);
     for (unsigned i = 0; i < node->allocation_count; i++) free(node->allocations[i]);
@@ -252,7 +255,7 @@ static void step_run_machine(struct node *node)
     node_machine_step(&node->apply);
     node_skip_promises_step(&node->requests);
     node_divergence_step(&node->apply);
-    if (node->skips_slow_steps) return;
+    if (node->skips_slow_steps && node_dry_run_report(&node->apply)->number == 0) return;
     node_verification_step(&node->apply);
     node_dry_run_step(&node->apply);
     node_versions_step(&node->apply, node_dry_run_report(&node->apply)->number != 0);
@@ -285,7 +288,7 @@ static void step_finish(struct node *node)
     node_holds_step(&node->replication);
     node_ticks_step(&node->requests); /* before clients can take the space that was just freed */
     node_lag_step(&node->apply);
-    if (!node->skips_slow_steps) node_health_step(&node->health);
+    node_health_step(&node->health);
     node_application_step(&node->health);
     node_update_overview(node);
     if (node_report_make(&node->apply, node_verification_report(&node->apply), node_dry_run_report(&node->apply))) {

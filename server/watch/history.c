@@ -3,7 +3,7 @@
  * Offsets only grow, and count modulo the capacity. A record is never split: one that begins near the end of the ring
  * continues in spare memory after the ring. About a thousand marks point to the first records of commands. A search
  * begins at a mark, and old records are dropped from mark to mark, without being read.
- * A reader sees no difference between a RECORD_COMMAND and a RECORD_OUTCOME, which is completed from the node's ring (W9). */
+ * A reader sees no difference between a RECORD_COMMAND and a RECORD_OUTCOME, which is completed from the log (W9). */
 #include "server/watch/history.h"
 
 #include <stdlib.h>
@@ -37,8 +37,8 @@ struct history {
     const struct history_record *last_added;
     uint64_t edition; /* rises when offsets change their meaning */
     log_position newest;
-    log_position outcomes_first, outcomes_last; /* only commands in this range need the node's ring; 0, 0 = none */
-    struct history_ring ring;
+    log_position outcomes_first, outcomes_last; /* only commands in this range need the log; 0, 0 = none */
+    struct history_log log;
     uint64_t marks_first, marks_end;
     uint64_t marks_due; /* a record that ends before this offset changes no mark */
     struct history_mark marks[HISTORY_MARKS];
@@ -55,7 +55,7 @@ static size_t history_head_bytes(const struct history *history, uint32_t type)
     switch (type) {
     case RECORD_EVENT: return sizeof(struct event_record);
     case RECORD_COMMAND: return sizeof(struct command_record);
-    case RECORD_OUTCOME: return history->ring.entry != NULL ? sizeof(struct outcome_record) : SIZE_MAX;
+    case RECORD_OUTCOME: return history->log.entry != NULL ? sizeof(struct outcome_record) : SIZE_MAX;
     default: return SIZE_MAX;
     }
 }
@@ -90,9 +90,9 @@ log_position history_oldest(const struct history *history, bool commands)
 {
     log_position oldest = history_mark(history, history->marks_first).position;
     if (!commands || history->outcomes_last < oldest) return oldest;
-    log_position in_ring = history->ring.first_position(history->ring.context);
-    if (in_ring <= history->outcomes_first) return oldest;
-    return MAX(oldest, MIN(in_ring, history->outcomes_last + 1));
+    log_position in_log = history->log.first_position(history->log.context);
+    if (in_log <= history->outcomes_first) return oldest;
+    return MAX(oldest, MIN(in_log, history->outcomes_last + 1));
 }
 
 log_position history_newest(const struct history *history)
@@ -158,13 +158,14 @@ bool history_add(struct history *history, const struct mailbox_record *record)
 }
 
 /* Fill in everything of a command but its reply. X1: the machine has written index and offset, so both are checked. */
-static bool history_decode_outcome(const struct history *history, const uint8_t *bytes, struct history_item *ret)
+static bool history_decode_outcome(const struct history *history, const uint8_t *bytes, int64_t *budget,
+                                   struct history_item *ret)
 {
     struct outcome_record outcome;
     struct entry_header header;
     struct command_header command;
     memcpy(&outcome, bytes, sizeof outcome);
-    const uint8_t *entry = history->ring.entry(history->ring.context, outcome.index);
+    const uint8_t *entry = history->log.entry(history->log.context, outcome.index, budget);
     if (entry == NULL) return false;
     memcpy(&header, entry, sizeof header);
     if (outcome.head.position - header.first_position >= header.count) return false;
@@ -188,15 +189,16 @@ static bool history_decode_outcome(const struct history *history, const uint8_t 
     return true;
 }
 
-/* false = the record's command has left the ring. */
-static bool history_decode(const struct history *history, const struct history_record *record, struct history_item *ret)
+/* false = the record's command has left the log. */
+static bool history_decode(const struct history *history, const struct history_record *record, int64_t *budget,
+                           struct history_item *ret)
 {
     size_t head_bytes = history_head_bytes(history, record->type), name_bytes = record->head.name_bytes;
     const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
     ret->record.head = record->head;
     if (record->type == RECORD_OUTCOME) {
         ret->content = (struct lockstep_payload){bytes + head_bytes, record->count - head_bytes};
-        return history_decode_outcome(history, bytes, ret);
+        return history_decode_outcome(history, bytes, budget, ret);
     }
     if (record->type == RECORD_COMMAND) memcpy(&ret->record, bytes, sizeof ret->record);
     ret->name = (struct lockstep_payload){name, name_bytes};
@@ -207,19 +209,19 @@ static bool history_decode(const struct history *history, const struct history_r
     return true;
 }
 
-bool history_last_added(const struct history *history, struct history_item *ret)
+bool history_last_added(const struct history *history, int64_t *budget, struct history_item *ret)
 {
-    return history_decode(history, history->last_added, ret);
+    return history_decode(history, history->last_added, budget, ret);
 }
 
 /* Returns 1 and *ret if the cursor wants this record; 0 if not; EGONE. */
 static int history_select(const struct history *history, const struct history_cursor *cursor,
-                          const struct history_record *record, struct history_item *ret)
+                          const struct history_record *record, int64_t *budget, struct history_item *ret)
 {
     const struct event_record *head = &record->head;
     if (cursor->commands != (record->type != RECORD_EVENT)) return 0;
     if (head->position < cursor->position || head->number < cursor->number) return 0;
-    if (!history_decode(history, record, ret)) return LOCKSTEP_EGONE;
+    if (!history_decode(history, record, budget, ret)) return LOCKSTEP_EGONE;
     if (cursor->exact ? ret->name.count != cursor->prefix.count : ret->name.count < cursor->prefix.count) return 0;
     return cursor->prefix.count == 0 || memcmp(ret->name.bytes, cursor->prefix.bytes, cursor->prefix.count) == 0;
 }
@@ -242,7 +244,7 @@ int history_next(const struct history *history, struct history_cursor *cursor, l
             cursor->number = 0;
         }
         if (position > last || *budget <= 0) return 0;
-        int rc = history_select(history, cursor, record, ret);
+        int rc = history_select(history, cursor, record, budget, ret);
         if (rc < 0) return rc;
         cursor->offset += history_record_bytes(record->count);
         *budget -= HISTORY_LOOK_BYTES + (int64_t)cursor->prefix.count;
@@ -287,12 +289,12 @@ bool history_grow(struct history *history, uint64_t capacity)
     return true;
 }
 
-struct history *history_open(uint64_t capacity, const struct history_ring *ring)
+struct history *history_open(uint64_t capacity, const struct history_log *log)
 {
     struct history *history = malloc(sizeof *history);
     if (history == NULL) return NULL;
     *history = (struct history){.bytes = history_memory_map(capacity), .capacity = capacity, .edition = 1};
-    if (ring != NULL) history->ring = *ring;
+    if (log != NULL) history->log = *log;
     if (history->bytes != NULL) return history;
     free(history);
     return NULL;

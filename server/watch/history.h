@@ -20,7 +20,7 @@ static inline bool event_place_is_before(struct event_place a, struct event_plac
     return a.position != b.position ? a.position < b.position : a.number < b.number;
 }
 
-/* An event or a command. The pointers are valid until the history or the ring changes. */
+/* An event or a command. The pointers are valid until the history changes, and at most for this loop iteration. */
 struct history_item {
     struct command_record record;          /* an event has only `head` */
     struct lockstep_payload name, content; /* of a command: the payload and the reply */
@@ -37,17 +37,18 @@ struct history_cursor {
     uint64_t edition, offset; /* where the search goes on */
 };
 
-/* W9: the node's newest entries, from which the history takes the bytes of commands. */
-struct history_ring {
-    const uint8_t *(*entry)(const void *context, raft_index index); /* a checked entry; NULL = it is not in the ring */
-    log_position (*first_position)(const void *context);            /* of the oldest entry, or else of the next */
+/* W9: the log, from which the history takes the bytes of commands. */
+struct history_log {
+    /* A checked entry; NULL = it is not in the log. Takes the cost of a read from a budget, as of history_next(). */
+    const uint8_t *(*entry)(const void *context, raft_index index, int64_t *budget);
+    log_position (*first_position)(const void *context); /* of the oldest entry, or else of the next */
     const void *context;
 };
 
 /* capacity  a power of two, at least 64 KiB. The memory is touched as it fills.
- * ring      is copied; NULL = every RECORD_OUTCOME is malformed
+ * log       is copied; NULL = every RECORD_OUTCOME is malformed
  * Returns NULL if memory has run out. */
-struct history *history_open(uint64_t capacity, const struct history_ring *ring);
+struct history *history_open(uint64_t capacity, const struct history_log *log);
 void history_close(struct history *history); /* takes NULL */
 /* Raise the capacity to this power of two. The records and the cursors stay. false = out of memory; nothing has changed. */
 bool history_grow(struct history *history, uint64_t capacity);
@@ -57,8 +58,8 @@ bool history_grow(struct history *history, uint64_t capacity);
 void history_rewind(struct history *history, log_position position);
 /* Copy a record. false = the record is malformed or out of order (X1), and was not added. */
 bool history_add(struct history *history, const struct mailbox_record *record);
-/* The record that history_add() has just added. false = it is a command that has left the ring; only ret->record.head is set. */
-bool history_last_added(const struct history *history, struct history_item *ret);
+/* The record that history_add() has just added. false = it is a command that has left the log; only ret->record.head is set. */
+bool history_last_added(const struct history *history, int64_t *budget, struct history_item *ret);
 
 /* The first position from which no event is lost; or no command, if `commands` is set. */
 log_position history_oldest(const struct history *history, bool commands);

@@ -517,12 +517,12 @@ void topics_wake(struct topics *topics, struct subscriber *subscriber)
 
 /* --- writing --- */
 
-bool topics_want_commands(const struct topics *topics)
+static bool topics_want_commands(const struct topics *topics)
 {
     return topics->prefixes[true] != NULL || topics->whole_names[true] != NULL;
 }
 
-/* W9: a command has left the ring before its outcome came. Any topic of commands may have wanted that command. */
+/* W9: a command has left the log before its outcome came. Any topic of commands may have wanted that command. */
 static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
 {
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
@@ -536,7 +536,10 @@ static void topics_lose_command(struct topics *topics, struct event_place place,
 __attribute__((noinline)) static void topics_distribute(struct topics *topics, bool is_command, size_t *spent_bytes)
 {
     struct history_item item;
-    if (!history_last_added(topics->history, &item)) {
+    int64_t budget = 0;
+    const bool is_known = history_last_added(topics->history, &budget, &item);
+    *spent_bytes += (size_t)-budget;
+    if (!is_known) {
         topics_lose_command(topics, item_place(&item), spent_bytes);
         return;
     }
@@ -582,7 +585,7 @@ const struct history *topics_history(const struct topics *topics)
     return topics->history;
 }
 
-struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ring)
+struct topics *topics_open(uint64_t history_bytes, const struct history_log *log)
 {
     struct topics *topics = calloc(1, sizeof *topics);
     if (topics == NULL) return NULL;
@@ -591,7 +594,7 @@ struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ri
     TAILQ_INIT(&topics->ready);
     TAILQ_INIT(&topics->queued);
     TAILQ_INIT(&topics->searched);
-    topics->history = history_open(MIN(history_bytes, TOPICS_UNWATCHED_BYTES), ring);
+    topics->history = history_open(MIN(history_bytes, TOPICS_UNWATCHED_BYTES), log);
     topics->history_bytes = history_bytes;
     topics->names = name_log_open(history_bytes / 4);
     if (topics->history != NULL && topics->names != NULL) return topics;

@@ -43,13 +43,11 @@ struct subscriber {
 };
 
 /* As history_open(). The log of names takes a quarter of history_bytes more. */
-struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ring);
+struct topics *topics_open(uint64_t history_bytes, const struct history_log *log);
 void topics_close(struct topics *topics); /* takes NULL; the subscribers become invalid */
 /* W10: give the history its full size, and begin the log of names. The first subscriber does so, too. false = out of memory. */
 bool topics_expect_subscribers(struct topics *topics);
 const struct history *topics_history(const struct topics *topics);
-/* Whether there is a topic of commands. It outlives its last subscriber by TOPIC_KEEP_SECONDS or more. */
-bool topics_want_commands(const struct topics *topics);
 
 /* As history_rewind() and history_add(). A matching record is copied with malloc(); if that fails, the subscribers
  * read the history. *spent_bytes rises with each matching topic, as if that topic were a small record. */

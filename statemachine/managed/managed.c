@@ -178,12 +178,12 @@ static struct lockstep_hash managed_hash(void *machine)
 {
     const struct managed *managed = machine;
     const struct {
-        uint64_t quota_bytes, map, rows;
+        uint64_t quota_bytes, rows;
         struct background_state counts;
-    } parts = {managed->quota_bytes, tree_totals(managed->call.tree)->hash, tree_totals(managed->call.rows)->hash,
-               managed->counts};
-    const XXH128_hash_t hash = XXH3_128bits(&parts, sizeof parts);
-    return (struct lockstep_hash){hash.low64, hash.high64};
+    } rest = {managed->quota_bytes, tree_totals(managed->call.rows)->hash, managed->counts};
+    const uint64_t pairs = tree_totals(managed->call.tree)->hash;
+    const XXH128_hash_t hash = XXH3_128bits(&rest, sizeof rest);
+    return (struct lockstep_hash){pairs + hash.low64, pairs + hash.high64};
 }
 
 static void managed_close(void *machine)

@@ -35,7 +35,6 @@ void channel_prepare(void *memory, const struct runner_setup *setup)
 {
     *(struct channel_board *)memory = (struct channel_board){.setup = *setup,
                                                              .answer_from = UINT64_MAX,
-                                                             .outcomes_from = UINT64_MAX,
                                                              .session_due_ns = UINT64_MAX,
                                                              .tick_due_ns = UINT64_MAX,
                                                              .call = CALL_LOAD};
@@ -105,7 +104,7 @@ void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
     atomic_store_explicit(&board->published, number, memory_order_release);
 }
 
-static struct runner_hashes hash_board_read(const struct hash_board *board)
+static inline struct runner_hashes hash_board_read(const struct hash_board *board)
 {
     struct runner_hashes hashes;
     for (unsigned reads = 0; reads < HASH_READS_MAX; reads++) {

@@ -126,8 +126,6 @@ struct channel_board {
     /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the word,
      * and the node resets it to 0. */
     _Atomic raft_index paused_index;
-    /* W9: the commands of earlier entries go into `events` with their bytes, and later commands only as outcomes. */
-    _Atomic raft_index outcomes_from;
     _Atomic raft_index copied_index;   /* J9: the mapped entries up to this index are in the inbox now */
     _Atomic uint32_t watched;          /* wake the node for new events */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
@@ -175,7 +173,7 @@ enum record_type {
     RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (SV9) */
     RECORD_LINE,
     RECORD_EVENT,   /* struct event_record, the name, then the content */
-    RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply */
+    RECORD_COMMAND, /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
     /* SV21: a chunk of the large step. The first takes its query out of the order, so that RECORD_QUERIED means the next query */
     RECORD_LARGE_CHUNK,
@@ -225,7 +223,7 @@ struct command_record {
     int32_t code;
 };
 
-/* W9: the short form of a command_record. The node takes the rest from its ring. */
+/* W9: the short form of a command_record. The node takes the rest from its log. */
 struct outcome_record {
     struct event_record head; /* without a name */
     raft_index index;
@@ -272,7 +270,8 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 /* Copy a checked entry into the inbox, and mark those of its commands that are among `skips`. false = no space. */
 bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count);
-/* J9: the same, but the runner reads the entry at this offset of data.mdb, unless a command has to be marked.
+/* J9: the same, but the runner reads the entry at this offset of data.mdb, unless a command has to be marked
+ * or the offset is UINT64_MAX.
  * ret_space  where the node must put a copy before it raises copied_index; NULL = the entry was copied already */
 bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uint64_t offset,
                               const struct skipped_command *skips, size_t skip_count, uint8_t **ret_space);

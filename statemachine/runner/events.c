@@ -63,11 +63,10 @@ void runner_events_add(struct lockstep_replies *replies, const void *name, size_
 void runner_events_add_command(struct runner *runner, const struct reply *answer)
 {
     const struct lockstep_command *command = &runner->run.command;
-    bool is_marked = command->kind == COMMAND_SKIPPED; /* the mark has replaced the kind */
     bool is_repeated = answer->error == 0 && answer->position != command->position;
     int error = is_repeated ? LOCKSTEP_EREPLIED : answer->error;
     const struct lockstep_payload reply = {answer->body, is_repeated ? 0 : answer->body_bytes};
-    if (!is_marked && command->index >= runner->board->outcomes_from) { /* W9: the node's ring has the rest */
+    if (command->kind != COMMAND_SKIPPED) { /* W9: the node's log has the rest */
         const struct outcome_record outcome = {
             .head.position = command->position,
             .index = command->index,
@@ -84,7 +83,7 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .time_ns = command->time_ns,
         .session = command->session,
         .seq = command->seq,
-        .kind = (uint8_t)(is_marked ? COMMAND_MACHINE : command->kind),
+        .kind = COMMAND_MACHINE, /* the mark has replaced the kind */
         .client_bytes = (uint8_t)(command->client[0] != 0 ? strlen(command->client) : 0),
         .error = (int16_t)error,
         .code = error != 0 ? 0 : answer->code,

@@ -24,7 +24,8 @@ raft_index storage_stored(const struct storage *storage);
 /* ENOMEM, EFULL (too many readers). Allocates. */
 int storage_reader_open(struct storage *storage, struct storage_reader **ret);
 void storage_reader_close(struct storage_reader *reader); /* takes NULL; before storage_close */
-/* Read and check an entry in LMDB's map. *ret_entry is not aligned, and is valid until the next call on this reader.
+/* Read and check an entry in LMDB's map. *ret_entry is not aligned, and is valid until the next call on this reader,
+ * unless that call reads an entry that was stored before the first storage_read() since storage_read_end().
  * ENOTFOUND: not stored yet; EGONE: compacted; ECORRUPT: corrupt or missing; EIO. After the last two errors, the
  * storage's status names the entry (J7). */
 int storage_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_entry,

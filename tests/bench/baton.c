@@ -33,6 +33,8 @@
         real != NULL ? real : (real = (__typeof__(name) *)dlsym(RTLD_NEXT, #name));                                    \
     })
 
+#define MARK "ZZZZZZZZ"
+
 enum { PLACES_MAX = 256, SECOND_NS = 1000000000 };
 /* The clock advances with each look at it, with each turn in which a thread works, and with each circle without work. */
 enum { LOOK_NS = 100, TURN_NS = 10000, IDLE_CIRCLE_NS = 1000000 };
@@ -42,6 +44,7 @@ struct circle {
     uint32_t place_count;
     uint32_t phase; /* callgrind writes a file at the end of each phase but the first */
     uint64_t now_ns;
+    uint64_t marked_bytes[4]; /* by BATON_COUNTER: the bytes of those copies that contain MARK */
     _Atomic uint32_t holder;
     uint32_t idle_turns;
     _Atomic uint32_t turns[PLACES_MAX]; /* how often each place has got the baton; a futex */
@@ -50,7 +53,7 @@ struct circle {
 static struct circle *circle;
 static _Thread_local uint32_t place;
 static uint32_t phase;
-static uint64_t copied_bytes;
+static uint64_t copied_bytes, *marked_bytes;
 
 /* --- the circle --- */
 
@@ -97,6 +100,7 @@ __attribute__((constructor)) static void baton_join(void)
     if (circle == MAP_FAILED) abort();
     (void)close(fd);
     place = (uint32_t)atoi(getenv("BATON_PLACE"));
+    if (getenv("BATON_COUNTER") != NULL) marked_bytes = &circle->marked_bytes[atoi(getenv("BATON_COUNTER"))];
     baton_take();
 }
 
@@ -196,10 +200,16 @@ int fcntl(int fd, int command, ...)
     return (int)REAL(syscall)(SYS_fcntl, fd, command, command == F_SETFL ? word & ~O_DIRECT : word);
 }
 
+static void *baton_copy_marked(void *to, const void *from, size_t bytes)
+{
+    if (memmem(from, bytes, MARK, strlen(MARK)) != NULL) *marked_bytes += bytes;
+    return REAL(memmove)(to, from, bytes);
+}
+
 void *memcpy(void *to, const void *from, size_t bytes)
 {
     copied_bytes += bytes;
-    return REAL(memmove)(to, from, bytes);
+    return (marked_bytes != NULL ? baton_copy_marked : REAL(memmove))(to, from, bytes);
 }
 
 void *memmove(void *to, const void *from, size_t bytes) __attribute__((alias("memcpy")));
@@ -207,5 +217,5 @@ void *memmove(void *to, const void *from, size_t bytes) __attribute__((alias("me
 void *mempcpy(void *to, const void *from, size_t bytes)
 {
     copied_bytes += bytes;
-    return (char *)REAL(memmove)(to, from, bytes) + bytes;
+    return (char *)(marked_bytes != NULL ? baton_copy_marked : REAL(memmove))(to, from, bytes) + bytes;
 }

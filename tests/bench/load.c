@@ -30,6 +30,7 @@
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
 enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };
 enum { WATCH_CREATED = 3, WATCH_CANCELED = 4, WATCH_EVENTS = 11, RANGE_KVS = 2, KV_CODE = 2, KV_APPLIED = 1 };
+enum { KV_EVENTS = 1 };
 enum mode { MODE_PUT, MODE_BATCH, MODE_GET, MODE_LIST, MODE_WATCH, MODES };
 
 static const struct {
@@ -45,6 +46,7 @@ static const struct {
 static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
+static uint64_t watchers, event_count;
 
 static const struct {
     const char *name;
@@ -56,6 +58,7 @@ static const struct {
     {"width", &width},
     {"batch", &batch}, /* puts in a request of the mode `batch` */
     {"connections", &connections_per_port},
+    {"watchers", &watchers}, /* kv only: so many streams get all events, and the run ends with the last event */
     {"requests", &requests_max},
     {"ms", &duration_ms},
     /* Requests a second: an open loop. A latency begins when its request was due, so a stall counts for every request
@@ -281,9 +284,19 @@ static void etcd_message_came(bool is_watch, const uint8_t *bytes, size_t count)
     if (mode == MODE_GET || mode == MODE_LIST) need(kvs == (mode == MODE_LIST ? key_count : 1), "keys are missing");
 }
 
+static void kv_events_came(const uint8_t *bytes, size_t count)
+{
+    struct lockstep_wire wire = lockstep_wire_of(bytes, count);
+    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;)
+        event_count += field.number == KV_EVENTS;
+    prepared++;
+}
+
 static void message_came(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t count)
 {
-    if (is_kv)
+    if (is_kv && (struct connection *)owner >= connections + calling_count)
+        kv_events_came(bytes, count);
+    else if (is_kv)
         kv_message_came(owner, bytes, count);
     else if (!is_meters)
         etcd_message_came(grpc_client_user(call) == NULL, bytes, count);
@@ -377,15 +390,19 @@ static void connection_open(struct connection *connection, struct pool *pool, ui
     while (!grpc_client_greeted(connection->codec)) connections_step();
 }
 
-static void session_open(struct connection *connection)
+static void empty_call_start(struct connection *connection, const char *path)
 {
-    struct grpc_client_call *call = call_start(connection, "/lockstep.v1.Lockstep/OpenSession", NULL);
+    struct grpc_client_call *call = call_start(connection, path, NULL);
     need_success(grpc_client_message(call, (const uint8_t *)"", 0));
     grpc_client_half_close(call);
 }
 
 static void watch_open(struct connection *connection)
 {
+    if (is_kv) {
+        empty_call_start(connection, "/lockstep.v1.Lockstep/Watch");
+        return;
+    }
     uint8_t request[2 * PREFIX_BYTES_MAX];
     uint8_t *end = lockstep_wire_put_head(request, 1, lockstep_wire_bytes_bytes(key_bytes));
     end = key_put(lockstep_wire_put_head(end, 1, key_bytes));
@@ -397,7 +414,7 @@ static void connections_open(char *port_list)
 {
     static struct pool pool;
     uint16_t ports[PORTS_MAX];
-    uint64_t port_count = 0, watch_count = mode == MODE_WATCH ? width : 0;
+    uint64_t port_count = 0, watch_count = mode == MODE_WATCH ? width : watchers;
     for (char *port; port_count < PORTS_MAX && (port = strsep(&port_list, ",")) != NULL;)
         ports[port_count++] = (uint16_t)atoi(port);
     connection_count = calling_count = port_count * connections_per_port;
@@ -409,7 +426,7 @@ static void connections_open(char *port_list)
     uint64_t session_count = is_kv && mode != MODE_GET && victim == 0 ? calling_count : 0;
     for (uint64_t i = 0; i < connection_count; i++) {
         connection_open(&connections[i], &pool, ports[i % port_count]);
-        if (i < session_count) session_open(&connections[i]);
+        if (i < session_count) empty_call_start(&connections[i], "/lockstep.v1.Lockstep/OpenSession");
     }
     for (uint64_t i = 0; i < watch_count; i++)
         watch_open(&connections[calling_count + i % (connection_count - calling_count)]);
@@ -468,6 +485,7 @@ int main(int argc, char **argv)
     if (victim != 0) need(kill((pid_t)victim, (int)victim_signal) == 0, "the victim cannot be signalled");
     for (flights_start(); victim != 0 ? finished == 0 : finished < started || has_more(); flights_start())
         connections_step();
+    while (event_count < watchers * finished * batch) connections_step();
     printf("{\"count\": %" PRIu64 ", \"ns\": %" PRIu64 ", \"p50_ns\": %" PRIu64 ", \"p99_ns\": %" PRIu64
            ", \"max_ns\": %" PRIu64 "}\n",
            finished * batch, now_ns() - began_ns, histogram_quantile(&latency, 1, 2),

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 benchmarks = [lockstep_exe, lockstep_faults, transcode_module, machine_kv, machine_etcd_api, in_flight, dump_log]
 foreach name, dependencies : {
+    'delay': [dep_base, dep_threads],
     'grpc_codec': dep_proto,
     'load': [dep_base, dep_proto],
     'log': [dep_storage, dep_entries, dep_workers],

@@ -46,6 +46,14 @@ class Servers(contextlib.ExitStack):
         statuses = (client.call("Maintenance/Status") for client in self.clients)
         return next((endpoint for endpoint, status in zip(self.members, statuses) if status.leader == status.header.member_id), None)
 
+    def delay(self, ports, ms):
+        """Return the host through which these ports are reached with this delay each way (delay.c)."""
+        command = process.dies_with_us([settings.BUILD / "tests/bench/bench_delay", 1000 * ms, *ports])
+        relay = self.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+        self.callback(relay.kill)
+        assert relay.stdout.readline()
+        return "127.0.0.2"
+
     def cpu_ns(self):
         """By member. The clock's number is that of clock_getcpuclockid(3), which Python lacks."""
         return {member: sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in pids) for member, pids in self.members.items()}
@@ -66,13 +74,18 @@ class Servers(contextlib.ExitStack):
 
 
 class Lockstep(Servers):
-    def start(self, machine="kv", nodes=3, program=settings.PROGRAM, environment=None, election_ms=ELECTION_MS, raft=(), **sections):
+    def start(self, machine="kv", nodes=3, program=settings.PROGRAM, delay_ms=None, election_ms=ELECTION_MS, raft=(), **sections):
         self.api = "kv" if machine == "kv" else "etcd"
         self.cluster = self.enter_context(contextlib.closing(Cluster(self.directory, nodes, machine)))
         self.cluster.sections = {"raft": {"election_timeout": f"{election_ms}ms", **dict(raft)}, **sections}
+        if delay_ms is not None:
+            self.cluster.sections["transport"] = {"shared_memory": "off"}
         self.cluster.write_config()
+        if delay_ms:
+            host, file = self.delay([node.peer_port for node in self.cluster.nodes], delay_ms), self.cluster.config
+            file.write_text(re.sub(r'(?m)^peer = ".*(:\d+)"', rf'peer = "{host}\1"\nlisten_\g<0>', file.read_text()))
         for node in self.cluster.nodes:
-            node.program, node.environment = program, environment
+            node.program = program
         self.cluster.start().ready()
         self.members = self.cluster.members()
 
@@ -96,8 +109,9 @@ class Lockstep(Servers):
 
 
 class Etcd(Servers):
-    def start(self, version, flags=()):
-        cluster = self.enter_context(contextlib.closing(etcd.Etcd(self.directory, version, members=3, flags=flags)))
+    def start(self, version, flags=(), delay_ms=None):
+        relay = (lambda ports: self.delay(ports, delay_ms)) if delay_ms else None
+        cluster = self.enter_context(contextlib.closing(etcd.Etcd(self.directory, version, members=3, flags=flags, relay=relay)))
         self.members = cluster.members()
 
     def corrupt(self, endpoint, old, new):

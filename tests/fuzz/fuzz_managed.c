@@ -99,8 +99,7 @@ static void model_count(size_t i, uint64_t sign)
     tree_totals_add(&one, (const struct pair *)(void *)pair);
     model.totals.count += sign;
     model.totals.bytes += sign * one.bytes;
-    model.totals.hash.low += sign * one.hash.low;
-    model.totals.hash.high += sign * one.hash.high;
+    model.totals.hash += sign * one.hash;
 }
 
 static uint64_t model_usage(const struct model *of)
@@ -111,12 +110,12 @@ static uint64_t model_usage(const struct model *of)
 /* The bytes are valid until the next call. */
 static struct lockstep_bytes model_snapshot(const struct model *of)
 {
-    static uint8_t bytes[216 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\2";
-    size_t count = 216;
+    static uint8_t bytes[200 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\3";
+    size_t count = 200;
     memcpy(bytes + 8, &of->quota_bytes, 8);
     memcpy(bytes + 16, &machine.time_ns, 8);
-    memcpy(bytes + 24, &of->totals, 32);
-    memcpy(bytes + 208, &(uint64_t){managed_head_checksum(bytes)}, 8);
+    memcpy(bytes + 24, &of->totals, sizeof of->totals);
+    memcpy(bytes + 192, &(uint64_t){managed_head_checksum(bytes)}, 8);
     for (size_t i = 0; i < key_count; i++)
         if (of->values[i] != 0) count += pair_write(bytes + count, i, of->values[i]);
     return (struct lockstep_bytes){bytes, count};
@@ -176,7 +175,7 @@ static void check_frozen(void)
 static struct lockstep_hash hash_of_quota(void)
 {
     struct lockstep_hash hash = direct_hash(&machine);
-    return (struct lockstep_hash){hash.low - model.totals.hash.low, hash.high - model.totals.hash.high};
+    return (struct lockstep_hash){hash.low - model.totals.hash, hash.high - model.totals.hash};
 }
 
 static void check_machine(void)

@@ -13,13 +13,13 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { HEAD_BYTES = 216, MAP_TOTALS_AT = 24, CHECKSUM_AT = 208 };
+enum { HEAD_BYTES = 200, MAP_TOTALS_AT = 24, CHECKSUM_AT = 192 };
 enum fault { FAULT_NONE, FAULT_BYTE, FAULT_SHORTER, FAULT_LONGER, FAULT_MEMORY, FAULTS = 8 };
 
 /* Returns whether the pairs obey the rules. */
 static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
 {
-    static const uint8_t head[HEAD_BYTES] = "LSMS\2";
+    static const uint8_t head[HEAD_BYTES] = "LSMS\3";
     struct tree_totals totals = {0};
     struct lockstep_bytes last = {0};
     bool is_sound = true;

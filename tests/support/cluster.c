@@ -528,6 +528,11 @@ uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uin
     return sim_disk_bytes(cluster->members[i].host.disk, path, ret_bytes);
 }
 
+uint32_t cluster_log_readers(const struct cluster *cluster, unsigned i)
+{
+    return sim_kv_active_readers(cluster->members[i].host.kv);
+}
+
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count)
 {
     sim_kv_readers_left(cluster->members[i].host.kv, count);

@@ -136,6 +136,8 @@ void cluster_corrupt(struct cluster *cluster, unsigned i, raft_index index);
 uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uint64_t *ret_bytes);
 /* Let node i open `count` more readers of its log. Further readers find no memory. */
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count);
+/* How many read transactions keep pages of node i's log from being reused. */
+uint32_t cluster_log_readers(const struct cluster *cluster, unsigned i);
 /* From now on the clock of node i gains `ppm` millionths of the time that passes; negative = loses. */
 void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm);
 /* From now on, stop node i for `ns` in each iteration, right after its first look at the clock. The iteration may then

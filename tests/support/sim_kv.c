@@ -55,7 +55,7 @@ struct sim_kv {
     bool writing;
     uint64_t capacity;
     bool exists; /* something was committed once */
-    uint32_t readers_left;
+    uint32_t readers_left, active_readers;
 };
 
 static void value_release(struct value *value)
@@ -177,6 +177,7 @@ static int begin(struct kv_map *map, bool write, struct kv_txn **ret)
     } else {
         txn->version = sim->committed;
         txn->version->references++;
+        sim->active_readers++;
     }
     *ret = txn;
     return 0;
@@ -197,6 +198,7 @@ static int kv_begin_read(struct kv_map *map, struct kv_txn **ret)
 static void kv_reset(struct kv_txn *txn)
 {
     lk_assert(!txn->write);
+    txn->map->sim->active_readers -= txn->version != NULL;
     version_release(txn->version);
     txn->version = NULL;
 }
@@ -205,6 +207,7 @@ static int kv_renew(struct kv_txn *txn)
 {
     lk_assert(!txn->write && txn->version == NULL);
     if (!sim_disk_powered(txn->map->sim->disk)) return LOCKSTEP_EIO;
+    txn->map->sim->active_readers++;
     txn->version = txn->map->sim->committed;
     txn->version->references++;
     return 0;
@@ -293,8 +296,8 @@ static void kv_abort(struct kv_txn *txn)
     if (txn->write && txn->version != NULL) {
         values_release(&txn->added);
         version_free(txn->version);
-    } else {
-        version_release(txn->version);
+    } else if (!txn->write) {
+        kv_reset(txn);
     }
     free(txn->added.list);
     free(txn->removed.list);
@@ -420,6 +423,11 @@ void sim_kv_capacity(struct sim_kv *sim, uint64_t bytes)
 uint64_t sim_kv_bytes(const struct sim_kv *sim)
 {
     return version_bytes(sim->committed);
+}
+
+uint32_t sim_kv_active_readers(const struct sim_kv *sim)
+{
+    return sim->active_readers;
 }
 
 void sim_kv_readers_left(struct sim_kv *sim, uint32_t count)

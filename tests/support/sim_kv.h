@@ -20,6 +20,7 @@ uint64_t sim_kv_bytes(const struct sim_kv *sim); /* of values, now */
 
 /* Let `count` more readers open. Further readers fail with ENOMEM. */
 void sim_kv_readers_left(struct sim_kv *sim, uint32_t count);
+uint32_t sim_kv_active_readers(const struct sim_kv *sim); /* read transactions that are neither reset nor ended */
 
 /* A value's bytes, for tests that corrupt them; NULL = none. */
 uint8_t *sim_kv_value(struct sim_kv *sim, uint32_t table, uint64_t key, size_t *ret_bytes);

@@ -155,7 +155,7 @@ system_variables = {
   'MALLOC_PERTURB_': '0',
 }
 system_depends = [system_stubs, in_flight, dump_log, bad_disk, wrong_clock, recorder, cut, lockstep_exe, lockstep_demo, lockstep_faults,
-  transcode_module, machine_counter, machine_etcd_api, machine_kv, service_machines, threads_alone ? [] : lockstep_sim]
+  lib_client_shared, transcode_module, machine_counter, machine_etcd_api, machine_kv, service_machines, threads_alone ? [] : lockstep_sim]
 foreach name : sanitized_tests.get(get_option('b_sanitize'), system_tests.keys())
   arguments = []
   foreach word : system_tests[name]

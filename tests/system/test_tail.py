@@ -13,6 +13,7 @@ import signal
 import socket
 import struct
 import subprocess
+import sys
 import time
 import urllib.request
 
@@ -88,6 +89,21 @@ class TailCase(Case):
 
 
 class Following(TailCase):
+    def test_the_example_in_python_follows_from_a_position_and_names_an_error(self):
+        cluster = self.make(nodes=1)
+        node, output = cluster.leader(), cluster.directory / "followed"
+        example = [sys.executable, settings.SOURCE / "examples/tail/follow.py", node.client_endpoint]
+        environment = {"LD_LIBRARY_PATH": str(settings.BUILD / "clients/c")}
+        node.write(b"put a 1")
+        second = node.write(b"put b 2").position
+        self.addCleanup(process.end, process.start([*example, f"{node.status_now().cluster_id:x}", second], output, environment))
+        until(output.read_text, settings.timeout(30), "a line")
+        node.write(b"put c 3")
+        until(lambda: output.read_text() == f"{second} put b 2\n{second + 1} put c 3\n", settings.timeout(30), output.read_text)
+        code, _, errors = process.run([*example, "abc", 2], settings.timeout(30), environment)
+        self.assertEqual(code, 1)
+        self.assertRegex(errors, "^follow.py: .*cluster")
+
     def test_every_acknowledged_command_is_seen_once_and_in_order_while_leaders_are_killed(self):
         cluster = self.make()
         cluster.leader()

@@ -307,7 +307,12 @@ struct node_machine {
 };
 
 /* The child's status as of this iteration, and as of this moment. Both are zero unless the child runs. */
-const struct runner_status *node_machine_status(const struct apply *apply);
+static inline const struct runner_status *node_machine_status(const struct apply *apply)
+{
+    static const struct runner_status none = {.session_due_ns = UINT64_MAX, .tick_due_ns = UINT64_MAX};
+    return child_runs(apply->machine->child) ? &apply->machine->child->status : &none;
+}
+
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
 /* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
 bool node_machine_lacks_memory(const struct apply *apply);

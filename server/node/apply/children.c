@@ -20,7 +20,6 @@
 #include "server/node/apply/apply.h"
 
 enum {
-    CHILDREN_MAX = 8, /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */
     ITERATION_BYTES_MAX =
         1 << 20, /* copied for a child in one iteration, and in one job; a single entry is always allowed */
     ITERATION_LINES_MAX = 64,
@@ -40,7 +39,7 @@ enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_ENTRIES };
 struct child_private {
     struct child child; /* must be first: owners get a pointer to this member */
     enum child_step step;
-    bool closed;
+    bool closed, maps_log;
     uint64_t opened_ns;
     raft_index change_index;       /* the newest machine change that this child respects */
     struct machine_version writer; /* the version that wrote the snapshot */
@@ -49,7 +48,7 @@ struct child_private {
     uint64_t woken_ns;       /* when the child was last woken for new entries */
     bool wake_due;           /* the inbox has got entries since */
     bool has_written;        /* the child has written a whole snapshot */
-    uint64_t copy_due_ns;    /* J9: when the range will be copied */
+    uint64_t range_ns;       /* J9: for how long the reader has held its range */
     raft_index copied_index; /* as on the board */
 
     /* The snapshot that this child is writing. */
@@ -74,12 +73,13 @@ struct child_private {
 };
 
 struct node_children {
-    struct child_private *of[CHILDREN_MAX];
-    _Atomic int jobs[CHILDREN_MAX]; /* enum child_job; the loop begins a job, NODE_MACHINE ends it */
+    struct child_private *of[NODE_CHILDREN_MAX];
+    _Atomic int jobs[NODE_CHILDREN_MAX]; /* enum child_job; the loop begins a job, NODE_MACHINE ends it */
     /* X8: the faults of one version in calls that the node can do without. */
     struct version_id faulty;
     unsigned hash_faults, snapshot_faults, report_faults;
     bool snapshot_lacked_memory; /* X3: and no snapshot was written since */
+    bool range_was_kept;         /* J9: so no later child maps the log */
 };
 
 static struct child_private *child_private(struct child *child)
@@ -117,31 +117,34 @@ static int job_state(struct child_private *c)
     return 0;
 }
 
-static int job_entries(struct apply *apply, struct child_private *c)
+static int job_entries(struct child_private *c)
 {
-    int rc = c->reader == NULL ? storage_reader_open(apply->storage, &c->reader) : 0;
-    if (rc == 0) rc = storage_read_range(c->reader, c->given + 1, c->child.granted, ENTRY_BYTES_MAX, &c->range);
+    int rc = storage_read_range(c->reader, c->given + 1, c->child.granted, ENTRY_BYTES_MAX, &c->range);
     if (rc != 0) return rc;
     uint32_t count = 0;
     for (; count < c->range.count; count++) {
         const uint8_t *entry = c->range.entries[count].iov_base;
-        if (!channel_put_mapped_entry(&c->child.channel, entry, storage_entry_offset(c->reader, entry), c->skips,
-                                      c->skip_count, &c->spaces[count]))
+        const uint64_t offset = c->maps_log ? storage_entry_offset(c->reader, entry) : UINT64_MAX;
+        if (!channel_put_mapped_entry(&c->child.channel, entry, offset, c->skips, c->skip_count, &c->spaces[count]))
             break;
     }
     c->range.count = count;
-    c->mapped_index = c->given += count;
+    c->given += count;
+    if (c->maps_log)
+        c->mapped_index = c->given;
+    else
+        storage_read_end(c->reader);
     return 0;
 }
 
 void node_children_work(struct apply *apply)
 {
-    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         /* acquire and release: pair with those in node_children_step() */
         int job = atomic_load_explicit(&apply->children->jobs[i], memory_order_acquire);
         if (job == JOB_NONE) continue;
         struct child_private *c = apply->children->of[i];
-        c->error = job == JOB_HEAD ? job_head(apply, c) : job == JOB_STATE ? job_state(c) : job_entries(apply, c);
+        c->error = job == JOB_HEAD ? job_head(apply, c) : job == JOB_STATE ? job_state(c) : job_entries(c);
         c->job_ran = true;
         atomic_store_explicit(&apply->children->jobs[i], JOB_NONE, memory_order_release);
         node_wake(apply, NODE_LOOP);
@@ -289,7 +292,6 @@ static void child_look(const struct apply *apply, struct child_private *c)
     if (c->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
     bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
                      board->answers.wanted == 0 && paused_index == 0;
-    has_input |= board->unmapped_index < c->copied_index;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + apply->passed_ns : 0;
@@ -418,7 +420,7 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
         begin.base.index > c->child.granted || (c->child.plan.is_dry_run && begin.purpose < STATE_FOR_DRY_RUN);
     if (c->child.channel.state.broken) return false;
     if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(apply, &begin, &c->sink)) return false;
-    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         struct child_private *successor = apply->children->of[i];
         if (successor == NULL || successor->child.plan.parent != &c->child || successor->step != STEP_STATE ||
             successor_purpose(successor) != begin.purpose)
@@ -536,7 +538,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
-        .map_bytes = verifies ? 0 : o->map_bytes,
+        .map_bytes = child->plan.is_dry_run || apply->children->range_was_kept ? 0 : o->map_bytes,
         .is_unconfined = o->confinement == CONFINEMENT_OFF,
         .has_reserve = child->plan.follows_fault || child->plan.is_dry_run,
         .replies_bytes = o->replies_bytes,
@@ -570,6 +572,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         return;
     }
     ++*(verifies ? &apply->counters.snapshots_restored : &apply->counters.machine_starts);
+    c->maps_log = setup.map_bytes != 0;
     child->channel = channel_at(child->process->memory, &setup);
     child_answer_from(child, child->plan.answer_from);
     child_set_end(apply, child);
@@ -614,21 +617,29 @@ static raft_index child_limit(const struct apply *apply, const struct child *chi
                                                                             : node_machine_limit(apply);
 }
 
-/* J9: end the read transaction when the machine has left the range. If that takes too long, give the machine copies. */
-static void child_release_range(const struct apply *apply, struct child_private *c)
+/* J9: end the read transaction when the machine has left the range. If that takes too long, give the machine copies.
+ * A call that reports progress may keep its pointers for ever, so in the end the machine starts again without a mapping. */
+static void child_release_range(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
+    c->range_ns += apply->passed_ns;
     if (child->status.applied_index >= c->mapped_index ||
         (c->copied_index == c->mapped_index && child->channel.board->unmapped_index == c->mapped_index)) {
         storage_read_end(c->reader);
         c->mapped_index = 0;
-    } else if (apply->now_ns >= c->copy_due_ns && c->copied_index != c->mapped_index) {
+    } else if (c->range_ns >= STORAGE_RANGE_NS && c->copied_index != c->mapped_index) {
         /* The space of an applied entry may belong to a later entry by now. */
         const uint64_t left = MIN(c->mapped_index - child->status.applied_index, c->range.count);
         for (uint64_t i = c->range.count - left; i < c->range.count; i++)
             if (c->spaces[i] != NULL) memcpy(c->spaces[i], c->range.entries[i].iov_base, c->range.entries[i].iov_len);
         child->channel.board->copied_index = c->copied_index = c->mapped_index;
         child->process->wake(child->process, RUNNER_MACHINE);
+    } else if (c->range_ns >= STORAGE_RANGE_NS + 2 * (apply->options.call_timeout_ns + CHILD_BACKTRACE_NS)) {
+        node_log(
+            apply, NODE_LOG_WARN,
+            "a long call keeps the log from reusing its space, so the machine starts again with copies of the entries");
+        apply->children->range_was_kept = true;
+        child_give_up(apply, child, CAUSE_OUTDATED, 0, "");
     }
 }
 
@@ -642,7 +653,7 @@ static enum child_job child_send_entries(struct apply *apply, struct child_priva
     if (c->given >= limit || c->mapped_index != 0) return JOB_NONE;
     if (c->given + 1 < in_ring) {
         if (!child->status.started) return JOB_NONE;
-        c->copy_due_ns = apply->now_ns + STORAGE_RANGE_NS;
+        c->range_ns = 0;
         child->granted = limit < in_ring ? limit : in_ring - 1;
         return child_has_space_for_job(child) ? JOB_ENTRIES : JOB_NONE;
     }
@@ -707,7 +718,7 @@ static void child_free(struct child_private **place)
     if (c == NULL) return;
     if (c->child.process != NULL) c->child.process->close(c->child.process);
     storage_content_close(c->content);
-    storage_reader_close(c->reader);
+    storage_read_end(c->reader);
     free(c->skips);
     free(c);
     *place = NULL;
@@ -728,7 +739,7 @@ static void child_wake_for_entries(struct apply *apply, struct child_private *c)
 static uint64_t children_deadline_ns(const struct apply *apply)
 {
     uint64_t first_ns = UINT64_MAX;
-    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         const struct child_private *c = apply->children->of[i];
         if (c != NULL && c->wake_due && !c->closed && !child_has_ended(&c->child) &&
             c->woken_ns + CHILD_WAKE_NS < first_ns)
@@ -740,7 +751,7 @@ static uint64_t children_deadline_ns(const struct apply *apply)
 void node_children_step(struct apply *apply)
 {
     struct node_children *all = apply->children;
-    for (unsigned i = 0; i < CHILDREN_MAX && apply->failed == 0; i++) {
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX && apply->failed == 0; i++) {
         struct child_private *c = all->of[i];
         if (c == NULL) continue;
         bool is_idle = atomic_load_explicit(&all->jobs[i], memory_order_acquire) == JOB_NONE;
@@ -767,10 +778,11 @@ void node_children_step(struct apply *apply)
 struct child *node_child_open(struct apply *apply, const struct child_plan *plan)
 {
     unsigned i = 0;
-    while (i < CHILDREN_MAX && apply->children->of[i] != NULL) i++;
-    struct child_private *c = i < CHILDREN_MAX ? calloc(1, sizeof *c) : NULL;
+    while (i < NODE_CHILDREN_MAX && apply->children->of[i] != NULL) i++;
+    struct child_private *c = i < NODE_CHILDREN_MAX ? calloc(1, sizeof *c) : NULL;
     if (c == NULL) return NULL;
     c->child.plan = *plan;
+    c->reader = apply->child_readers[i];
     c->child.start.index = node_snapshot_index(apply) + 1; /* until the snapshot's head is read */
     c->opened_ns = apply->now_ns;
     apply->children->of[i] = c;
@@ -783,7 +795,7 @@ void node_child_close(struct apply *apply, struct child **child)
     if (*child == NULL) return;
     struct child_private *c = child_private(*child);
     stream_drop(apply, c);
-    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         struct child_private *other = apply->children->of[i];
         if (other != NULL && other->successor == c) stream_drop(apply, other);
         if (other == NULL || other->child.plan.parent != *child) continue;
@@ -833,7 +845,7 @@ static void children_status(const struct apply *apply, struct node_status *ret)
 
 static void children_close(struct apply *apply)
 {
-    for (unsigned i = 0; i < CHILDREN_MAX; i++) child_free(&apply->children->of[i]);
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) child_free(&apply->children->of[i]);
 }
 
 const struct apply_module node_children_module = {NODE_STATE(children), .close = children_close,

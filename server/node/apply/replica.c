@@ -2,12 +2,6 @@
 /* replica.c - the condition of this node's replica of the machine, for all modules that need to know it. */
 #include "server/node/apply/apply.h"
 
-const struct runner_status *node_machine_status(const struct apply *apply)
-{
-    static const struct runner_status none = {.session_due_ns = UINT64_MAX, .tick_due_ns = UINT64_MAX};
-    return child_runs(apply->machine->child) ? &apply->machine->child->status : &none;
-}
-
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret)
 {
     *ret = *node_machine_status(apply);

@@ -24,7 +24,7 @@
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
-enum { TIME_PER_BUSY_WORK = 5 }; /* N8 */
+enum { TIME_PER_BUSY_WORK = 5 };    /* N8 */
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -74,8 +74,8 @@ enum taking_step { TAKING_NONE, TAKING_WRITING, TAKING_WRITTEN };
 
 struct node_snapshots {
     struct mailbox_counters counters;
-    struct mailbox sink; /* the loop's end of taking.records */
-    _Atomic int step;    /* enum taking_step */
+    struct mailbox sink;  /* the loop's end of taking.records */
+    _Atomic int step;     /* enum taking_step */
     _Atomic bool hurries; /* N8: the thread "snapshots" does not rest */
     uint64_t began_ns, cost_ns;
     uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
@@ -449,7 +449,8 @@ void node_snapshots_step(struct apply *apply)
     space_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
-    if (apply->snapshots->step == TAKING_WRITING) apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
+    if (apply->snapshots->step == TAKING_WRITING)
+        apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 

@@ -135,6 +135,11 @@ int node_become_operational(struct membership *membership, char *why, size_t why
     rc = storage_reader_open(membership->storage, &membership->control_reader);
     if (rc == 0) rc = storage_reader_open(membership->storage, &membership->snapshot_reader);
     if (rc == 0) rc = storage_reader_open(membership->storage, &membership->machine_reader);
+    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->loop_reader);
+    for (unsigned i = 0; rc == 0 && i < RAFT_MEMBERS_MAX; i++)
+        rc = storage_reader_open(membership->storage, &membership->peer_readers[i]);
+    for (unsigned i = 0; rc == 0 && i < NODE_CHILDREN_MAX; i++)
+        rc = storage_reader_open(membership->storage, &membership->child_readers[i]);
     if (rc == 0) rc = node_configurations_recover(&membership->replication, &recovered);
     if (rc == 0) rc = node_machine_changes_recover(&membership->apply, recovered.snapshot.base.index);
     if (rc != 0)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* loads.c - reads old entries from the disk, for peers that lag behind the ring.
- * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a reader for each such peer.
+ * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a range for each such peer.
  * J9: the transport sends the entries from LMDB's map. Only a peer that is too slow gets them from a copy.
  *
  *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the previous load] -> DONE [control] -> IDLE [the core is told] */
@@ -14,11 +14,10 @@ struct node_load {
     /* enum node_load_state. The loop sets IDLE/DONE -> WANTED -> READING, control sets READING -> DONE (release). */
     _Atomic int state;
     struct raft_load wanted;
-    struct storage_reader *reader; /* this and the memory are allocated at the peer's first load */
     struct load_memory {
         struct storage_range range;
         uint8_t copy[ENTRY_BYTES_MAX];
-    } * memory;
+    } * memory;           /* allocated at the peer's first load */
     uint64_t copy_due_ns; /* 0 = the reader holds no entries */
     bool on_its_way;      /* the transport still sends from the range, until its entries_idle() returns true */
     /* The core asked for something else during this read. When the read is done, the core is told to ask again. */
@@ -69,7 +68,7 @@ static void load_release(struct replication *replication, unsigned peer)
         for (struct iovec *entry = range->entries; entry < range->entries + range->count; to += entry++->iov_len)
             entry->iov_base = memcpy(to, entry->iov_base, entry->iov_len);
     }
-    storage_read_end(load->reader);
+    storage_read_end(replication->peer_readers[peer]);
     load->copy_due_ns = 0;
 }
 
@@ -79,8 +78,7 @@ static void load_begin(struct replication *replication, unsigned peer)
     if (load->on_its_way && !replication->transport->ops->entries_idle(replication->transport, peer)) return;
     load->on_its_way = false;
     if (load->memory == NULL) load->memory = node_reserve(&replication->common, sizeof *load->memory);
-    if (load->reader == NULL) (void)storage_reader_open(replication->storage, &load->reader);
-    if (load->memory == NULL || load->reader == NULL) return; /* every iteration tries again */
+    if (load->memory == NULL) return; /* every iteration tries again */
     load->copy_due_ns = replication->now_ns + STORAGE_RANGE_NS;
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
@@ -119,7 +117,7 @@ static void loads_control_work(struct replication *replication)
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
         /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
          * corrupt entry will be removed, and the peer then needs a snapshot (J7). */
-        (void)storage_read_range(load->reader, load->wanted.first, load->wanted.last,
+        (void)storage_read_range(replication->peer_readers[peer], load->wanted.first, load->wanted.last,
                                  MIN(load->wanted.bytes_max, sizeof load->memory->copy), &load->memory->range);
         /* release: pairs with the acquire loads on the loop; the entries must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
@@ -127,10 +125,4 @@ static void loads_control_work(struct replication *replication)
     }
 }
 
-static void loads_close(struct replication *replication)
-{
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) storage_reader_close(replication->loads->of[peer].reader);
-}
-
-const struct replication_module node_loads_module = {NODE_STATE(loads), .close = loads_close,
-                                                     .control_work = loads_control_work};
+const struct replication_module node_loads_module = {NODE_STATE(loads), .control_work = loads_control_work};

@@ -7,6 +7,8 @@
 #include "server/node/common/common.h"
 #include "storage/snapshot/file.h"
 
+enum { NODE_CHILDREN_MAX = 8 }; /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */
+
 enum {
     /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in
      * the transport. */
@@ -27,6 +29,9 @@ struct replication {
     struct storage_reader *control_reader;  /* used by the control thread alone */
     struct storage_reader *snapshot_reader; /* used by the thread "snapshots" alone */
     struct storage_reader *machine_reader;  /* used by the thread NODE_MACHINE alone */
+    struct storage_reader *loop_reader;
+    struct storage_reader *peer_readers[RAFT_MEMBERS_MAX],
+        *child_readers[NODE_CHILDREN_MAX]; /* J9: each may hold a range */
     struct ring *ring;
     struct raft *raft;
     void *raft_memory;

@@ -7,12 +7,16 @@
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
  * Rules, worded in server/watch/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
- * progress; W8 prompt-at-followers; W9 commands-from-the-ring; W10 small-until-watched. */
+ * progress; W8 prompt-at-followers; W9 commands-from-the-log; W10 small-until-watched. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/requests/requests.h"
 
 enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
+enum {
+    EVENTS_READ_COST_MAX = 32 << 10
+}; /* W5: half of a watcher's turn, so that the turn still gets many commands of a large entry */
 
 #define EVENTS_ASK_NS   (500 * NODE_MS)
 #define EVENTS_RETRY_NS (20 * NODE_MS)
@@ -33,6 +37,11 @@ struct node_events {
     uint64_t watched_until_ns, retry_ns;
     raft_index commit; /* W8: the commit index in the previous iteration */
     uint64_t quiet_ns; /* W8: from this time on, a follower asks whether its newest entries are committed */
+
+    /* W9: for commands that have left the ring. */
+    const uint8_t *entry; /* was read last, and needs no second check */
+    raft_index entry_index;
+    struct entry_header first; /* of the log, when that was last asked for */
 };
 
 /* --- from the machine into the history --- */
@@ -56,28 +65,41 @@ static void events_begin(struct node_events *e, struct child *child)
     e->distrusted = false;
 }
 
-static const uint8_t *events_ring_entry(const void *context, raft_index index)
+/* W9. An entry leaves the ring only after it is stored, so one transaction serves all reads until node_events_step(). */
+static const uint8_t *events_log_entry(const void *context, raft_index index, int64_t *budget)
 {
     const struct requests *requests = context;
-    struct ring_slot slot;
-    return ring_find(requests->ring, index, &slot) == 0 ? ring_at(requests->ring, slot.pos) : NULL;
-}
-
-static log_position events_ring_first_position(const void *context)
-{
-    const struct requests *requests = context;
-    const uint8_t *entry = events_ring_entry(requests, ring_first_index(requests->ring));
+    struct node_events *e = requests->events;
     struct entry_header header;
-    if (entry == NULL) return ring_last(requests->ring).next_position;
-    memcpy(&header, entry, sizeof header);
-    return header.first_position;
+    struct ring_slot slot;
+    if (ring_find(requests->ring, index, &slot) == 0) return ring_at(requests->ring, slot.pos);
+    if (index == 0 || index >= ring_first_index(requests->ring)) return NULL;
+    if (index == e->entry_index) return e->entry;
+    if (storage_read(requests->loop_reader, index, &e->entry, &header) != 0) return NULL;
+    *budget -= MIN(header.bytes, EVENTS_READ_COST_MAX);
+    e->entry_index = index;
+    return e->entry;
 }
 
-/* W9: the runner copies the commands that somebody watches, and those that the ring no longer has. */
-static void events_choose_copies(const struct requests *requests, struct channel_board *board)
+static void events_log_release(struct requests *requests)
 {
-    raft_index from = topics_want_commands(requests->events->topics) ? UINT64_MAX : ring_first_index(requests->ring);
-    if (board->outcomes_from != from) board->outcomes_from = from;
+    storage_read_end(requests->loop_reader);
+    requests->events->entry_index = 0;
+}
+
+static log_position events_log_first_position(const void *context)
+{
+    const struct requests *requests = context;
+    struct entry_header *first = &requests->events->first;
+    struct storage_status status;
+    storage_status_read(requests->storage, &status);
+    const raft_index in_ring = ring_first_index(requests->ring), index = MIN(status.base + 1, in_ring);
+    if (first->index == index) return first->first_position;
+    const uint8_t *entry = events_log_entry(requests, index, &(int64_t){0});
+    if (entry == NULL) entry = events_log_entry(requests, in_ring, &(int64_t){0});
+    if (entry == NULL) return ring_last(requests->ring).next_position;
+    memcpy(first, entry, sizeof *first);
+    return first->first_position;
 }
 
 static void events_collect(struct requests *requests, struct child *child)
@@ -149,6 +171,7 @@ void node_events_step(struct requests *requests)
 {
     struct node_events *e = requests->events;
     struct child *child = requests->machine->child;
+    events_log_release(requests);
     if (e->commit != raft_commit_index(requests->raft)) e->quiet_ns = requests->now_ns + EVENTS_QUIET_NS;
     e->commit = raft_commit_index(requests->raft);
     if (requests->now_ns >= events_deadline_ns(requests)) events_ask(requests);
@@ -161,8 +184,8 @@ void node_events_step(struct requests *requests)
         child->channel.board->watched = events_are_watched(requests);
         node_wake(requests, NODE_LOOP); /* the machine may have finished a command without seeing the word */
     }
-    events_choose_copies(requests, child->channel.board);
     events_collect(requests, child);
+    events_log_release(requests);
     if (e->open.asked_ns != 0 && child->status.applied_index >= e->open.index) {
         e->confirmed = e->open;
         e->open.asked_ns = 0;
@@ -193,8 +216,8 @@ static void events_close(struct requests *requests)
 
 static int events_open(struct requests *requests)
 {
-    const struct history_ring ring = {events_ring_entry, events_ring_first_position, requests};
-    requests->events->topics = topics_open(requests->options.events_bytes, &ring);
+    const struct history_log log = {events_log_entry, events_log_first_position, requests};
+    requests->events->topics = topics_open(requests->options.events_bytes, &log);
     return requests->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 

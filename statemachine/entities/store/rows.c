@@ -285,7 +285,8 @@ uint64_t rows_address_hash(const struct rows *rows, uint8_t type, const char *ke
     return bucket << HASH_TABLE_TAG_BITS | (hash ^ rows->seeds[type]) >> (64 - HASH_TABLE_TAG_BITS);
 }
 
-static struct slot rows_find_by_hash(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes, uint64_t hash)
+static struct slot rows_find_by_hash(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes,
+                                     uint64_t hash)
 {
     lk_assert(key_bytes <= UINT8_MAX);
     struct slot slot = {NULL, key, type, (uint8_t)key_bytes, hash, 0};
@@ -541,7 +542,8 @@ bool rows_link_restored(struct rows *rows)
     for (uint32_t i = 0; i < count; i++) hash_table_prefetch(&rows->table, rows->unlinked[i].hash);
     for (uint32_t i = 0; i < count && !rows->failed; i++) {
         const struct row *row = rows_at(rows, rows->unlinked[i].place);
-        if (rows_find_by_hash(rows, row->type, row_key(row), row->key_bytes, rows->unlinked[i].hash).row != NULL) return false;
+        if (rows_find_by_hash(rows, row->type, row_key(row), row->key_bytes, rows->unlinked[i].hash).row != NULL)
+            return false;
         rows->failed = !hash_table_add(&rows->table, rows->unlinked[i].hash, rows->unlinked[i].place);
     }
     return !rows->failed;

@@ -45,6 +45,7 @@ static const char *const fault_names[FAULTS] = {"crash=", "repeat=", "quorum-los
  *                  always succeed
  *   terms=N entries=N rounds=N  no campaigns, proposals and heartbeats above these numbers
  *   quiet          the first heartbeats of a new leader are lost
+ *   first-reads    only the leader of term 1 reads, and only reads cause heartbeats
  *   crash=N repeat=N quorum-lost=N read=N transfer=N   at most N of each event, at any moment
  *   change=VVV>VV- one change of the configuration, from and to. V = voter, L = learner, - = no member
  * level: 0 = always run; 1 = also in the short form; 2 = only in the full set. */
@@ -55,6 +56,7 @@ static const struct bounds {
     {"bootstrap", "terms=1 entries=2 crash=1", 0},
     {"two-terms", "elected terms=2 entries=2", 0},
     {"three-terms", "elected terms=3 entries=1", 0},
+    {"read-rounds", "elected quiet first-reads terms=2 entries=1 rounds=3 read=2", 0},
     {"crash", "elected terms=2 entries=2 crash=1", 1},
     {"quorum-lost", "elected terms=2 entries=2 quorum-lost=1", 1},
     {"replaced", "elected terms=2 entries=2 change=VVL>V-V", 1},
@@ -77,7 +79,7 @@ static const struct bounds {
 
 struct run {
     const char *name;
-    bool elected, lease, quiet;
+    bool elected, lease, quiet, first_reads;
     bool symmetric; /* members have equal roles, so states that differ only in the members' names are the same */
     uint32_t members, terms, entries, rounds;
     uint8_t faults[FAULTS];
@@ -590,10 +592,12 @@ static void expand_state(const struct global *g)
         if (v.may_campaign) try_action(g, (struct action){.type = LOCAL_TIMEOUT, .member = m});
         if (run.lease && v.is_fresh) try_action(g, (struct action){.type = LOCAL_STALE, .member = m});
         if (v.may_propose) try_action(g, (struct action){.type = LOCAL_PROPOSE, .member = m});
-        if (leads && v.round < run.rounds) try_action(g, (struct action){.type = LOCAL_HEARTBEAT, .member = m});
+        if (leads && v.round < run.rounds && !run.first_reads)
+            try_action(g, (struct action){.type = LOCAL_HEARTBEAT, .member = m});
         if (leads && g->left[FAULT_QUORUM_LOST] > 0)
             try_action(g, (struct action){.type = LOCAL_QUORUM_LOST, .member = m});
-        if (leads && g->left[FAULT_READ] > 0 && g->read_needs[m][READS_MAX - 1] == 0)
+        if (leads && g->left[FAULT_READ] > 0 && g->read_needs[m][READS_MAX - 1] == 0 &&
+            (v.term == 1 || !run.first_reads))
             try_action(g, (struct action){.type = LOCAL_READ, .member = m});
         if (v.may_transfer && g->left[FAULT_TRANSFER] > 0)
             for (uint8_t to = 0; to < run.members; to++)
@@ -652,6 +656,7 @@ static bool read_bounds_word(const char *word)
     uint64_t number;
     if (strcmp(word, "elected") == 0) return run.elected = true;
     if (strcmp(word, "lease") == 0) return run.lease = true;
+    if (strcmp(word, "first-reads") == 0) return run.first_reads = true;
     if (strcmp(word, "quiet") == 0) return run.quiet = true;
     if (sscanf(word, "change=%3[VL-]>%3[VL-]", run.configuration, run.target) == 2) {
         run.symmetric = false;

@@ -39,6 +39,28 @@ TEST(a_read_needs_a_majority_and_a_repeated_answer_is_one) /* T47: RedisLabs/raf
     cores_close(c);
 }
 
+TEST(a_read_does_not_wait_for_a_running_round_whose_answer_cannot_confirm_it) /* R5 */
+{
+    uint64_t first, second;
+    open_led(3);
+    cores_read(lead, &first);
+    cores_deliver_to(c, 2);
+    const uint32_t messages = c->message_count;
+    cores_read(lead, &second);
+    ck_assert_uint_eq(c->message_count, messages);
+    ck_assert_uint_le(lead->deadline_ns, c->now_ns + MS);
+    c->now_ns = lead->deadline_ns;
+    cores_time(lead);
+    ck_assert_uint_eq(c->message_count, messages + 2);
+
+    cores_deliver_to(c, 1);
+    ck_assert_uint_eq(lead->reads_ready, first);
+    cores_deliver_to(c, 2);
+    cores_deliver_to(c, 1);
+    ck_assert_uint_eq(lead->reads_ready, second);
+    cores_close(c);
+}
+
 TEST(learners_confirm_no_read) /* T17 */
 {
     c = cores_open(4, 2, 1);

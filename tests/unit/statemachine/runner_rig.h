@@ -55,7 +55,8 @@ struct runner_rig {
     uint16_t kind;
 
     uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */
-    bool has_threads;         /* otherwise the runner must never wait */
+    const uint8_t *(*log_at)(void *rig, uint64_t offset); /* for the runner_env */
+    bool has_threads;                                     /* otherwise the runner must never wait */
     _Atomic unsigned node_wakes, wakes[RUNNER_THREADS], waits[RUNNER_THREADS];
     sem_t node_doorbell, doorbells[RUNNER_THREADS]; /* posted at each wake */
 };

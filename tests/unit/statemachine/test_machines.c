@@ -417,8 +417,8 @@ TEST(kv_hash_is_the_same_in_every_build) /* replicas may be built by other compi
     direct_say(&machine, "put alpha 1");
     direct_say(&machine, "put \"a key\" a value that is longer than sixteen bytes");
     direct_say(&machine, "incr n 41");
-    ck_assert_uint_eq(direct_hash(&machine).low, UINT64_C(0xb4435209b508f626));
-    ck_assert_uint_eq(direct_hash(&machine).high, UINT64_C(0xbf7a1825d3bf047d));
+    ck_assert_uint_eq(direct_hash(&machine).low, UINT64_C(0xdc6d4fb4b1a5a551));
+    ck_assert_uint_eq(direct_hash(&machine).high, UINT64_C(0x56c997c32a280f19));
     direct_close(&machine);
 }
 

@@ -795,18 +795,17 @@ TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
 
 /* --- MS4, MS5, MS7: hash, snapshots and upgrades --- */
 
-#define ZEROS "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
+#define ZEROS "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
 static const uint8_t pinned[] =
-    "LSMS\2\0\0\0"
+    "LSMS\3\0\0\0"
     "\xe8\3\0\0\0\0\0\0"
     "\xd0\7\0\0\0\0\0\0"
     "\2\0\0\0\0\0\0\0"
     "\6\0\0\0\0\0\0\0"
-    "\x74\xfe\xed\x9d\xe7\x1a\x9f\x6b\x7a\x53\x47\x5a\xf3\x25\x9a\x0f" ZEROS ZEROS ZEROS ZEROS
-    "\x30\x2e\x78\x84\x06\x0e\x53\xb6"
+    "\x7e\x31\x97\x1b\xfb\xd0\x26\xd3" ZEROS ZEROS ZEROS ZEROS "\xbc\x11\xae\x5f\x44\xfc\x93\xc7"
     "\1\0\0\0\3\0\0\0aone"
     "\2\0\0\0\0\0\0\0bb";
-enum { PINNED_BYTES = sizeof pinned - 1, PAIRS_AT = 216 };
+enum { PINNED_BYTES = sizeof pinned - 1, PAIRS_AT = 200 };
 
 TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
 {
@@ -816,7 +815,7 @@ TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
     uint8_t *bytes = direct_snapshot(&machine, &count);
     ck_assert_uint_eq(count, PINNED_BYTES);
     ck_assert_mem_eq(bytes, pinned, count);
-    ck_assert(has_hash((struct lockstep_hash){0x36e8c7910523944a, 0x28fb61f70c9fd7b3}));
+    ck_assert(has_hash((struct lockstep_hash){0x009f323ec9e30b9d, 0xbc7b9eae4b5f9467}));
     free(bytes);
 }
 

@@ -1037,3 +1037,33 @@ TEST(an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key) /* X1 */
     ck_assert_str_eq(metrics_text(), " twice/x=0");
     rig_close(&rig);
 }
+
+static uint8_t *spaces[4];
+
+/* Here an entry's offset is its index. The node copies the entries 2 and 3 just when the runner has found entry 2. */
+static const uint8_t *log_at_index(void *context, uint64_t index)
+{
+    (void)context;
+    for (raft_index i = 2; index == 2 && i <= 3; rig.channel.board->copied_index = i++)
+        memcpy(spaces[i], rig.entries[i], ((const struct entry_header *)(void *)rig.entries[i])->bytes);
+    return rig.entries[index];
+}
+
+TEST(mapped_entry_is_read_in_place_until_the_node_has_copied_it) /* J9 */
+{
+    enum { PAYLOAD_OFFSET = ENTRY_HEADER_BYTES + COMMAND_HEADER_BYTES };
+    rig_open(&rig);
+    rig.log_at = log_at_index;
+    rig_start(&rig);
+    for (raft_index i = 1; i <= 3; i++) {
+        entry(&rig, "e");
+        ck_assert(channel_put_mapped_entry(&rig.channel, rig.entries[i], i, NULL, 0, &spaces[i]));
+    }
+    ck_assert(runner_work(rig.runner));
+    ck_assert_uint_eq(rig.channel.board->unmapped_index, 0);
+    rig_run(&rig);
+    ck_assert_uint_eq(rig.channel.board->unmapped_index, 3);
+    for (raft_index i = 1; i <= 3; i++)
+        ck_assert_ptr_eq(rig_probe()->seen[i - 1].payload, (i == 1 ? rig.entries[i] : spaces[i]) + PAYLOAD_OFFSET);
+    rig_close(&rig);
+}

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_session_buckets.c - M10: a client cannot choose ids or seqs that share a bucket. No result shows the buckets. */
+/* test_session_buckets.c - M10: a client cannot choose ids or groups of seqs that share a bucket. No result shows the buckets. */
 #include "statemachine/runner/sessions.c" /* the private functions */
 #include "tests/support/unit.h"
 
@@ -17,7 +17,7 @@ TEST(ids_and_seqs_that_collide_under_one_key_spread_under_another)
         shared_ids += session_bucket_of(secret, id) == session_bucket_of(secret, 1);
         found++;
     }
-    for (uint64_t seq = 2, found = 0; found < CHOSEN; seq++) {
+    for (uint64_t seq = REPLY_GROUP_SEQS, found = 0; found < CHOSEN; seq += REPLY_GROUP_SEQS) {
         if (reply_bucket_of(known, 1, seq) != reply_bucket_of(known, 1, 1)) continue;
         shared_seqs += reply_bucket_of(secret, 1, seq) == reply_bucket_of(secret, 1, 1);
         found++;

@@ -16,6 +16,7 @@ static void begin(void)
     rig_init(&rig);
     rig_open(&rig);
     topics = topics_open(CAPACITY, NULL);
+    ck_assert(topics_expect_subscribers(topics));
     rig.node.status.identity.bootstrap.cluster_id = CLUSTER_ID;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
 }

@@ -260,7 +260,7 @@ TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
         for (uint32_t readers = 0;; readers++) {
             cluster_readers_left(cluster, i, readers);
             if (cluster_start(cluster, i)) break;
-            ck_assert_uint_lt(readers, 10);
+            ck_assert_uint_lt(readers, 10 + RAFT_MEMBERS_MAX + 8); /* for threads, peers and child processes */
         }
     }
     unsigned leader = leader_of(cluster), lagging = (leader + 1) % 3;

@@ -93,6 +93,18 @@ TEST(reader_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
     ck_assert(gaps > 0 && events > gaps);
 }
 
+TEST(history_that_grows_keeps_its_events_and_its_cursors) /* W10 */
+{
+    while (history_newest(history) < 4000) add_command(history_newest(history) + 1);
+    struct history_cursor cursor = {.position = history_oldest(history, false)};
+    struct event_record expected = {.position = cursor.position};
+    ck_assert_int_eq(read_and_check(&cursor, &expected, &(int64_t){INT64_MAX}), 1);
+    ck_assert(history_grow(history, 16 * CAPACITY));
+    while (history_newest(history) < 10003) add_command(history_newest(history) + 1);
+    while (read_and_check(&cursor, &expected, &(int64_t){INT64_MAX}) == 1) continue;
+    ck_assert_uint_eq(expected.position, 10003);
+}
+
 TEST(nearly_the_whole_capacity_is_kept)
 {
     enum { RECORD_BYTES = 32, COUNT = CAPACITY / RECORD_BYTES };

@@ -32,6 +32,7 @@ static void (*check_item)(struct reader *reader, const struct history_item *item
 static void topics_test_begin(void)
 {
     topics = topics_open(CAPACITY, NULL);
+    ck_assert(topics_expect_subscribers(topics));
     memset(readers, 0, sizeof readers);
     next = (struct event_place){1, 0};
     spent_bytes = 0;
@@ -365,8 +366,9 @@ TEST(index_finds_exactly_the_keys_with_which_a_text_begins)
 }
 
 /* A ring that holds only entry 7, with the command "put" at position 1. */
-static const uint8_t *ring_entry(const void *context, raft_index index)
+static const uint8_t *ring_entry(const void *context, raft_index index, int64_t *budget)
 {
+    (void)budget;
     static uint8_t entry[ENTRY_HEADER_BYTES + COMMAND_HEADER_BYTES + 8];
     const struct command_header command = {.bytes = 3, .client_bytes = 4, .seq = 9};
     (void)context;
@@ -392,7 +394,7 @@ TEST_LOOP(outcome_is_completed_from_the_ring_or_is_a_gap, 0, 4) /* W1, W9, X1 */
     struct subscriber subscriber = {.cursor = {.commands = true, .prefix = {(const uint8_t *)"p", 1}, .position = 1}};
     struct history_item item;
     topics_close(topics);
-    topics = topics_open(CAPACITY, &(struct history_ring){ring_entry, ring_first_position, NULL});
+    topics = topics_open(CAPACITY, &(struct history_log){ring_entry, ring_first_position, NULL});
     ck_assert(topics_subscribe(topics, &subscriber));
     const struct mailbox_record record = {RECORD_OUTCOME, sizeof *outcomes, (const uint8_t *)&outcomes[_i]};
     ck_assert(topics_add(topics, &record, &matched_bytes));

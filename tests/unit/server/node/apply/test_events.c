@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_events.c - W1 to W9 on whole simulated nodes. Each node has a watcher of the events from position 1. */
+/* test_events.c - W1 to W10 on whole simulated nodes. Each node has a watcher of the events from position 1. */
 #include "tests/unit/server/node/machines.h"
 
 static struct watcher {
@@ -67,9 +67,9 @@ static int commands_read(unsigned i)
 
 TEST_FIXTURE(NULL, finish);
 
-TEST(command_that_nobody_watches_is_kept_only_in_the_ring) /* W9 */
+TEST(command_is_kept_only_in_the_log) /* W9 */
 {
-    /* The history holds about 190 whole commands, or 1,250 outcomes. The ring holds about 950 commands. */
+    /* The history holds about 190 whole commands, or 1,250 outcomes. The ring holds about 950 commands, and LMDB fewer. */
     begin_with((struct cluster_options){.nodes = 1, .events_bytes = 128 << 10});
     watchers[0] = (struct watcher){.cursor.position = 1};
     propose_many(cluster, 0, 500, 10);
@@ -83,18 +83,36 @@ TEST(command_that_nobody_watches_is_kept_only_in_the_ring) /* W9 */
     ck_assert_int_eq(recorded_error(0, history_oldest(history, true)), 0);
 }
 
-TEST_LOOP(command_is_copied_if_it_is_watched_or_has_left_the_ring, 0, 2) /* W9 */
+TEST_LOOP(command_that_has_left_the_ring_comes_from_lmdb_also_after_a_replay, 0, 2) /* W9 */
 {
-    struct subscriber subscriber = {.cursor = {.commands = true, .position = 1}};
     begin_watching((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
-    if (_i == 0) ck_assert(topics_subscribe(node_watch_view(cluster_node(cluster, 0)).topics, &subscriber));
-    if (_i == 0) cluster_machine_kill(cluster, 0); /* the first command came before the subscriber */
-    watch_for(SECOND / 5);
     propose_many(cluster, 0, 1100, 10);
     watch_for(SECOND / 5);
-    if (_i == 1) cluster_machine_kill(cluster, 0);
+    if (_i == 1) restart_with(0, CLUSTER_V1, false);
     watch_for(SECOND);
     ck_assert_int_eq(commands_read(0), 1101);
+
+    /* W5: the check of an entry counts, even if the watcher wants none of its commands. */
+    const struct node_watch_view view = node_watch_view(cluster_node(cluster, 0));
+    struct history_cursor cursor = {.commands = true, .exact = true, .position = 1};
+    struct history_item item;
+    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){20 * 500}, &item), 0);
+    ck_assert_uint_le(cursor.position, 20);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(cluster_log_readers(cluster, 0), 0);
+}
+
+TEST_LOOP(history_is_small_until_any_member_has_had_a_watcher, 0, 2) /* W10 */
+{
+    enum { EVENT_BYTES = 64 << 10, COMMANDS = 2 * TOPICS_UNWATCHED_BYTES / EVENT_BYTES };
+    begin_with((struct cluster_options){.events_bytes = 16 << 20, .event_padding_bytes = EVENT_BYTES});
+    if (_i == 1) (void)node_watch_view(cluster_node(cluster, follower));
+    restart_with(other, CLUSTER_V1, false);
+    propose_many(cluster, leader, COMMANDS, 10);
+    cluster_run(cluster, SECOND);
+    const struct history *history = topics_history(node_watch_view(cluster_node(cluster, other)).topics);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(history_oldest(history, false), _i == 1 ? 1 : 3 + COMMANDS / 2);
 }
 
 TEST(repeated_command_has_no_events) /* W1 */

@@ -307,6 +307,20 @@ static uint64_t pause_for_a_crash(void)
     return cluster_wall_ns(cluster) - began_ns;
 }
 
+TEST_LOOP(snapshot_does_not_rest_beside_a_busy_machine_or_while_commands_wait, 0, 2) /* N8 */
+{
+    begin_with((struct cluster_options){.nodes = 1,
+                                        .snapshot_work_ns = 5 * SECOND,
+                                        .command_ns = 10 * CLUSTER_MS,
+                                        .snapshot_after_bytes = 1 << 30,
+                                        .writer_delay_ns = SECOND / 2});
+    cluster_writer_works(cluster, leader, CLUSTER_MS, false);
+    work_for(_i == 0 ? 7 * SECOND : 3 * SECOND);
+    if (_i == 1) fault_everywhere(apply_crashes), propose_to(CLUSTER_FAULTY);
+    run_until(snapshot_of(leader) != 0, MINUTE);
+    ck_assert_uint_eq(cluster_writer_rested_ns(cluster, leader), 0);
+}
+
 TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
 {
     begin_slowly();

@@ -179,6 +179,21 @@ TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
     cluster_close(cluster);
 }
 
+TEST_LOOP(command_that_a_busy_leader_or_follower_refuses_lets_the_loop_sleep, 0, 2)
+{
+    const struct node_command command = {.payload = (const uint8_t *)"12345678", .payload_bytes = 8, .waits = true};
+    struct cluster *cluster = start(3, 35);
+    ck_assert_uint_eq(propose(cluster, 1), 1);
+    struct node *node = cluster_node(cluster, (leader_of(cluster) + (unsigned)_i) % 3);
+    while (node_propose(node, &command, true, 0) == 0) continue;
+    const struct node_env env = node->env;
+    node->env.wake = wake_note;
+    ck_assert_int_eq(node_propose(node, &command, true, 0), LOCKSTEP_EFULL);
+    ck_assert(!loop_was_woken);
+    node->env = env;
+    cluster_close(cluster);
+}
+
 TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_space) /* J8, T55 */
 {
     struct cluster *cluster = start(3, 34);

@@ -316,7 +316,8 @@ TEST(load_that_found_another_one_running_is_asked_for_again)
     unsigned lagging;
     struct node_load *load = load_for_lagging_node(5, &cluster, &lagging);
     load->wanted.first = 1000;
-    load->ret_bytes = 0;
+    static struct load_memory nothing_read;
+    load->memory = &nothing_read;
     atomic_store(&load->state, NODE_LOAD_READING);
     ck_assert(cluster_start(cluster, lagging));
     for (unsigned ms = 0; ms < 5000 && !load->dropped; ms++) cluster_run(cluster, CLUSTER_MS);

@@ -1,0 +1,59 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""Prints the commands that a node on this host commits. They come through the node's shared memory, by the C library.
+
+usage: follow.py HOST:PORT [CLUSTER_ID POSITION]
+"""
+import ctypes
+import sys
+from ctypes import byref, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p
+
+# These numbers and the two structs are those of lockstep/client.h and lockstep/errors.h.
+EUNAVAILABLE = -3
+COMMAND_MACHINE = 0
+
+
+class Options(ctypes.Structure):
+    _fields_ = [("size", c_uint32), ("deadline_ms", c_uint32), ("endpoint", c_char_p), ("from_position", c_uint64),
+                ("cluster_id", c_uint64), *((name, c_char_p) for name in ("ca", "certificate", "key", "crl", "node_uris"))]
+
+
+class Record(ctypes.Structure):
+    _fields_ = [*((name, c_uint64) for name in ("index", "position", "term", "time_ns", "session", "seq")),
+                ("kind", c_uint32), ("payload_bytes", c_uint32), ("payload", c_void_p), ("client", c_char_p)]
+
+
+library = ctypes.CDLL("liblockstep-client.so.1")
+library.lockstep_tail_text.restype = c_char_p
+
+
+def follow(endpoint, cluster_id=0, position=1):
+    """Yield the position and the bytes of each command for the machine, in order, also across restarts of the node."""
+    options = Options(size=ctypes.sizeof(Options), endpoint=endpoint.encode(), from_position=position, cluster_id=cluster_id)
+    tail, record, why = c_void_p(), Record(), ctypes.create_string_buffer(512)
+    if library.lockstep_tail_open(byref(options), byref(tail), why, c_size_t(len(why))) != 0:
+        raise OSError(why.value.decode())
+    try:
+        while (error := library.lockstep_tail_next(tail, byref(record), -1)) in (0, EUNAVAILABLE):
+            if error == 0 and record.kind == COMMAND_MACHINE:
+                yield record.position, ctypes.string_at(record.payload, record.payload_bytes)
+        raise OSError(library.lockstep_tail_text(tail).decode())
+    finally:
+        library.lockstep_tail_close(tail)
+
+
+def main():
+    if len(sys.argv) not in (2, 4):
+        sys.exit(__doc__)
+    try:
+        start = (int(sys.argv[2], 16), int(sys.argv[3])) if len(sys.argv) == 4 else ()
+        for position, command in follow(sys.argv[1], *start):
+            print(position, command.decode(errors="backslashreplace"), flush=True)
+    except (OSError, ValueError) as error:
+        sys.exit(f"follow.py: {error}")
+    except KeyboardInterrupt:
+        pass
+
+
+if __name__ == "__main__":
+    main()
