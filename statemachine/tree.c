@@ -87,14 +87,19 @@ int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b)
     return order != 0 ? order : (a.count > b.count) - (a.count < b.count);
 }
 
+__attribute__((noinline)) static uint64_t pair_hash_long(const struct pair *pair, size_t bytes)
+{
+#ifdef __x86_64__
+    if (CPU_FEATURE_ACTIVE(AVX2)) return tree_hash_avx2(pair, bytes);
+#endif
+    return XXH3_64bits(pair, bytes);
+}
+
 /* Inlined, XXH3 has its secret as constants. */
 __attribute__((flatten)) static uint64_t pair_hash(const struct pair *pair)
 {
     const size_t bytes = pair_bytes(pair);
-#ifdef __x86_64__
-    if (bytes > 240 && CPU_FEATURE_ACTIVE(AVX2)) return tree_hash_avx2(pair, bytes);
-#endif
-    return XXH3_64bits(pair, bytes);
+    return bytes > XXH3_MIDSIZE_MAX ? pair_hash_long(pair, bytes) : XXH3_64bits(pair, bytes);
 }
 
 void tree_totals_add(struct tree_totals *totals, const struct pair *pair)
