@@ -100,7 +100,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         result->error == LOCKSTEP_EMACHINE)
         advice = "repair the machine before you send it again; the node's log may say more";
     if (result->error == LOCKSTEP_EGONE)
-        advice = "read the state again and resume from there; a node keeps half of limits.ring";
+        advice = "read the state again and resume from there; a watched cluster keeps half of limits.ring";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
     char query[1024];
     if (result->code == LOCKSTEP_PENDING) { /* the reply is in the notation */

@@ -23,36 +23,36 @@ class Record(ctypes.Structure):
                 ("kind", c_uint32), ("payload_bytes", c_uint32), ("payload", c_void_p), ("client", c_char_p)]
 
 
-library = ctypes.CDLL("liblockstep-client.so.1")
-library.lockstep_tail_text.restype = c_char_p
-
-
 def follow(endpoint, cluster_id=0, position=1):
     """Yield the position and the bytes of each command for the machine, in order, also across restarts of the node."""
+    library = ctypes.CDLL("liblockstep-client.so.1")
+    library.lockstep_tail_text.restype = c_char_p
     options = Options(size=ctypes.sizeof(Options), endpoint=endpoint.encode(), from_position=position, cluster_id=cluster_id)
     tail, record, why = c_void_p(), Record(), ctypes.create_string_buffer(512)
     if library.lockstep_tail_open(byref(options), byref(tail), why, c_size_t(len(why))) != 0:
         raise OSError(why.value.decode())
     try:
-        while (error := library.lockstep_tail_next(tail, byref(record), -1)) in (0, EUNAVAILABLE):
+        while (error := library.lockstep_tail_next(tail, byref(record), 5000)) in (0, EUNAVAILABLE):
             if error == 0 and record.kind == COMMAND_MACHINE:
                 yield record.position, ctypes.string_at(record.payload, record.payload_bytes)
+            elif error != 0 and (problem := library.lockstep_tail_text(tail)):
+                print(problem.decode(), file=sys.stderr)
         raise OSError(library.lockstep_tail_text(tail).decode())
     finally:
         library.lockstep_tail_close(tail)
 
 
 def main():
-    if len(sys.argv) not in (2, 4):
+    if len(sys.argv) not in (2, 4) or any(word.startswith("-") for word in sys.argv[1:]):
         sys.exit(__doc__)
     try:
         start = (int(sys.argv[2], 16), int(sys.argv[3])) if len(sys.argv) == 4 else ()
         for position, command in follow(sys.argv[1], *start):
             print(position, command.decode(errors="backslashreplace"), flush=True)
+    except (KeyboardInterrupt, BrokenPipeError):
+        pass
     except (OSError, ValueError) as error:
         sys.exit(f"follow.py: {error}")
-    except KeyboardInterrupt:
-        pass
 
 
 if __name__ == "__main__":

@@ -40,6 +40,11 @@ class WatchCase(Case):
     def records(self, *words):
         return [json.loads(line) for line in self.lockstep(*words, "-o", "json").splitlines()]
 
+    def have_first_watcher(self):  # W10
+        call = self.leader.client.lockstep.Watch(pb.WatchRequest(prefix=b"unused"), timeout=settings.timeout(30))
+        next(call)
+        call.cancel()
+
     def flood(self, **fields):
         """Commands without events, whose outcomes overwrite a history of 64 KiB."""
         request = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"x", **fields)] * 500)
@@ -106,6 +111,7 @@ class Clients(WatchCase):
 
     def test_bookmark_of_a_quiet_key_outlives_the_history(self):  # W7
         self.begin(events="64KiB", nodes=1)
+        self.have_first_watcher()
         for command in (b"put large " + b"x" * 100000, b"put key first"):
             self.leader.write(command)
         self.check_first(open_clients(self, self.nodes.endpoints()))
@@ -147,6 +153,7 @@ class LargeAndSkipped(WatchCase):
 
     def test_command_may_have_more_events_than_the_mailbox_or_the_history_holds(self):
         self.begin(FAULTY, events="32MiB", nodes=1)
+        self.have_first_watcher()
         position = self.leader.write(b"burst 20").position
         self.assertEqual(self.numbers(20, position=position), list(range(20)))
         self.assertEqual(self.numbers(2, position=position, number=18), [18, 19])

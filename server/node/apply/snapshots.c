@@ -449,8 +449,7 @@ void node_snapshots_step(struct apply *apply)
     space_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
-    if (apply->snapshots->step == TAKING_WRITING)
-        apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
+    apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 

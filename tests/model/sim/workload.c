@@ -69,6 +69,7 @@ static const char *const accounts_commands[] = {
     "! .discard statements",
     "! .discard {job}",
     "! .again {told}",
+    "! .again {1..3}",
     "! .drop {told}",
     "! .limits {\"turns\":{1..5},\"messages\":{5..200}}",
     "! .limits {\"quota\":{bytes}}",

@@ -213,6 +213,16 @@ static void change_members(struct world *w, struct cores_core *lead)
     w->taken[lead->id - 1] = true;
 }
 
+/* Isolates a leader that is removing itself. Random partitions hit that short time too seldom. */
+static void isolate_if_retiring(struct world *w, const struct cores_core *lead)
+{
+    struct raft_configuration now;
+    raft_configuration_read(lead->raft, false, &now);
+    if (!raft_is_leader(lead->raft) || is_member(&now, lead->id) || chance(w, 50)) return;
+    for (uint32_t i = 0; i < w->c->count; i++)
+        w->c->partitioned[i][lead->id - 1] = w->c->partitioned[lead->id - 1][i] = true;
+}
+
 static void act(struct world *w)
 {
     struct cores *c = w->c;
@@ -228,6 +238,7 @@ static void act(struct world *w)
                 cores_propose(lead, 64 + (uint32_t)draw(w, chance(w, 10) ? 6000 : 400), merges(w, lead));
         if (lead->up && chance(w, 40)) cores_read(lead, NULL);
         if (lead->up && !w->healed && chance(w, w->change_percent)) change_members(w, lead);
+        if (lead->up && !w->healed) isolate_if_retiring(w, lead);
         if (lead->up && !w->healed && chance(w, 2)) cores_transfer(lead, draw(w, c->count + 1));
     }
     if (w->healed) return;
