@@ -200,8 +200,6 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
         free(api);
         return LOCKSTEP_ENOMEM;
     }
-    for (uint32_t i = 0; i < api->work_count; i++)
-        api->works[i].next_free = i + 1 < api->work_count ? i + 1 : WORK_NONE;
     for (struct port *port = api->ports; port < api->ports + PORTS; port++) {
         uv_tcp_init(options->loop, &port->listener); /* cannot fail: no socket is created yet */
         port->listener.data = api;

@@ -16,7 +16,7 @@ enum {
     BOARD_BYTES = 256 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
     INBOX_BYTES = 4 * ENTRY_BYTES_MAX,
     EVENTS_BYTES = 16 << 20,
-    STATE_BYTES = 4 << 20,
+    STATE_BYTES = 1 << 20,
     LINES_BYTES = 64 << 10,
     WARM_BYTES = 512 << 10,
     HASH_READS_MAX = 100, /* a machine that keeps overwriting the board must not hold the node */

@@ -41,7 +41,7 @@
 
 enum {
     SEEN_WORDS = SESSIONS_WINDOW_MAX / 64,
-    REPLY_BYTES_TYPICAL = 128, /* one bucket for so many bytes of the ring */
+    REPLY_BUCKET_BYTES = 512, /* one bucket for so many bytes of the ring; only a retry walks a chain */
     REPLY_GROUP_SEQS = 64,
     COPIED_ITEMS = 64,
     STATE_MAGIC = 0x53534b4c,
@@ -208,7 +208,7 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
     if (s == NULL) return LOCKSTEP_ENOMEM;
     uint64_t buckets = 1;
     while (buckets < limits->sessions_max) buckets *= 2;
-    uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_TYPICAL;
+    uint64_t reply_buckets = limits->replies_bytes / REPLY_BUCKET_BYTES;
     s->limits = *limits;
     s->hash_key = hash_key;
     s->free = s->oldest = s->newest = s->unhashed = NONE;

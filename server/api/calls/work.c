@@ -16,7 +16,7 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
 {
     uint32_t work = api->work_free;
     struct connection *connection = call->connection;
-    if (work == WORK_NONE) return WORK_NONE;
+    if (work == api->work_count) return WORK_NONE;
     if (kind == WORK_QUERY) {
         if (connection->asked_queries >= api->options.queries_max / API_CONN_SHARE) return WORK_NONE;
         connection->asked_queries++;
@@ -26,7 +26,7 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
         connection->asked++;
         connection->quota->used[QUOTA_COMMANDS]++;
     }
-    api->work_free = api->works[work].next_free;
+    api->work_free = work == api->works_used ? ++api->works_used : api->works[work].next_free;
     api->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
     api->works_waiting++;
     return work;

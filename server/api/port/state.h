@@ -205,6 +205,7 @@ struct api {
     uint32_t call_count;
     struct work *works;
     uint32_t work_free, work_count;
+    uint32_t works_used;       /* the free list ends here, and the later works are not touched yet */
     uint32_t works_waiting;    /* works whose call is still open */
     struct call_queue waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;

@@ -7,7 +7,7 @@ enum { CHOSEN = 64 };
 
 TEST(ids_and_seqs_that_collide_under_one_key_spread_under_another)
 {
-    const struct session_limits limits = {.window = 8, .sessions_max = 1024, .replies_bytes = 1 << 17, .expiry_ns = 1};
+    const struct session_limits limits = {.window = 8, .sessions_max = 1024, .replies_bytes = 1 << 19, .expiry_ns = 1};
     struct sessions *known, *secret;
     unsigned shared_ids = 0, shared_seqs = 0;
     ck_assert_int_eq(sessions_open(&limits, 1, &known), 0);
