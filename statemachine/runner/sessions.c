@@ -27,6 +27,9 @@
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+#include <unistd.h>
 
 #include <xxhash.h>
 
@@ -124,7 +127,6 @@ struct sessions {
     uint32_t bucket_mask;
     uint8_t *replies;
     uint64_t first, end;           /* offsets of the oldest reply and of the ring's end */
-    uint64_t needless_end;         /* no client can ever ask for a reply before this offset; a freeze begins here */
     struct kept_reply *last_reply; /* the reply at the ring's end; NULL = there is none */
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
@@ -546,7 +548,7 @@ static void forget_seq(struct session *session, uint64_t seq)
 }
 
 /* E2: a higher seq moves the window. Clear the bits that leave it. */
-static void raise(const struct sessions *s, struct session *session, uint64_t seq)
+static void session_raise_highest(const struct sessions *s, struct session *session, uint64_t seq)
 {
     uint64_t window = s->limits.window, before = session->highest;
     session->highest = seq;
@@ -700,7 +702,7 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
     bool is_new = !find_seq(sessions, known, seq, ret);
     touch(sessions, slot);
     if (is_new) {
-        if (seq > known->highest) raise(sessions, known, seq);
+        if (seq > known->highest) session_raise_highest(sessions, known, seq);
         see_seq(known, seq);
     }
     return is_new;
@@ -828,7 +830,7 @@ int sessions_freeze(struct sessions *sessions)
     frozen->keys_from = keys_first_position(sessions->keys);
     frozen->reply_to = frozen->bytes + sessions_bytes + keys_bytes;
     frozen->slot = sessions->oldest;
-    frozen->next = sessions->needless_end > sessions->first ? sessions->needless_end : sessions->first;
+    frozen->next = sessions->first;
     frozen->end = frozen->needless_end = sessions->end;
     if (sessions->last_reply != NULL) frozen->last_more = sessions->last_reply->more;
     sessions->frozen = frozen;
@@ -902,6 +904,18 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
     return frozen->next == frozen->end;
 }
 
+/* No client can ask for a reply before the offset `end`, so those pages go back to the system. */
+static void replies_forget(struct sessions *s, uint64_t end)
+{
+    const uintptr_t page_mask = (uintptr_t)getpagesize() - 1;
+    for (uint64_t bytes; s->first < end; s->first += bytes) {
+        uint8_t *from = at(s, s->first);
+        bytes = MIN(end - s->first, (uint64_t)(s->replies + s->limits.replies_bytes - from));
+        const uint64_t skipped = -(uintptr_t)from & page_mask;
+        if (bytes > skipped) (void)madvise(from + skipped, (bytes - skipped) & ~page_mask, MADV_DONTNEED);
+    }
+}
+
 uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
 {
     struct frozen *frozen = sessions->frozen;
@@ -909,7 +923,7 @@ uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
     uint8_t *bytes = frozen->bytes;
     memcpy(bytes + offsetof(struct state_header, reply_count), &frozen->reply_count, sizeof frozen->reply_count);
     *ret_bytes = (uint64_t)(frozen->reply_to - bytes);
-    sessions->needless_end = frozen->needless_end;
+    replies_forget(sessions, frozen->needless_end);
     frozen->bytes = NULL;
     sessions_frozen_free(frozen);
     sessions->frozen = NULL;

@@ -285,7 +285,10 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
     struct journal_place checkpoint = checkpoint_after(s, last);
     bool filling = journal_used(s) >= journal_span(&s->shape) / 4 && checkpoint.seq > s->table.checkpoint.seq;
     uint64_t due_ns = s->pending_since_ns + LINGER_NS;
-    if (bytes < storage_enough_bytes(s) && !filling && now_ns < due_ns) return due_ns - now_ns;
+    /* Large entries may fill a transaction with fewer bytes than are enough, so count those after it, too. */
+    const struct ring_slot newest = ring_held(s->ring, commit);
+    const uint64_t waiting_bytes = newest.pos + newest.bytes - ring_held(s->ring, s->table.last_index + 1).pos;
+    if (waiting_bytes < storage_enough_bytes(s) && !filling && now_ns < due_ns) return due_ns - now_ns;
     if (!log_move_entries(s, last, bytes, now_ns))
         return s->stalled_until_ns != 0 ? STORAGE_STALL_RETRY_NS : UINT64_MAX;
     s->pending = false;

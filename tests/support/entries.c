@@ -5,7 +5,7 @@
 
 #include "base/assert.h"
 
-enum { PAYLOAD_BYTES_MAX = 1 << 20 };
+enum { PAYLOAD_BYTES_MAX = 2 << 20 };
 
 uint32_t entries_bytes(uint32_t commands, uint32_t payload_bytes)
 {

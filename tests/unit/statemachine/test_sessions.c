@@ -364,6 +364,32 @@ TEST(consecutive_empty_replies_share_a_record_also_across_a_snapshot) /* E3, E6 
     sessions_close(copy);
 }
 
+TEST(a_snapshot_frees_the_pages_of_replies_below_the_window_and_no_others) /* E3 */
+{
+    static uint8_t body[200000];
+    struct session_limits limits = small;
+    const uint8_t *places[50];
+    limits.replies_bytes = 4 << 20;
+    set_up_with(limits);
+    memset(body, 7, sizeof body);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
+    for (uint64_t seq = 1, bytes; seq < 50; seq++) {
+        ck_assert(sessions_judge(table, 7, "ann", seq, &answer));
+        sessions_answered(table, 7, seq, &(struct reply){.position = seq, .body = body, .body_bytes = sizeof body});
+        ck_assert(!sessions_judge(table, 7, "ann", seq, &answer));
+        places[seq] = answer.body;
+        if (seq <= limits.window || seq % 3 != 0) continue;
+
+        free(written(table, &bytes));
+        ck_assert_uint_eq(places[seq - limits.window][sizeof body / 2], 0); /* a freed page reads as zeros */
+        for (uint64_t kept = seq - limits.window + 1; kept <= seq; kept++) {
+            ck_assert(!sessions_judge(table, 7, "ann", kept, &answer));
+            ck_assert_int_eq(answer.error, 0);
+            ck_assert_mem_eq(answer.body, body, sizeof body);
+        }
+    }
+}
+
 TEST(an_empty_table_can_be_written_and_read)
 {
     sessions_close(copy_of(table, &small));

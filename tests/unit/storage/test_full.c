@@ -180,6 +180,20 @@ TEST(snapshot_of_an_entry_that_the_log_has_no_space_for_takes_its_place)
     ck_assert_uint_eq(store.recovered.last.index, end);
 }
 
+TEST(backlog_of_entries_that_each_half_fill_a_transaction_does_not_wait_for_more)
+{
+    store_close(&store);
+    store.options.ring_bytes = 32 << 20;
+    store.options.journal_bytes = 128 << 20;
+    ck_assert_int_eq(store_open(&store), 0);
+    for (int i = 0; i < 3; i++) ck_assert(store_append(&store, 1, 2 << 20, 7));
+    store_persist(&store, 1, false);
+    store_run_journal(&store, 0);
+    storage_commit(store.storage, 3);
+    store_run_log(&store, 0);
+    ck_assert_uint_eq(storage_stored(store.storage), 2);
+}
+
 TEST(small_transactions_go_on_at_once_where_a_large_one_has_no_space) /* J8 */
 {
     store_close(&store);
