@@ -142,6 +142,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct member *m = context;
     struct cluster_query *q = &m->cluster->queries[tag];
     if (q->done) violated(m->cluster, "a query was answered twice");
+    if (answer->is_partial) return;
     reason_keep(m->cluster, answer);
     q->done = true;
     q->error = answer->error;

@@ -163,6 +163,20 @@ TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, 
     ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
 }
 
+TEST(large_query_fails_when_its_process_ends_after_the_first_chunk) /* SV21 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .how = CLUSTER_LOOPS, .times = 1});
+    uint32_t query = cluster_query_with(cluster, leader, &(struct node_query){CLUSTER_FAULTY_QUERY}, false);
+    cluster_run(cluster, SECOND);
+    struct mailbox producer = cluster_node(cluster, leader)->machine->child->channel.answers;
+    ck_assert(mailbox_put(&producer, RECORD_LARGE_CHUNK, &(struct answer_record){0}, sizeof(struct answer_record)));
+    cluster_run(cluster, SECOND);
+    ck_assert(!cluster_query_result(cluster, query)->done);
+    cluster_machine_kill(cluster, leader);
+    ck_assert_int_eq(answer_of(query), LOCKSTEP_EUNAVAILABLE);
+}
+
 TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
 {
     begin();
