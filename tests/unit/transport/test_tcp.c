@@ -155,6 +155,70 @@ TEST(entries_are_sent_from_their_parts_which_may_move_until_they_are_idle) /* J9
     ck_assert_mem_eq(f->body, copy, BYTES);
 }
 
+static bool is_queued(struct ends *unused, const void *context)
+{
+    (void)unused;
+    struct transport *t = ends.end[0].transport;
+    (void)context;
+    return t->ops->queued_bytes(t, 1) > 0;
+}
+
+/* The peer takes no messages. The peer's buffer, the socket and our queue fill in turn; then a send returns EFULL. The
+ * queued bytes stay pinned, so the ring refuses claims that would overwrite them. */
+TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
+{
+    ends.queued_bytes_max = 512 << 10;
+    ends_connect(&ends);
+    struct end *from = &ends.end[0];
+    ends.end[1].deaf = true;
+    unsigned sent = 0;
+    ck_assert_int_eq(end_publish(from, 200 << 10), 0);
+    int rc = 0;
+    while (sent < 2000 && (rc = end_append(from, 1, 1, 1)) == 0) {
+        sent++;
+        ends_run_ms(&ends, 0);
+        uv_run(&ends.loop, UV_RUN_NOWAIT);
+    }
+    /* Run no iteration now: if the kernel was only slow to move bytes, the socket would take the queued bytes. */
+    ck_assert_int_eq(rc, LOCKSTEP_EFULL);
+    ck_assert_uint_eq(end_status(from, 1).messages_dropped, 1);
+    ck_assert(is_queued(&ends, NULL));
+    ck_assert_uint_le(from->transport->ops->queued_bytes(from->transport, 1), ends.queued_bytes_max);
+
+    ring_commit(from->ring, 1);
+    ring_release(from->ring, 1); /* the head may pass entry 1, but the pin protects the bytes */
+    int full = 0;
+    for (unsigned i = 0; i < 20 && full == 0; i++) {
+        full = end_publish(from, 100 << 10);
+        if (full != 0) break;
+        ring_commit(from->ring, from->last_index);
+        ring_release(from->ring, from->last_index);
+    }
+    ck_assert_int_eq(full, LOCKSTEP_EFULL);
+
+    ends.end[1].deaf = false;
+    ck_assert(arrive(&ends.end[1], sent));
+    for (unsigned i = 0; i < ends.end[1].message_count; i++) {
+        const struct ends_message *f = &ends.end[1].messages[i];
+        struct entry_header header;
+        if (f->partial) continue;
+        ck_assert_int_eq(entry_header_read(f->body, f->body_bytes, &header), 0);
+        ck_assert_int_eq(entry_body_check(f->body, &header), 0);
+    }
+    ck_assert_int_eq(end_publish(from, 100 << 10), 0); /* written: nothing is pinned any more */
+}
+
+TEST(one_entry_larger_than_the_queue_is_still_taken)
+{
+    ends.queued_bytes_max = 1000;
+    ends_connect(&ends);
+    ck_assert_int_eq(end_publish(&ends.end[0], 50000), 0);
+    ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), 0);
+    ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), LOCKSTEP_EFULL);
+    ck_assert(arrive(&ends.end[1], 1));
+    ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), 0);
+}
+
 TEST(large_message_is_announced_once_before_it_is_whole)
 {
     ends_connect(&ends);
