@@ -30,7 +30,7 @@ enum {
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer/header.h */
-    FORMAT(PEER_PROTOCOL, 2, 2), /* transport/peer_message.h */
+    FORMAT(PEER_PROTOCOL, 3, 3), /* transport/peer_message.h */
     FORMAT(LOCAL_PACKET, 1, 1),  /* proto/peer/local_packet.h */
     FORMAT(RING_SEGMENT, 2, 2),  /* proto/log/ring_segment.h */
 };
