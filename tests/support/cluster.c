@@ -571,6 +571,11 @@ void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].batch_ns = ns;
 }
 
+void cluster_machine_without_mapping(struct cluster *cluster, unsigned i)
+{
+    cluster->members[i].host.cannot_map_log = true;
+}
+
 void cluster_clock_set(struct cluster *cluster, uint32_t number, bool in_replies)
 {
     cluster->clock_number = number;

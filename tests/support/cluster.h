@@ -138,6 +138,8 @@ uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uin
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count);
 /* How many read transactions keep pages of node i's log from being reused. */
 uint32_t cluster_log_readers(const struct cluster *cluster, unsigned i);
+/* From their next start on, the machines of node i cannot map the log, as under a limit on their address space. */
+void cluster_machine_without_mapping(struct cluster *cluster, unsigned i);
 /* From now on the clock of node i gains `ppm` millionths of the time that passes; negative = loses. */
 void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm);
 /* From now on, stop node i for `ns` in each iteration, right after its first look at the clock. The iteration may then

@@ -37,7 +37,7 @@ struct sim_host {
     struct sim_process *processes;
     /* The machine of the version with this id, for a process that starts now. The driver sets this function. */
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
-    /* For struct runner_env, if the driver's machines wrap a machine of entities; otherwise NULL. */
+    bool cannot_map_log; /* J9: the host's machines get copies of all entries */
 
     uint64_t due_ns[NODE_THREADS];     /* when each thread works next; SIM_NEVER = after a wake-up */
     uint64_t blocked_ns[NODE_THREADS]; /* the thread does not work before this time */

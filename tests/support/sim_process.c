@@ -113,7 +113,7 @@ static void process_load(struct sim_process *process)
                                    .wake = env_wake,
                                    .wait = env_wait,
                                    .now_ns = env_spent_ns,
-                                   .log_at = env_log_at};
+                                   .log_at = process->host->cannot_map_log ? NULL : env_log_at};
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);

@@ -20,8 +20,7 @@
 #include "server/node/apply/apply.h"
 
 enum {
-    ITERATION_BYTES_MAX =
-        1 << 20, /* copied for a child in one iteration, and in one job; a single entry is always allowed */
+    ITERATION_BYTES_MAX = 1 << 20, /* copied for a child in one iteration or JOB_STATE, but at least one entry */
     ITERATION_LINES_MAX = 64,
     LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
     FAULTS_TO_GIVE_UP = 2, /* X8 */
@@ -121,19 +120,18 @@ static int job_entries(struct child_private *c)
 {
     int rc = storage_read_range(c->reader, c->given + 1, c->child.granted, ENTRY_BYTES_MAX, &c->range);
     if (rc != 0) return rc;
-    uint32_t count = 0;
-    for (; count < c->range.count; count++) {
-        const uint8_t *entry = c->range.entries[count].iov_base;
+    const uint32_t count = c->range.count;
+    for (uint32_t i = 0; i < count; i++) {
+        const uint8_t *entry = c->range.entries[i].iov_base;
         const uint64_t offset = c->maps_log ? storage_entry_offset(c->reader, entry) : UINT64_MAX;
-        if (!channel_put_mapped_entry(&c->child.channel, entry, offset, c->skips, c->skip_count, &c->spaces[count]))
-            break;
-    }
-    c->range.count = count;
-    c->given += count;
-    if (c->maps_log)
+        if (!channel_put_mapped_entry(&c->child.channel, entry, offset, c->skips, c->skip_count, &c->spaces[i])) break;
+        c->given++;
+        if (c->spaces[i] == NULL) continue;
+        /* The range ends with its last mapped entry, because the runner wakes the node only after such an entry. */
+        c->range.count = i + 1;
         c->mapped_index = c->given;
-    else
-        storage_read_end(c->reader);
+    }
+    if (c->mapped_index == 0) storage_read_end(c->reader);
     return 0;
 }
 

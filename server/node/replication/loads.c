@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* loads.c - reads old entries from the disk, for peers that lag behind the ring.
- * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a range for each such peer.
+ * Thread: loop, except loads_control_work(), which checks the entries and so brings them into memory. Owns: a range for each such peer.
  * J9: the transport sends the entries from LMDB's map. Only a peer that is too slow gets them from a copy.
  *
  *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the previous load] -> DONE [control] -> IDLE [the core is told] */

@@ -88,7 +88,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
         struct member *m = &world->members[i];
         m->world = world;
         m->i = i;
-        m->host = (struct sim_host){.site = &world->site, .end = i};
+        m->host = (struct sim_host){.site = &world->site, .end = i, .cannot_map_log = i == 2};
         doors_open(m);
         m->restart_ns = world->now_ns + random_below(&world->random, 100 * SIM_MS);
         m->host.clock_at_ns = world->now_ns;

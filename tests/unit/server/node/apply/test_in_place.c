@@ -26,6 +26,20 @@ TEST(slow_machine_goes_on_with_copies)
     cluster_check(cluster);
 }
 
+TEST(machine_that_cannot_map_the_log_holds_no_range) /* nothing would wake the node at the end of such a range */
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    fill_log();
+    cluster_kill(cluster, 0);
+    cluster_machine_without_mapping(cluster, 0);
+    cluster_machine_slow(cluster, 0, SECOND / 10);
+    start_node(0);
+    for (int ms = 0; ms < 1000; ms++, cluster_run(cluster, CLUSTER_MS))
+        ck_assert_uint_eq(cluster_log_readers(cluster, 0), 0);
+    cluster_machine_slow(cluster, 0, 0);
+    expect_healthy(CLUSTER_V1);
+}
+
 TEST(machine_that_keeps_its_pointers_starts_again_without_the_map)
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
