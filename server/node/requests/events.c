@@ -14,9 +14,6 @@
 #include "server/node/requests/requests.h"
 
 enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
-enum {
-    EVENTS_READ_COST_MAX = 32 << 10
-}; /* W5: half of a watcher's turn, so that the turn still gets many commands of a large entry */
 
 #define EVENTS_ASK_NS   (500 * NODE_MS)
 #define EVENTS_RETRY_NS (20 * NODE_MS)
@@ -76,7 +73,8 @@ static const uint8_t *events_log_entry(const void *context, raft_index index, in
     if (index == 0 || index >= ring_first_index(requests->ring)) return NULL;
     if (index == e->entry_index) return e->entry;
     if (storage_read(requests->loop_reader, index, &e->entry, &header) != 0) return NULL;
-    *budget -= MIN(header.bytes, EVENTS_READ_COST_MAX);
+    /* W5: the first entry of an iteration is free, so that a watcher gets more than one command of a large entry. */
+    if (e->entry_index != 0) *budget -= header.bytes;
     e->entry_index = index;
     return e->entry;
 }

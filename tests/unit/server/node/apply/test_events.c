@@ -91,15 +91,24 @@ TEST_LOOP(command_that_has_left_the_ring_comes_from_lmdb_also_after_a_replay, 0,
     if (_i == 1) restart_with(0, CLUSTER_V1, false);
     watch_for(SECOND);
     ck_assert_int_eq(commands_read(0), 1101);
-
-    /* W5: the check of an entry counts, even if the watcher wants none of its commands. */
-    const struct node_watch_view view = node_watch_view(cluster_node(cluster, 0));
-    struct history_cursor cursor = {.commands = true, .exact = true, .position = 1};
-    struct history_item item;
-    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){20 * 500}, &item), 0);
-    ck_assert_uint_le(cursor.position, 20);
     cluster_run(cluster, SECOND);
     ck_assert_uint_eq(cluster_log_readers(cluster, 0), 0);
+}
+
+TEST(watcher_pays_for_each_entry_from_lmdb_but_the_first_even_if_it_wants_no_command) /* W5 */
+{
+    enum { ENTRY_COMMANDS_COUNT = 100 };
+    begin_watching((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    for (int i = 0; i < 15; i++, watch_for(SECOND / 5))
+        propose_many(cluster, 0, ENTRY_COMMANDS_COUNT, ENTRY_COMMANDS_COUNT);
+    ck_assert_int_eq(commands_read(0), 1 + 15 * ENTRY_COMMANDS_COUNT);
+    watch_for(SECOND / 5);
+    const struct node_watch_view view = node_watch_view(cluster_node(cluster, 0));
+    struct history_cursor cursor = {.commands = true, .exact = true, .position = 2};
+    struct history_item item;
+    int64_t budget = ENTRY_COMMANDS_COUNT * 500; /* less than an entry */
+    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &budget, &item), 0);
+    ck_assert_uint_eq(cursor.position, 2 + ENTRY_COMMANDS_COUNT);
 }
 
 TEST_LOOP(history_is_small_until_any_member_has_had_a_watcher, 0, 2) /* W10 */
