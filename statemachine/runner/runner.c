@@ -595,7 +595,7 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return run->command.kind == COMMAND_CALL ? &run->call : &run->command;
 }
 
-/* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise
+/* Only the commands of the current entry are shown. X3: nothing is shown of an entry with a suspect. Otherwise
  * a payload that breaks the machine would do so again at each command before it. */
 static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
@@ -603,7 +603,9 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
     struct entry_cursor cursor = run->cursor;
     struct command_view view;
     size_t count = 0;
-    if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
+    const struct runner_setup *setup = &run->runner->setup;
+    const log_position first = run->header.first_position;
+    if (run->ended || (first <= setup->suspects_last && first + run->header.count > setup->suspects_first)) return 0;
     while (count < capacity && entry_cursor_next(&cursor, &view))
         if (view.header.kind == COMMAND_MACHINE ||
             (command_is_method(view.header.kind) && run->runner->runtime->answer != NULL))

@@ -962,14 +962,15 @@ TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command)
 {
     rig_open(&rig);
     rig.machine.apply = apply_and_peek;
-    rig.setup.suspects_first = rig.setup.suspects_last = 1;
+    rig.setup.suspects_first = rig.setup.suspects_last = 4;
     rig_start(&rig);
+    entry(&rig, "y", "z");
     entry(&rig, "a", "b", "c");
     entry(&rig, "d", "skipped", "e", "f", "g");
     entry(&rig, "h");
-    rig_skip(&rig, 5, 0, 0);
+    rig_skip(&rig, 7, 0, 0);
     run();
-    ck_assert_str_eq(peeked, " a: b: c: d:ef e:fg f:g g: h:");
+    ck_assert_str_eq(peeked, " y:z z: a: b: c: d:ef e:fg f:g g: h:");
     ck_assert(!rig_status(&rig).failed);
     rig_close(&rig);
 }
