@@ -121,14 +121,14 @@ static const struct setting settings[] = {
      "is 100."},
     {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
      "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name."},
-    {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
+    {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "256MiB",
      "Take a snapshot after this many bytes of log entries, or after four times the last snapshot's size if that is "
      "more. The log keeps a quarter of this amount before the snapshot."},
     {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
      "24h",
      "When the last snapshot is this old, the next log entry triggers a new snapshot. The log keeps no entry that is "
      "this much older than the snapshot."},
-    {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
+    {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "2s",
      "Take a snapshot after this much time spent applying commands, or after four times the last snapshot's duration "
      "if that is more. A restart of the machine repeats about this much work."},
     {"transport.shared_memory", KIND_AUTO, FIELD(shared_memory), 0, 1, "auto",

@@ -7,7 +7,6 @@ from harness import process, settings
 from harness.case import Case, main
 from test_machine import build
 
-# At full length this exceeds the 64 MiB of entries after which a node with other settings would compact the log.
 COMMANDS = str(settings.by_length(20000, 20000, 1600000))
 
 

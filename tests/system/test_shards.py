@@ -136,7 +136,7 @@ class TicketShop(ShardsCase):
 
     def test_the_shop_grows_to_four_shards_and_shrinks_to_two_while_nodes_and_relays_are_killed(self):
         self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"),
-                             sections={"storage": {"snapshot_work": "5s"}})  # the default; else each restart replays all cycles
+                             sections={"storage": {"snapshot_work": "2s"}})  # the default; else each restart replays all cycles
         self.shards.lockstep("propose", "-", stdin="".join(f'ticket/{seat} stock {{"cents":{seat},"hold_seconds":3600}}\n'
                                                            for seat in range(1, SEATS + 1)).encode())
         self.bought, self.waits, self.kills, self.ends = [], [], collections.Counter(), threading.Event()

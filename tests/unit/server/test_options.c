@@ -67,7 +67,7 @@ TEST(defaults_are_as_documented)
     ck_assert_uint_eq(options.grpc_message_bytes_max, 4 << 20);
     ck_assert_uint_eq(options.node.ring_bytes, 64 << 20);
     ck_assert_uint_eq(options.node.journal_bytes, 256 << 20);
-    ck_assert_uint_eq(options.node.snapshot_after_bytes, 64 << 20);
+    ck_assert_uint_eq(options.node.snapshot_after_bytes, 256 << 20);
     ck_assert_uint_eq(options.node.snapshot_age_ns, 86400 * UINT64_C(1000000000));
     ck_assert_uint_eq(options.node.append_inflight_bytes_max, 16 << 20);
     ck_assert_uint_eq(options.connections_max, 10000);
