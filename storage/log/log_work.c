@@ -154,12 +154,12 @@ static uint64_t transaction_space_bytes(uint64_t bytes)
     return 2 * bytes + STORAGE_GROW_SLACK_BYTES;
 }
 
-/* J8: how much of the disk the log must leave free for the next snapshot; 0 if a snapshot would free none of the log's
- * space. The first snapshot may be as large as all entries. */
+/* J8: how much of the disk the log must leave free for the next snapshot. That holds for a short log, too, because
+ * data.mdb never shrinks. The first snapshot may be as large as all entries. */
 static uint64_t next_snapshot_bytes(const struct storage *s)
 {
     const struct storage_snapshot *newest = &s->table.snapshot;
-    if (s->table.entries_bytes <= s->keep_bytes) return 0;
+    if (s->keep_bytes == UINT64_MAX) return 0; /* no snapshot will shorten this log */
     return newest->base.index != 0 ? newest->bytes + newest->bytes / 4 : s->table.entries_bytes;
 }
 

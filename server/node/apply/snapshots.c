@@ -23,8 +23,9 @@
 /* N1: applying may take so many times as long as the snapshots. A replica waits as long again for the leader's marker,
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
-enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
-enum { TIME_PER_BUSY_WORK = 5 };    /* N8 */
+enum { TIME_PER_IDLE_WORK = 1000 };  /* N1: an idle machine may still apply a few ticks and KeepAlives */
+enum { TIME_PER_BUSY_WORK = 5 };     /* N8 */
+enum { INTERVAL_PER_KEPT_LOG = 16 }; /* J8 */
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -391,10 +392,13 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
             apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
 }
 
-/* J8: if the log finds no space, take a snapshot early, provided that the log is large enough to free space that way. */
+/* J8: if the log finds no space, take a snapshot early. A snapshot of an entry that is not stored replaces the whole log, so
+ * commands go on even if data.mdb takes no entry at all. But an operator who sets a huge interval wants to keep the whole log. */
 static void space_step(struct apply *apply, const struct storage_status *status)
 {
-    if (!status->log_stalled || status->log_bytes <= apply->options.snapshot_after_bytes / 4) return;
+    if (!status->log_stalled || node_machine_status(apply)->applied_index <= status->snapshot) return;
+    if (status->snapshot == 0 && status->log_bytes <= apply->options.snapshot_after_bytes / INTERVAL_PER_KEPT_LOG)
+        return;
     if (node_snapshots_busy(apply) || node_install_runs(apply)) return;
     if (status->snapshot_failed && apply->now_ns < apply->snapshots->space_again_ns) return;
     apply->snapshots->space_again_ns = apply->now_ns + NODE_SPACE_RETRY_NS;
