@@ -169,18 +169,18 @@ class SmallDisks(DiskCase):
         until(lambda: away.readyz()[0] == 200, settings.timeout(30), lambda: f"{away.readyz()}\n{away.tail()}")
 
     def test_a_log_that_finds_no_space_gets_a_snapshot_and_goes_on(self):
-        """The disk fills up before a snapshot is due. The test writes twice the free space to a few keys."""
-        cluster = self.make(1, {"n1": "size=68m"}, snapshot_after="32MiB")
+        """The disk cannot even hold the entries that a snapshot would keep. The test writes twice the free space to a few keys."""
+        cluster = self.make(1, {"n1": "size=68m"}, snapshot_after="128MiB")
         node = cluster.start().leader()
-        values = [self.random.randbytes(30000).hex().encode() for _ in range(8)]
+        values = [self.random.randbytes(30000).hex().encode() for _ in range(100)]
         for n in range(1200):
-            node.write(b"put key%d %d%s" % (n % 8, n, values[n % 8]))
-        for n in range(8):
-            self.assertEqual(node.read(b"get key%d" % n).reply, b"%d%s" % (1192 + n, values[n]))
+            node.write(b"put key%d %d%s" % (n % 100, n, values[n % 100]))
+        for n in range(100):
+            self.assertEqual(node.read(b"get key%d" % n).reply, b"%d%s" % (1100 + n, values[n]))
         self.assertIn("the disk is full", node.tail(1000))
         cluster.stop()
         cluster.start().leader()
-        self.assertEqual(node.read(b"get key7").reply, b"1199" + values[7])
+        self.assertEqual(node.read(b"get key99").reply, b"1199" + values[99])
 
 
 class FullDisks(DiskCase):

@@ -153,6 +153,18 @@ TEST(full_disk_that_has_a_little_space_now_and_then_counts_as_full) /* J8: nothi
     cluster_close(cluster);
 }
 
+TEST(snapshots_keep_commands_going_while_even_an_empty_log_takes_no_entry) /* J8: LMDB's free pages may be of no use */
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){
+        .nodes = 1, .seed = unit_seed(38), .payload_bytes = 8000, .snapshot_after_bytes = 1 << 20});
+    ck_assert_uint_eq(propose(cluster, 200), 200);
+    cluster_log_full(cluster, 0, true);
+    for (int i = 0; i < 20; i++, cluster_run(cluster, SECOND)) ck_assert_uint_eq(propose(cluster, 20), 20);
+    ck_assert_uint_eq(status_of(cluster, 0).storage.log_bytes, 0);
+    cluster_check(cluster);
+    cluster_close(cluster);
+}
+
 static bool loop_was_woken;
 
 static void wake_note(void *context, enum node_thread thread)
