@@ -106,7 +106,7 @@ TEST(watcher_pays_for_each_entry_from_lmdb_but_the_first_even_if_it_wants_no_com
     const struct node_watch_view view = node_watch_view(cluster_node(cluster, 0));
     struct history_cursor cursor = {.commands = true, .exact = true, .position = 2};
     struct history_item item;
-    int64_t budget = ENTRY_COMMANDS_COUNT * 500; /* less than an entry */
+    int64_t budget = ENTRY_COMMANDS_COUNT * 650; /* less than an entry and the looks at the records of another */
     ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &budget, &item), 0);
     ck_assert_uint_eq(cursor.position, 2 + ENTRY_COMMANDS_COUNT);
 }
