@@ -269,7 +269,8 @@ const struct lockstep_command *audit_mark(struct audit *audit, const struct lock
     const bool may_crash = audit_is_of(audit, AUDIT_LOCKS) && audit->command.kind == AUDIT_TICK &&
                            command->position <= audit->m->world->ticks.may_crash_last;
     audit->marked = *command;
-    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN || may_crash);
+    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN);
+    if (may_crash) audit->marked.term = 0;
     return &audit->marked;
 }
 

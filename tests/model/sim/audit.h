@@ -43,8 +43,8 @@ struct audit {
  * or a job of the locks counts as a cent.
  * counts  the machine must agree with the truth */
 int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts);
-/* The command as the machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter is sent again,
- * or the locks may crash in this tick. */
+/* The command as the machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter is sent again.
+ * The term is 0 if the locks may crash in this tick. A replay may lack that mark, so no state may depend on its field. */
 const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command);
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content);
 void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count);

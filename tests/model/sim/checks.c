@@ -994,7 +994,9 @@ void checks_observed(const struct member *m, struct world *world, const struct l
 void checks_observer_gone(const struct member *m, struct world *world, log_position wanted, log_position oldest)
 {
     const struct command_applied *applied = ITEM(world->truth->applied, wanted, struct command_applied);
-    bool kept = m != NULL && m->host.node->raft != NULL && applied->there && applied->index > base_of(m);
+    struct storage_status storage = {.base = UINT64_MAX}; /* the core hears of a compaction a little later */
+    if (m != NULL && m->host.node->raft != NULL) storage_status_read(m->host.node->storage, &storage);
+    bool kept = applied->there && applied->index > storage.base;
     if (oldest <= wanted || kept)
         world_violated(world, "A11: an observer hears that position %llu is gone, and %llu the oldest one",
                        (unsigned long long)wanted, (unsigned long long)oldest);

@@ -120,7 +120,7 @@ static int locks_query(struct lockstep_state *state, struct lockstep_bytes query
 static int locks_behave(struct lockstep_state *state, const char *event, char how, struct lockstep_bytes name)
 {
     const bool is_tick = state->command->kind == LOCKSTEP_TICK || state->command->kind == LOCKSTEP_TICK_AFTER_SKIP;
-    const bool is_marked = state->command->resumed_ns % 2 == 1;
+    const bool is_marked = state->command->term == 0;
     lockstep_emit(state, lockstep_text(event), name);
     if (how == LOCKS_CRASHES && is_tick && is_marked) return LOCKS_CODE_CRASHED;
     if (how == LOCKS_GROWS && !lockstep_delete(state, lockstep_text("ballast")))
