@@ -108,6 +108,7 @@ struct runner {
     /* Only for the machine's thread. */
     bool opened, started, stopped, parked, at_end;
     bool has_refused_metric;
+    bool has_pause_limit;        /* X13: the limit on memory is that of a snapshot for which commands pause */
     log_position pause_position; /* see runner_pause_at() */
     raft_index copied_index;     /* J9: the board's word, as of the beginning of the run */
     struct run run;
@@ -144,8 +145,9 @@ struct runner {
         struct state_begin begin;
         struct lockstep_hash state_hash, sessions_hash, reply_hash;
         struct runner_configuration configuration;
-        uint64_t bytes;      /* size of the snapshot; runner_write() sets it at the end */
-        const char *failure; /* why the snapshot cannot be completed; NULL = it can */
+        uint64_t bytes;          /* size of the snapshot; runner_write() sets it at the end */
+        const char *failure;     /* why the snapshot cannot be completed; NULL = it can */
+        uint64_t sessions_bytes; /* at most, of their copy */
     } frozen_is;
 };
 
@@ -188,6 +190,8 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
 /* Call this between runs. It freezes the state if a snapshot is due or wanted, or releases a state that was written.
  * true = there is more to do at once. */
 bool runner_snapshot_step(struct runner *runner);
+/* X13: set the limit on memory for the running snapshot. It depends on whether commands pause. */
+void runner_snapshot_set_limit(struct runner *runner);
 void runner_snapshot_close(struct runner *runner);
 
 #endif

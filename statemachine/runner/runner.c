@@ -632,6 +632,7 @@ static void apply_run(struct runner *runner)
 {
     struct run *run = &runner->run;
     raft_index before = runner->base.index;
+    if (runner->has_pause_limit) runner_snapshot_set_limit(runner); /* the node ends a pause before the snapshot ends */
     run->bytes = 0;
     run->has_mapped_entry &= run->in_entry;
     run->began_ns = runner_clock_ns(runner);

@@ -180,6 +180,13 @@ static const char *freeze_machine(struct runner *runner)
     return runner->machine_is_frozen ? NULL : "snapshot_begin() returned an error";
 }
 
+void runner_snapshot_set_limit(struct runner *runner)
+{
+    runner->has_pause_limit = runner->board->paused_index != 0;
+    if (runner->env.snapshotting != NULL)
+        runner->env.snapshotting(runner->env.context, true, runner->frozen_is.sessions_bytes);
+}
+
 static void freeze(struct runner *runner, enum state_purpose purpose)
 {
     runner->snapshot_due = false;
@@ -197,8 +204,8 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner->frozen_is.reply_hash = runner->reply_hash;
     runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
     runner->frozen_is.state_hash = runner_state_hash(runner);
-    if (runner->env.snapshotting != NULL)
-        runner->env.snapshotting(runner->env.context, true, sessions_freeze_bytes(runner->sessions));
+    runner->frozen_is.sessions_bytes = sessions_freeze_bytes(runner->sessions);
+    runner_snapshot_set_limit(runner);
     runner_enter(runner, CALL_SNAPSHOT);
     const char *failure = freeze_machine(runner);
     runner_enter(runner, CALL_NONE);
@@ -229,6 +236,7 @@ static void let_go(struct runner *runner)
     if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
     runner_enter(runner, CALL_NONE);
     spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
+    runner->has_pause_limit = false;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
     if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
     runner->frozen = FROZEN_NONE;

@@ -230,6 +230,7 @@ int rig_prepare(struct runner_rig *rig)
                                    .wake = rig_wake,
                                    .wait = rig_wait,
                                    .log_at = rig->log_at,
+                                   .snapshotting = rig->snapshotting,
                                    .now_ns = rig->look_ns != 0 ? rig_now_ns : NULL};
     rig_stop(rig);
     void *memory = mmap(NULL, channel_bytes(&rig->setup), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

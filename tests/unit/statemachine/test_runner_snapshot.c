@@ -697,3 +697,28 @@ TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrote_it)
     ck_assert(restore(&first));
     ck_assert((rig.channel.board->flags & RUNNER_HASH_COMPARED) == 0);
 }
+
+static bool limit_is_of_a_pause;
+
+static void limit_note(void *context, bool active, uint64_t sessions_bytes)
+{
+    (void)context;
+    (void)sessions_bytes;
+    limit_is_of_a_pause = active && rig.channel.board->paused_index != 0;
+}
+
+TEST(command_after_a_pause_does_not_get_the_memory_of_the_paused_snapshot) /* X13 */
+{
+    rig.snapshotting = limit_note;
+    start(0);
+    entry(&rig, "put a 1");
+    run();
+    rig.channel.board->snapshot_pauses = true;
+    want(STATE_FOR_STORAGE);
+    ck_assert(limit_is_of_a_pause);
+
+    rig.channel.board->paused_index = 0; /* the writer is not done yet */
+    entry(&rig, "put a 2");
+    run();
+    ck_assert(!limit_is_of_a_pause);
+}
