@@ -153,6 +153,7 @@ struct memory_limit {
     struct rlimit inherited;
     uint64_t runner_bytes;  /* in use before the machine was opened */
     uint64_t machine_bytes; /* 0 = no limit */
+    uint64_t entry_bytes;   /* X14: in use before the first command of the leaky entry; 0 = not known yet */
     bool has_reserve;
 };
 
@@ -177,7 +178,8 @@ static void machine_process_snapshotting(void *context, bool active, uint64_t se
     if (!active)
         memory->has_reserve |= process_memory_read(getpid()).data_bytes > memory->runner_bytes + memory->machine_bytes;
     unsigned quarters = memory->has_reserve ? QUARTERS_RESERVE : QUARTERS_RUNNING;
-    if (active) quarters = page_board()->paused_index != 0 ? QUARTERS_START : QUARTERS_SNAPSHOT;
+    const bool commands_pause = page_board()->paused_index != 0 || (page_board()->flags & RUNNER_AT_END) != 0;
+    if (active) quarters = commands_pause ? QUARTERS_START : QUARTERS_SNAPSHOT;
     machine_process_limit(memory, quarters, sessions_bytes);
 }
 
@@ -195,6 +197,16 @@ static bool machine_process_has_memory(void *context)
     return probe != MAP_FAILED && munmap(probe, bytes) == 0;
 }
 
+/* Half of the reserve. So the other half is left for a command that would fit beside the state without any reserve. */
+static bool machine_process_has_grown(void *context)
+{
+    struct memory_limit *memory = context;
+    const uint64_t bytes = process_memory_read(getpid()).data_bytes;
+    if (memory->entry_bytes == 0) memory->entry_bytes = bytes;
+    return bytes >
+           memory->entry_bytes + (memory->machine_bytes != 0 ? memory->machine_bytes : system_memory_bytes()) / 8;
+}
+
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
@@ -204,7 +216,8 @@ void machine_process_main(int argc, char **argv)
                              .wait = page_wait,
                              .snapshotting = machine_process_snapshotting,
                              .now_ns = page_now_ns,
-                             .has_memory = machine_process_has_memory};
+                             .has_memory = machine_process_has_memory,
+                             .has_grown = machine_process_has_grown};
     struct stat memory;
     static struct plugin plugin;
     struct runner *runner = NULL;

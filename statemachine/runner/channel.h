@@ -60,6 +60,7 @@ struct runner_setup {
     /* N1: a suspect follows this entry. After so much time of applying, a snapshot is taken there, with a pause. */
     raft_index snapshot_index;
     uint64_t snapshot_worth_ns;
+    raft_index leaky_index; /* X14: an earlier process has run out of memory in this entry; 0 = none */
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;

@@ -9,7 +9,8 @@
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is space again;
  *   - before a command if the node has copied the mapped entries (J9);
- *   - before and after a command that is suspected of a fault (X3).
+ *   - before and after a command that is suspected of a fault (X3);
+ *   - before a command, for good, if the machine has allocated too much in this entry (X14).
  * Rules, worded in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
  * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
 #include <errno.h>
@@ -271,7 +272,9 @@ static bool reserve_command(struct runner *runner)
     struct run *run = &runner->run;
     run->answer = NULL;
     if (!seek_command(runner)) return false;
-    runner->at_end = run->cursor.position == run->end_position;
+    runner->at_end = run->cursor.position == run->end_position ||
+                     (run->header.index == runner->setup.leaky_index && runner->env.has_grown != NULL &&
+                      runner->env.has_grown(runner->env.context));
     if (runner->at_end || run->cursor.position == runner->pause_position) return false;
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
     if (runner->copied_index != runner->board->copied_index) return false;

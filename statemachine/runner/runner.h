@@ -27,6 +27,8 @@ struct runner_env {
     uint64_t (*now_ns)(void *context);
     /* X11: whether the machine could allocate twice as much again as it holds. Only on its thread. May be NULL. */
     bool (*has_memory)(void *context);
+    /* X14: whether the machine holds much more memory than at the first such call. Only on its thread. May be NULL. */
+    bool (*has_grown)(void *context);
     /* J9: the address of this offset in a read-only mapping of data.mdb. Only on the machine's thread. May be NULL. */
     const uint8_t *(*log_at)(void *context, uint64_t offset);
 };

@@ -338,6 +338,19 @@ class FaultyCommands(SharedFaulty):
                 self.lockstep("propose", "leak", "--timeout", "60s")
         self.assertEqual(self.count(), 13)
 
+    def test_a_leak_of_several_times_the_memory_within_one_log_entry_halts_nothing(self):  # X14
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
+        node = self.nodes.settled()
+        node.write(b"grow 24")
+        with switched_on("copy", node):
+            batch = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"leak")] * 30)
+            answers = node.client.lockstep.ProposeStream(iter([batch]), timeout=settings.timeout(60))
+            results = [result for answer in answers for result in answer.results]
+        self.assertEqual([result.outcome for result in results], [pb.OUTCOME_APPLIED] * 30)
+        self.assertEqual(len({result.response.index for result in results}), 1)
+        self.assertEqual(self.count(), 31)
+        self.assertEqual(metric(node, "machine_faults_total"), 1)
+
     def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):  # X3, X8
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so",
                                                sections={**self.sections, "storage": {"snapshot_age": "1s"}}))

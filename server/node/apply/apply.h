@@ -119,6 +119,7 @@ struct child_plan {
     log_position suspects_first, suspects_last;
     raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */
     bool lacked_memory;       /* X3: take that snapshot even if the replay is short */
+    raft_index leaky_index; /* X14: the child may end within this entry, and hand its state to a successor; 0 = none */
     /* X3: the child gets a quarter more memory. A replay repeats a leak, so without that reserve the machine could never
      * take the snapshot that leaves the leak behind. */
     bool follows_fault;

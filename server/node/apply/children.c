@@ -47,6 +47,7 @@ struct child_private {
     uint64_t woken_ns;       /* when the child was last woken for new entries */
     bool wake_due;           /* the inbox has got entries since */
     bool has_written;        /* the child has written a whole snapshot */
+    bool has_leaked;         /* X14: the runner has chosen child.end */
     uint64_t range_ns;       /* J9: for how long the reader has held its range */
     raft_index copied_index; /* as on the board */
 
@@ -515,13 +516,30 @@ static void child_choose_version(struct apply *apply, struct child_private *c)
     c->step = STEP_FILE;
 }
 
+static void child_end_at(struct child *child, struct log_point end)
+{
+    child->end = end;
+    child->channel.board->end_position = end.position;
+    child->channel.board->end_index = end.index;
+}
+
 static void child_set_end(struct apply *apply, struct child *child)
 {
-    child->end =
+    if (child_private(child)->has_leaked) return;
+    const struct log_point end =
         child->plan.runs_candidate ? child->plan.end : node_version_end(apply, child->start, &child->version.id);
-    if (child->end.index == 0) child->end = child->plan.end;
-    child->channel.board->end_position = child->end.position;
-    child->channel.board->end_index = child->end.index;
+    child_end_at(child, end.index != 0 ? end : child->plan.end);
+}
+
+/* X14: if the runner has ended by itself, its successor goes on at that command. */
+static void child_note_leak(struct child_private *c)
+{
+    struct child *child = &c->child;
+    const struct log_point at = {child->status.applied_index + 1, child->status.applied_position + 1};
+    if (!child->status.at_end || at.index != child->plan.leaky_index) return;
+    if (child->end.index != 0 && log_point_compare(child->end, at) <= 0) return;
+    c->has_leaked = true;
+    child_end_at(child, at);
 }
 
 static void child_spawn(struct apply *apply, struct child_private *c, const struct version_id *file)
@@ -538,7 +556,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .memory_bytes = o->memory_bytes,
         .map_bytes = child->plan.is_dry_run || apply->children->range_was_kept ? 0 : o->map_bytes,
         .is_unconfined = o->confinement == CONFINEMENT_OFF,
-        .has_reserve = child->plan.follows_fault || child->plan.is_dry_run,
+        .has_reserve = child->plan.follows_fault || child->plan.leaky_index != 0 || child->plan.is_dry_run,
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,
         .sessions = *apply_sessions(apply),
@@ -552,6 +570,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .snapshot_age_ns = o->snapshot_age_ns,
         .snapshot_index = saves_replay ? before : 0,
         .snapshot_worth_ns = child->plan.lacked_memory ? 0 : node_snapshot_worth_ns(apply),
+        .leaky_index = child->plan.leaky_index,
         .verifies = verifies,
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,
@@ -759,6 +778,7 @@ void node_children_step(struct apply *apply)
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
             child_look(apply, c);
+            child_note_leak(c);
             if (c->child.status.started && !had_started)
                 node_wake(apply, NODE_LOOP); /* the owner may have had its step */
             child_log_lines(apply, &c->child);

@@ -6,6 +6,7 @@
  *   a fault ──> start again ──> the same fault at the same place ──> halted (X3, X4)
  *   halted  ──> a machine change, a state transfer, or a later try that passes the place ──> runs
  *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
+ *   the child has leaked too much within one entry ──> the same, with the same version (X14)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
 #include <inttypes.h>
@@ -205,13 +206,17 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
     /* A halted machine does not try again while a machine change is pending, or another state needs the memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
-    return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
-                                                       .parent = parent,
-                                                       .suspects_first = m->suspects_first,
-                                                       .suspects_last = m->suspects_last,
-                                                       .suspect_index = m->suspect_index,
-                                                       .lacked_memory = m->lacked_memory,
-                                                       .follows_fault = m->faults > 0});
+    /* X14: the faults are forgotten before the entry has ended, so a successor learns of the leak from its parent. */
+    const raft_index leaky_index = parent != NULL ? parent->plan.leaky_index : m->lacked_memory ? m->suspect_index : 0;
+    return node_child_open(
+        apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
+                                    .parent = parent,
+                                    .suspects_first = m->suspects_first,
+                                    .suspects_last = m->suspects_last,
+                                    .suspect_index = m->suspect_index,
+                                    .lacked_memory = m->lacked_memory,
+                                    .leaky_index = parent == NULL || leaky_index == parent->end.index ? leaky_index : 0,
+                                    .follows_fault = m->faults > 0});
 }
 
 /* Whether the running machine has published events that the node has not taken yet. */
