@@ -1,47 +1,80 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* formats.h - every format that lockstep writes for a disk or for another process: the version that this build writes,
- * the oldest version that it reads, and the file that describes the layout.
- * The client API is versioned by its protobuf package, and a machine versions its own snapshots. */
+/* formats.h - the format level, and every format that lockstep writes for a disk or for another process.
+ *
+ * A level is the number of the release that has added it: 10000 * major + 100 * minor, so 200 is 0.2. The version in a
+ * record's header is the level that has last changed the record's layout. So a build can name the release for any data
+ * that it cannot read. Each header keeps its magic, checksum and version in their places for ever.
+ * The client API is versioned by its protobuf package, and a machine versions its own snapshots.
+ * docs/releasing.md says how to change a format. Any thread; pure functions. */
 #ifndef LOCKSTEP_BASE_FORMATS_H
 #define LOCKSTEP_BASE_FORMATS_H
 
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Each row defines NAME_VERSION and NAME_VERSION_MIN. */
-#define FORMAT(name, written, oldest_read) name##_VERSION = (written), name##_VERSION_MIN = (oldest_read)
+/* U9: this build runs a cluster at its own level or at the level before. It restores backups of all levels. */
+enum { FORMAT_LEVEL_FIRST = 200, FORMAT_LEVEL_MIN = 200, FORMAT_LEVEL = 200 };
+/* The numbers between two releases change no layout. With them, tests simulate newer builds in one process. */
+enum { FORMAT_LEVEL_READ_MAX = FORMAT_LEVEL + 99 };
+
+struct format_levels {
+    uint32_t min, max;
+};
+
+/* Each row defines NAME_VERSION, the newest layout, and NAME_VERSION_BEFORE, the layout at FORMAT_LEVEL_MIN. */
+#define FORMAT(name, newest, before) name##_VERSION = (newest), name##_VERSION_BEFORE = (before)
 enum {
-    /* Files. STORAGE covers the file `identity` and the state record in data.mdb. */
-    FORMAT(STORAGE, 4, 4),       /* storage/directory/identity.c, storage/log/table.c */
-    FORMAT(BOOT, 4, 4),          /* storage/directory/boot.h */
-    FORMAT(JOURNAL, 1, 1),       /* storage/log/journal.h */
-    FORMAT(FRAME, 1, 1),         /* storage/log/frame.h */
-    FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot/file.h */
-    FORMAT(BACKUP, 3, 3),        /* storage/backup/backup.h */
-    FORMAT(BACKUP_POINTS, 1, 1), /* storage/backup/points.h */
-    FORMAT(BACKUP_LOG, 1, 1),    /* storage/backup/archive.h */
+    /* The files of a data directory. STORAGE covers `identity` and the state record in data.mdb. The files `lock`, `crashes` and
+     * `backed-up` have no layout: only their existence, size and age count. plugins/ has machines' files, unchanged.
+     * audit.log and divergence-INDEX/ are for people, and no node reads them. */
+    FORMAT(STORAGE, 200, 200),       /* storage/directory/identity.c, storage/log/table.c */
+    FORMAT(BOOT, 200, 200),          /* storage/directory/boot.h */
+    FORMAT(JOURNAL, 200, 200),       /* storage/log/journal.h */
+    FORMAT(FRAME, 200, 200),         /* storage/log/frame.h */
+    FORMAT(SNAPSHOT_FILE, 200, 200), /* storage/snapshot/file.h */
+    FORMAT(HASHES, 200, 200),        /* server/node/apply/replays.c */
 
-    /* Records that are stored in files and also sent to peers. */
-    FORMAT(ENTRY, 2, 2),          /* proto/log/entry.h */
-    FORMAT(CONFIGURATION, 8, 8),  /* storage/configuration.c */
-    FORMAT(BOOTSTRAP, 1, 1),      /* storage/directory/identity.c */
-    FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner/snapshot.c */
-    FORMAT(SESSIONS, 4, 4),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
+    /* The files of a backup. */
+    FORMAT(BACKUP, 200, 200),        /* storage/backup/backup.h */
+    FORMAT(BACKUP_POINTS, 200, 200), /* storage/backup/points.h */
+    FORMAT(BACKUP_LOG, 200, 200),    /* storage/backup/archive.h */
 
-    /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
-    FORMAT(PEER_HEADER, 1, 1),   /* proto/peer/header.h */
-    FORMAT(PEER_PROTOCOL, 3, 3), /* transport/peer_message.h */
-    FORMAT(LOCAL_PACKET, 1, 1),  /* proto/peer/local_packet.h */
-    FORMAT(RING_SEGMENT, 2, 2),  /* proto/log/ring_segment.h */
+    /* Records that are stored in both kinds of files, and also sent to peers. */
+    FORMAT(ENTRY, 200, 200),          /* proto/log/entry.h */
+    FORMAT(CONFIGURATION, 200, 200),  /* storage/configuration.c */
+    FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
+    FORMAT(SNAPSHOT_STATE, 200, 200), /* statemachine/runner/snapshot.c */
+    FORMAT(SESSIONS, 200, 200),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
+
+    /* Between running processes. PEER_HEADER also covers the fields and the body of its message. */
+    FORMAT(PEER_HEADER, 200, 200),  /* proto/peer/header.h, transport/peer_message.h */
+    FORMAT(LOCAL_PACKET, 200, 200), /* proto/peer/local_packet.h */
+    FORMAT(RING_SEGMENT, 200, 200), /* proto/log/ring_segment.h */
 };
 #undef FORMAT
 
-/* U9: the format level says which versions the members of a cluster write. Level 2 is the table above. A build that
- * changes a format adds a level, and writes the new format only when node_format_level() has reached that level. */
-enum { FORMAT_LEVEL_MIN = 2, FORMAT_LEVEL = 2 };
+/* Whether this build reads this version of the format `name`. Readers stay for ever, because old records do. */
+#define FORMAT_IS_READ(name, version) ((version) >= FORMAT_LEVEL_FIRST && (version) <= name##_VERSION)
+/* The version to write at this level. A writer that does not know the level in force passes FORMAT_LEVEL_MIN. That is always
+ * safe, and its new layout then comes a release later. */
+#define FORMAT_WRITTEN(name, level) ((uint32_t)(level) >= name##_VERSION ? name##_VERSION : name##_VERSION_BEFORE)
 
-/* Whether this build reads this version of the format `name`. */
-#define FORMAT_IS_READ(name, version) ((version) >= name##_VERSION_MIN && (version) <= name##_VERSION)
+static inline bool format_levels_have(struct format_levels levels, uint32_t level)
+{
+    return level >= levels.min && level <= levels.max;
+}
+
+struct format_text {
+    char text[200];
+};
+
+/* The release that has added this level, such as "0.2". Takes any number. */
+struct format_text format_release(uint32_t level);
+/* The end of a sentence about data with this level or version, with the advice after a semicolon:
+ * "needs a newer release (format level 300); use lockstep 0.3". Takes any number that `runs` does not have. */
+struct format_text format_refusal_by(struct format_levels runs, uint32_t level);
+/* The same for this build. */
+struct format_text format_refusal(uint32_t level);
 
 /* U11: the runtime in a machine's file has a version of its own, which no level covers. All zero = a plain machine. */
 struct runtime_version {

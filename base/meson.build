@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 base_args = dep_isal.found() ? ['-DLOCKSTEP_HAVE_ISAL'] : []
 lib_base = static_library('base',
-  'arena.c', 'assert.c', 'buffer.c', 'config.c', 'crc32c.c', 'dial.c', 'fds.c', 'histogram.c',
+  'arena.c', 'assert.c', 'buffer.c', 'config.c', 'crc32c.c', 'dial.c', 'fds.c', 'formats.c', 'histogram.c',
   'json.c', 'park.c', 'queue.c', 'random.c', 'text.c', 'volume.c',
   implicit_include_directories: false,     # -Ibase would put base/assert.h before <assert.h>
   gnu_symbol_visibility: 'hidden', c_args: base_args, dependencies: dep_isal, include_directories: inc)

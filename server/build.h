@@ -3,7 +3,8 @@
 #ifndef LOCKSTEP_SERVER_BUILD_H
 #define LOCKSTEP_SERVER_BUILD_H
 
-extern const char build_version[];
-extern const char build_commit[]; /* 12 digits, or "unknown" if the sources did not come from git */
+extern const char build_version[]; /* "0.2.0" in a release; "0.3.0-dev" on the way to the next release */
+extern const char
+    build_commit[]; /* 12 digits, or "unknown" if the sources are neither a checkout nor a release's archive */
 
 #endif

@@ -12,7 +12,6 @@
 #include <uv.h>
 
 #include "base/clock.h"
-#include "server/build.h"
 #include "base/park.h"
 #include "server/system.h"
 #include "storage/backup/backup.h"
@@ -93,8 +92,6 @@ int host_open(const struct node_options *options, struct host **ret)
     if (host == NULL) return LOCKSTEP_ENOMEM;
     (void)snprintf(host->data.path, sizeof host->data.path, "%s", options->data_directory);
     (void)snprintf(host->journal.path, sizeof host->journal.path, "%s", options->journal_directory);
-    (void)snprintf(host->facts.version, sizeof host->facts.version, "%s", build_version);
-    (void)snprintf(host->facts.commit, sizeof host->facts.commit, "%s", build_commit);
     host->facts.started_ns = clock_read_ns(CLOCK_REALTIME);
     host_read_backup_mark(&host->data, &host->facts);
     host->facts.memory_bytes_max = system_memory_bytes();

@@ -3,9 +3,10 @@ subdir('watch')
 subdir('node')
 subdir('api')
 
-# --git-dir keeps git from finding another repository above unpacked sources.
+# --git-dir keeps git from finding another repository above unpacked sources. A source archive has the file .commit.
 build_c = vcs_tag(input: 'build.c.in', output: 'build.c', fallback: 'unknown',
-  command: ['sh', '-c', 'git --git-dir="$0/.git" rev-parse --short=12 HEAD 2>/dev/null', meson.project_source_root()])
+  command: ['sh', '-c', '(cat "$0/.commit" || git --git-dir="$0/.git" rev-parse HEAD) 2>/dev/null | cut -c -12 | grep .',
+    meson.project_source_root()])
 
 # The process around a node and its client port.
 lib_server = static_library('server',

@@ -27,6 +27,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "server/build.h"
 #include "server/credentials.h"
 #include "server/digests.h"
 #include "server/folders.h"
@@ -123,7 +124,8 @@ static void process_prepare(struct server *server)
 static int server_exit_code(int error)
 {
     switch (error) {
-    case LOCKSTEP_EINVAL: return SERVER_EXIT_USAGE;
+    case LOCKSTEP_EINVAL:
+    case LOCKSTEP_EVERSION: return SERVER_EXIT_USAGE;
     case LOCKSTEP_ECORRUPT: return SERVER_EXIT_CORRUPT;
     default: return SERVER_EXIT_FAILED;
     }
@@ -134,7 +136,7 @@ _Noreturn static void end_failed(struct server *server, int error, const char *w
     diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node ends: %s", why);
     diagnostics_close(server->log);
     /* In a running node EINVAL is no usage error. */
-    _exit(error == LOCKSTEP_ECORRUPT ? SERVER_EXIT_CORRUPT : SERVER_EXIT_FAILED);
+    _exit(error == LOCKSTEP_EINVAL ? SERVER_EXIT_FAILED : server_exit_code(error));
 }
 
 static void stop_begin(struct server *server, const char *why)
@@ -334,10 +336,22 @@ static uint64_t server_first_quota_bytes(const struct node_options *o)
     return bytes;
 }
 
+/* U13. Tests of upgrades set LOCKSTEP_MIX_BUILDS. */
+static struct node_build server_build(void)
+{
+    struct node_build ret = {.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL},
+                             .needs_own_commit =
+                                 strchr(build_version, '-') != NULL && getenv("LOCKSTEP_MIX_BUILDS") == NULL};
+    snprintf(ret.version, sizeof ret.version, "%s", build_version);
+    snprintf(ret.commit, sizeof ret.commit, "%s", build_commit);
+    return ret;
+}
+
 static int server_node_start(struct server *server, char *why, size_t why_capacity)
 {
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
+    o->build = server_build();
     const struct tls_policy *tls = credentials_policy(server->credentials);
     /* U8: anybody can be a peer without TLS, also on loopback. The address only says that the members are near. */
     o->names_are_proven = o->files_travel = tls != NULL && tls->peers == TLS_REQUIRE;
@@ -466,9 +480,10 @@ int server_run(const struct server_options *options)
             server->options.connections_max, options->connections_max);
     rc = parts_open(server, why, sizeof why);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);
-    diagnostics_format(
-        server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s", o->cluster,
-        options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
+    diagnostics_format(server->log, NODE_LOG_INFO, "server",
+                       "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s lockstep=%s commit=%s", o->cluster,
+                       options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version,
+                       o->data_directory, build_version, build_commit);
 
     notify_open(&server->notify, server->log);
     const struct loop_owner owner = {.context = server,

@@ -19,7 +19,5 @@
 #define ADVICE_DISK "check the disk and its permissions"
 /* For a snapshot that cannot be read. */
 #define ADVICE_STATE "the other members have its state; if there are none, restore a backup"
-/* For a directory of another storage format. Only the version that wrote the directory can read that format. */
-#define ADVICE_OLDER "use that version, or begin with an empty directory"
 
 #endif

@@ -154,7 +154,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
     lk_assert(configuration_valid(c));
     struct head_bytes head = {
         .magic = MAGIC,
-        .version = CONFIGURATION_VERSION,
+        .version = FORMAT_WRITTEN(CONFIGURATION, c->format_level),
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
         .level = c->level,
@@ -190,9 +190,12 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
     return head.bytes;
 }
 
-uint32_t configuration_version(const uint8_t *at)
+uint32_t configuration_unread_version(const uint8_t *at)
 {
-    return little_get32(at + offsetof(struct head_bytes, version));
+    struct head_bytes head;
+    memcpy(&head, at, sizeof head);
+    if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return head.version != 0 ? head.version : 1;
+    return head.format_level > FORMAT_LEVEL_READ_MAX ? head.format_level : 0;
 }
 
 bool configuration_text_read(const void *at, size_t capacity, char *to)
@@ -220,11 +223,11 @@ static bool member_read(const uint8_t *at, struct configuration_member *ret)
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret)
 {
     struct head_bytes head;
-    if (bytes < sizeof head || bytes > CONFIGURATION_BYTES_MAX) return LOCKSTEP_ECORRUPT;
+    if (bytes < sizeof head) return LOCKSTEP_ECORRUPT;
     memcpy(&head, at, sizeof head);
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
-    if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return LOCKSTEP_EVERSION;
+    if (configuration_unread_version(at) != 0) return LOCKSTEP_EVERSION;
     if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX ||
         head.keys_max > UINT32_MAX)
         return LOCKSTEP_ECORRUPT;

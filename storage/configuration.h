@@ -113,9 +113,9 @@ enum {
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */
 uint32_t configuration_write(const struct configuration *configuration, uint8_t to[CONFIGURATION_BYTES_MAX]);
-/* ECORRUPT: corrupt, or not a valid configuration; EVERSION: another version. */
+/* ECORRUPT: corrupt, or not a valid configuration; EVERSION: another layout, or a newer level (U9). */
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret);
-/* The version number, after configuration_read() has returned EVERSION. */
-uint32_t configuration_version(const uint8_t *at);
+/* After a read that did not return ECORRUPT: the version or level that this build cannot read; 0 = there is none. */
+uint32_t configuration_unread_version(const uint8_t *at);
 
 #endif

@@ -43,6 +43,7 @@
 struct opening {
     const struct storage_options *options;
     const char *journal_directory;
+    struct format_levels levels;
     struct storage *storage;
     struct boot boot;   /* as in the file */
     struct boot next;   /* the same, with this start */
@@ -73,14 +74,15 @@ static int opening_check_disk(struct opening *o, int rc, const char *failure)
     return rc == 0 ? 0 : opening_refuse(o, rc, "%s: %s; %s", failure, lockstep_error_text(rc), ADVICE_DISK);
 }
 
-static int refuse_format(struct opening *o, const char *what, uint32_t format, uint32_t known)
+static int refuse_format(struct opening *o, const char *what, uint32_t version)
 {
-    return opening_refuse(o, LOCKSTEP_EVERSION,
-                          format > known ? "%s of a newer version of lockstep (format %" PRIu32
-                                           ", this one reads up to %" PRIu32 "); install that version"
-                                         : "%s of an older version of lockstep (format %" PRIu32
-                                           ", this one reads %" PRIu32 "); " ADVICE_OLDER,
-                          what, format, known);
+    return opening_refuse(o, LOCKSTEP_EVERSION, "%s %s", what, format_refusal(version).text);
+}
+
+static int opening_check_level(struct opening *o, uint32_t level)
+{
+    if (format_levels_have(o->levels, level)) return 0;
+    return opening_refuse(o, LOCKSTEP_EVERSION, "its cluster %s", format_refusal_by(o->levels, level).text);
 }
 
 /* --- boot --------------------------------------------------------------------------------------------------------- */
@@ -160,10 +162,11 @@ static int boot_look(struct opening *o)
     switch (rc) {
     case 0: break;
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "both copies in its file 'boot' are corrupt; %s", ADVICE_LOST);
-    case LOCKSTEP_EVERSION: return refuse_format(o, "its file 'boot' is", boot.version, BOOT_VERSION);
+    case LOCKSTEP_EVERSION: return refuse_format(o, "its file 'boot'", boot.version);
     default: return opening_check_disk(o, rc, "its file 'boot' cannot be read");
     }
     o->boot = boot;
+    if (boot.format_level > o->levels.max) return opening_check_level(o, boot.format_level);
     if (boot.member_id != options->member_id)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "its file 'boot' belongs to member %016" PRIx64 ", this is %016" PRIx64 "; %s",
@@ -181,6 +184,7 @@ static int boot_look(struct opening *o)
      * incarnation must not vote. */
     if (!o->power_lost) o->next.host_boot = o->host_boot;
     o->next.clean = false;
+    o->next.format_level = MAX(boot.format_level, options->format_level);
     /* A shorter setting does not shorten earlier lease promises; these have to expire first. */
     o->next.promise_ns = options->promise_ns > boot.promise_ns ? options->promise_ns : boot.promise_ns;
     return 0;
@@ -213,8 +217,7 @@ static int table_open(struct opening *o)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "its log was lost: data.mdb is empty; %s", ADVICE_LOST);
-    case LOCKSTEP_EVERSION:
-        return refuse_format(o, "the state record in data.mdb is", s->table.format, STORAGE_VERSION);
+    case LOCKSTEP_EVERSION: return refuse_format(o, "the state record in data.mdb", s->table.format);
     default:
         return opening_refuse(o, rc, "the state record in data.mdb is corrupt, votes may be lost; %s", ADVICE_LOST);
     }
@@ -249,11 +252,7 @@ static int snapshots_check(struct opening *o)
     o->result->snapshot_corrupt = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
     switch (rc) {
     case 0: return 0;
-    case LOCKSTEP_EVERSION: {
-        char what[sizeof name + 8];
-        snprintf(what, sizeof what, "%s is", name);
-        return refuse_format(o, what, version, SNAPSHOT_FILE_VERSION);
-    }
+    case LOCKSTEP_EVERSION: return refuse_format(o, name, version);
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "%s is corrupt or missing; %s", name, ADVICE_STATE);
     case LOCKSTEP_EIO:
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "%s cannot be read: %s; %s", name, lockstep_error_text(rc),
@@ -325,7 +324,7 @@ static int log_check(struct opening *o)
         const uint8_t *entry = NULL;
         struct entry_header header;
         int rc = table_entry_read(s->kv, o->txn, i, &entry, &header);
-        if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds an entry", header.version, ENTRY_VERSION);
+        if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "an entry in data.mdb", header.version);
         if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOMEM) return opening_check_disk(o, rc, "data.mdb cannot be read");
         bool good = rc == 0 && (run.index != 0 || header.header_crc == expected);
         if (good && run.index != 0) missing_add(o, &run);
@@ -359,7 +358,7 @@ static int table_last(struct opening *o)
     const uint8_t *entry = NULL;
     struct entry_header header;
     if (rc == 0) rc = table_entry_read(s->kv, o->txn, s->table.last_index, &entry, &header);
-    if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds an entry", header.version, ENTRY_VERSION);
+    if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "an entry in data.mdb", header.version);
     if (rc == LOCKSTEP_EIO) return opening_check_disk(o, rc, "data.mdb cannot be read");
     if (rc != 0 || last != s->table.last_index || header.header_crc != s->table.last_crc)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
@@ -396,7 +395,7 @@ static int journal_find(struct opening *o)
             "one first, and keep one of the two",
             o->journal_directory);
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "the first page of its journal is corrupt; %s", ADVICE_LOST);
-    case LOCKSTEP_EVERSION: return refuse_format(o, "its journal is", s->journal.version, JOURNAL_VERSION);
+    case LOCKSTEP_EVERSION: return refuse_format(o, "its journal", s->journal.version);
     default:
         return opening_refuse(o, rc, "its journal in %s cannot be opened: %s; %s", o->journal_directory,
                               lockstep_error_text(rc), ADVICE_DISK);
@@ -462,9 +461,17 @@ static int configuration_stored(struct opening *o)
     const void *value = NULL;
     size_t count = 0;
     if (rc == LOCKSTEP_EVERSION && s->kv->get(o->txn, TABLE_CONFIGURATIONS, stored->index, &value, &count) == 0)
-        return refuse_format(o, "data.mdb holds a configuration", configuration_version(value), CONFIGURATION_VERSION);
+        return refuse_format(o, "a configuration in data.mdb", configuration_unread_version(value));
     return opening_refuse(o, rc, "the configuration of entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
                           stored->index, ADVICE_LOST);
+}
+
+/* U9: a level counts from the moment when the log has its entry, because that entry may be committed. */
+static uint32_t opening_newest_level(const struct opening *o)
+{
+    const struct storage *s = o->storage;
+    const uint32_t count = s->configuration_count;
+    return MAX(o->next.format_level, count != 0 ? s->configurations[count - 1].configuration.format_level : 0);
 }
 
 /* --- the ring ----------------------------------------------------------------------------------------------------- */
@@ -512,8 +519,8 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
             rc = configuration_read(to + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES,
                                     &configuration->configuration);
             if (rc == LOCKSTEP_EVERSION)
-                return refuse_format(o, "its journal holds a configuration",
-                                     configuration_version(to + ENTRY_HEADER_BYTES), CONFIGURATION_VERSION);
+                return refuse_format(o, "a configuration in its journal",
+                                     configuration_unread_version(to + ENTRY_HEADER_BYTES));
             if (rc == 0 && ring_check(o, configuration->configuration.uncommitted_bytes_max) != 0)
                 return LOCKSTEP_EINVAL;
         }
@@ -780,6 +787,7 @@ static int open_steps(struct opening *o)
     if (rc != 0) return rc;
     ring_start(s->ring, &s->stored_base);
     rc = ring_fill(o, entry_bytes_max);
+    if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));
     if (rc == 0) rc = snapshots_check(o);
     if (rc == 0 && options->new_incarnation != NULL) rc = incarnation_begin(o, &run_count);
     if (rc == 0) rc = journal_reserve(o);
@@ -819,6 +827,8 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     struct opening o = {.options = options,
                         .journal_directory =
                             options->journal_directory != NULL ? options->journal_directory : options->directory,
+                        .levels = options->format_levels.max != 0 ? options->format_levels
+                                                                  : (struct format_levels){0, FORMAT_LEVEL_READ_MAX},
                         .result = ret_recovered,
                         .why = why,
                         .why_capacity = why_capacity};
@@ -868,6 +878,15 @@ int storage_promise_over(struct storage *s)
     int rc = boot_write(s->disk, s->directory, &s->boot);
     pthread_mutex_unlock(&s->boot_lock);
     return rc;
+}
+
+void storage_format_level_raise(struct storage *s, uint32_t level)
+{
+    if (level <= s->boot.format_level) return;
+    pthread_mutex_lock(&s->boot_lock);
+    s->boot.format_level = level;
+    (void)boot_write(s->disk, s->directory, &s->boot); /* after an error, a start finds the level in the log */
+    pthread_mutex_unlock(&s->boot_lock);
 }
 
 bool storage_knows_start(const struct storage *s, uint64_t start)

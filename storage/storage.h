@@ -51,6 +51,10 @@ struct storage_options {
      * ring that is too small for this number, or for the number in the log's newest configuration, before it writes
      * anything. */
     uint64_t uncommitted_bytes_max;
+    /* U9: the level, from the same records, and the levels at which the caller can run. Others are refused in the
+     * same way. All zero = every level that this build reads. */
+    uint32_t format_level;
+    struct format_levels format_levels;
     uint32_t chunk_bytes; /* of snapshots taken here; 0 = SNAPSHOT_CHUNK_BYTES; at most SNAPSHOT_CHUNK_BYTES_MAX */
     uint64_t keep_bytes;  /* keep this many bytes of entries before a snapshot, for peers that are slightly behind */
     uint64_t keep_ns;     /* but no entry that is older than the snapshot by more log time; 0 = no limit */
@@ -134,6 +138,9 @@ int storage_journal_absent(const struct disk *disk, const char *directory, const
  * Durable when this returns 0; after an error, the next start only waits longer than necessary. Blocks. Any thread but
  * the loop, once. */
 int storage_promise_over(struct storage *storage);
+/* U9: this level is in force now. It is noted in the file `boot`, which an older build reads first. Waits for the disk,
+ * unless the level is no news. Loop. */
+void storage_format_level_raise(struct storage *storage, uint32_t level);
 /* Whether this number (base/ids.h) is of this start or an earlier start of the directory. Loop. */
 bool storage_knows_start(const struct storage *storage, uint64_t start);
 /* I1: the directory is an older copy, and other members know newer promises of this node. From now on nothing becomes

@@ -9,7 +9,6 @@
 #include "base/little.h"
 #include "lockstep/errors.h"
 
-enum { REPLY_HANDSHAKE_AT = 40 };
 enum {
     MESSAGE_HEAD_BYTES = 32,
     HANDSHAKE_TEXTS_AT = 64,
@@ -135,52 +134,70 @@ void peer_handshake_write(const struct transport_handshake *handshake, uint8_t t
         put_text(to + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, texts[i], TRANSPORT_NAME_BYTES_MAX);
     put_text(to + HANDSHAKE_ADDRESS_AT, handshake->address, TRANSPORT_ADDRESS_BYTES_MAX);
     put_text(to + HANDSHAKE_CLIENT_AT, handshake->client, TRANSPORT_ADDRESS_BYTES_MAX);
+    put_text(to + offsetof(struct transport_handshake, commit), handshake->commit, sizeof handshake->commit);
 }
 
-int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret)
+/* Read the beginning of a message that must have `whole_bytes`. */
+static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_bytes, struct transport_handshake *ret)
 {
-    if (bytes != PEER_HANDSHAKE_BYTES) return LOCKSTEP_EPROTO;
-    struct transport_handshake h;
+    struct transport_handshake h = {0};
+    if (bytes < PEER_HANDSHAKE_FIXED_BYTES) return LOCKSTEP_EPROTO;
+    memcpy(&h, at, PEER_HANDSHAKE_FIXED_BYTES);
+    if (!format_levels_have((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, transport_handshake_level(&h))) {
+        *ret = h;
+        return LOCKSTEP_EVERSION;
+    }
+    if (bytes != whole_bytes) return LOCKSTEP_EPROTO;
     memcpy(&h, at, sizeof h);
     const char *texts[] = {h.cluster, h.name, h.machine, h.machine_version};
     for (size_t i = 0; i < 4; i++)
         if (!text_ok(texts[i], TRANSPORT_NAME_BYTES_MAX)) return LOCKSTEP_EPROTO;
-    if (!text_ok(h.address, sizeof h.address) || !text_ok(h.client, sizeof h.client)) return LOCKSTEP_EPROTO;
+    if (!text_ok(h.address, sizeof h.address) || !text_ok(h.client, sizeof h.client) ||
+        !text_ok(h.commit, sizeof h.commit))
+        return LOCKSTEP_EPROTO;
     *ret = h;
     return 0;
 }
 
+int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret)
+{
+    return handshake_read_first(at, bytes, PEER_HANDSHAKE_BYTES, ret);
+}
+
 void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES])
 {
+    struct transport_handshake handshake = reply->handshake;
+    if (!reply->accepted) memcpy(handshake.name, reply->known.leader, sizeof handshake.name);
+    peer_handshake_write(&handshake, to);
+    to += PEER_HANDSHAKE_BYTES;
     little_put32(to, reply->accepted ? 1 : 0);
     little_put32(to + 4, (uint32_t)reply->code);
     little_put64(to + 8, reply->known.boot);
     little_put64(to + 16, reply->known.index);
     little_put64(to + 24, reply->known.term);
     little_put64(to + 32, reply->known.from);
-    struct transport_handshake handshake = reply->handshake;
-    if (!reply->accepted) memcpy(handshake.name, reply->known.leader, sizeof handshake.name);
-    peer_handshake_write(&handshake, to + REPLY_HANDSHAKE_AT);
-    put_text(to + REPLY_HANDSHAKE_AT + PEER_HANDSHAKE_BYTES, reply->reason, TRANSPORT_REASON_BYTES_MAX);
+    put_text(to + 40, reply->reason, TRANSPORT_REASON_BYTES_MAX);
 }
 
 int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_handshake_reply *ret)
 {
-    if (bytes != PEER_HANDSHAKE_REPLY_BYTES) return LOCKSTEP_EPROTO;
-    struct peer_handshake_reply r = {.accepted = little_get32(at) == 1,
-                                     .code = (int32_t)little_get32(at + 4),
-                                     .known = {.boot = little_get64(at + 8),
-                                               .index = little_get64(at + 16),
-                                               .term = little_get64(at + 24),
-                                               .from = little_get64(at + 32)}};
-    if ((!r.accepted && little_get32(at) != 0) || r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
-    int rc = peer_handshake_read(at + REPLY_HANDSHAKE_AT, PEER_HANDSHAKE_BYTES, &r.handshake);
+    struct peer_handshake_reply r = {0};
+    int rc = handshake_read_first(at, bytes, PEER_HANDSHAKE_REPLY_BYTES, &r.handshake);
+    if (rc == LOCKSTEP_EVERSION) *ret = r;
     if (rc != 0) return rc;
+    at += PEER_HANDSHAKE_BYTES;
+    r.accepted = little_get32(at) == 1;
+    r.code = (int32_t)little_get32(at + 4);
+    r.known = (struct transport_known){.boot = little_get64(at + 8),
+                                       .index = little_get64(at + 16),
+                                       .term = little_get64(at + 24),
+                                       .from = little_get64(at + 32)};
+    if ((!r.accepted && little_get32(at) != 0) || r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
     if (!r.accepted) {
         memcpy(r.known.leader, r.handshake.name, sizeof r.known.leader);
         memset(r.handshake.name, 0, sizeof r.handshake.name);
     }
-    memcpy(r.reason, at + REPLY_HANDSHAKE_AT + PEER_HANDSHAKE_BYTES, sizeof r.reason);
+    memcpy(r.reason, at + 40, sizeof r.reason);
     if (!text_ok(r.reason, sizeof r.reason)) return LOCKSTEP_EPROTO;
     *ret = r;
     return 0;

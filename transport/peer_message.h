@@ -4,14 +4,16 @@
  *
  *   message   0 type u8   1 flags u8   2 zero (6 bytes)   8 from   16 to   24 term   32 numbers
  *             layouts[] in peer_message.c lists the flags and numbers of each type.
- *   handshake 0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
+ *   handshake 0 format_level u32  4 format_levels: min u32, max u32  12 level u32  16 cluster_id  24 member_id  32 boot
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
  *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
- *             864 listen_host: 16 bytes
- *   reply     0 accepted u32  4 error code of a refusal, i32  8 known.boot  16 known.index  24 known.term
- *             32 known.from  40 handshake of the answering node, or if refused zeros with known.leader as the name
- *             920 reason: 256 bytes
+ *             864 listen_host: 16 bytes  880 commit: 16 bytes, padded
+ *   reply     0 handshake of the answering node; if refused, only its format levels, and known.leader as the name
+ *             896 accepted u32  900 error code of a refusal, i32  904 known.boot  912 known.index  920 known.term
+ *             928 known.from  936 reason: 256 bytes
  *
+ * U9: the peer header of a handshake or a reply, and the first 16 bytes of its fields, never change. The rest has the layout of
+ * format_level, or without a cluster that of format_levels.min. So any two builds can tell why they do not work together.
  * The length of a message is determined by its type; any other length is an error. Any thread; pure functions. */
 #ifndef LOCKSTEP_TRANSPORT_PEER_MESSAGE_H
 #define LOCKSTEP_TRANSPORT_PEER_MESSAGE_H
@@ -25,7 +27,8 @@
 
 enum {
     PEER_RAFT_BYTES_MAX = 32 + 8 * 8,
-    PEER_HANDSHAKE_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX + 16,
+    PEER_HANDSHAKE_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX + 16 + 16,
+    PEER_HANDSHAKE_FIXED_BYTES = 16,
     PEER_HANDSHAKE_REPLY_BYTES = 40 + PEER_HANDSHAKE_BYTES + TRANSPORT_REASON_BYTES_MAX,
 };
 _Static_assert((int)PEER_HANDSHAKE_REPLY_BYTES <= (int)PEER_FIELDS_BYTES_MAX,
@@ -37,7 +40,8 @@ size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RA
 int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret);
 
 void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES]);
-/* Errors: LOCKSTEP_EPROTO: wrong length, or a text that is not terminated or not printable ASCII. */
+/* Errors: LOCKSTEP_EPROTO: wrong length, or a text that is not terminated or not printable ASCII.
+ * LOCKSTEP_EVERSION: this build does not know the layout; *ret has only the format levels. */
 int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret);
 
 struct peer_handshake_reply {
@@ -48,7 +52,7 @@ struct peer_handshake_reply {
     char reason[TRANSPORT_REASON_BYTES_MAX];
 };
 void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES]);
-/* Errors as peer_handshake_read(). */
+/* Errors as peer_handshake_read(); after EVERSION, ret->handshake has the format levels. */
 int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_handshake_reply *ret);
 
 #endif

@@ -22,6 +22,7 @@
 #include <stdint.h>
 #include <sys/uio.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 #include "proto/peer/local_packet.h"
 #include "raft/message.h"
@@ -50,14 +51,13 @@ enum transport_message_type {
     MESSAGE_HANGUP = 255,
 };
 
-/* How a node introduces itself. Nodes with a different cluster, protocol, format or machine refuse each other.
+/* How a node introduces itself. Nodes with a different cluster or machine, or without a common format level, refuse each other.
  * The struct has the layout of the message (peer_message.h). */
 struct transport_handshake {
-    uint32_t protocol;
-    uint32_t format;
-    uint32_t feature_level;
-    uint32_t level;      /* enum durability_level */
-    uint64_t cluster_id; /* 0 = the cluster is not bootstrapped yet */
+    uint32_t format_level;              /* U9: in force at the node; 0 = the node has no cluster yet */
+    struct format_levels format_levels; /* at which the node's build runs */
+    uint32_t level;                     /* enum durability_level */
+    uint64_t cluster_id;                /* 0 = the cluster is not bootstrapped yet */
     raft_member member_id;
     uint64_t boot;                  /* number of the node's start (base/ids.h); reveals copies of a data directory */
     raft_index configuration_index; /* newest configuration that the node knows to be committed */
@@ -73,7 +73,14 @@ struct transport_handshake {
     char client[TRANSPORT_ADDRESS_BYTES_MAX];
     /* P8: set by the transport; the IPv6 or mapped IPv4 address of the peer port; zeros = all addresses */
     uint8_t listen_host[16];
+    char commit[16]; /* U13: of the node's build */
 };
+
+/* The level whose layouts this node's messages have. */
+static inline uint32_t transport_handshake_level(const struct transport_handshake *handshake)
+{
+    return handshake->format_level != 0 ? handshake->format_level : handshake->format_levels.min;
+}
 
 /* The facts that a running node remembers about a peer. They are sent in the answer to the peer's handshake, so that
  * the peer can tell whether its data directory still holds all acknowledged entries. */

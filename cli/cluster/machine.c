@@ -408,7 +408,8 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     int code = action_prepare(&a, path);
     if (a.request.follow) signal(SIGINT, follow_on_signal);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
-    if (code == EXIT_OK && is_upgrade && cli->shard == 0) code = group_client_find_shards(cli, a.client, &map);
+    if (code == EXIT_OK && (is_upgrade || kind == ACTION(FINALIZE_UPGRADE)) && cli->shard == 0)
+        code = group_client_find_shards(cli, a.client, &map);
     const bool is_for_all = map != NULL && map->last != 0;
     a.request.of_shard = is_for_all || cli->shard != 0;
     if (code == EXIT_OK) code = is_for_all ? upgrade_shards(&a, map) : action_perform(&a);
@@ -652,10 +653,10 @@ const struct command command_machine_skip = {
 const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
     .text = "enable the newest formats once all members are upgraded",
-    .details =
-        "A cluster that an older build bootstrapped keeps its format level, so that you can go back to that build.\n"
-        "This command raises the level, which cannot be undone.\n"
-        "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
+    .details = "After an upgrade of lockstep, a cluster keeps its format level, so that you can go back to the "
+               "previous release.\n"
+               "This command raises the level. From then on, only a backup from before leads back.\n"
+               "It is refused unless every member, of all shards, answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",

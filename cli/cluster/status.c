@@ -123,6 +123,31 @@ static const char *status_durability(const char *level)
     return strcmp(level, "os") == 0 ? ", durability os (page cache)" : "";
 }
 
+static bool status_builds_are_equal(const Lockstep__V1__NodeView *a, const Lockstep__V1__NodeView *b)
+{
+    return strcmp(a->version, b->version) == 0 && strcmp(a->build_commit, b->build_commit) == 0;
+}
+
+/* A sentence for each build that the members have reported. */
+static void status_print_builds(const Lockstep__V1__OverviewResponse *overview)
+{
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *first = overview->nodes[i];
+        char names[STATUS_TEXT_BYTES] = "";
+        size_t count = 0;
+        bool is_told = first->version[0] == 0, has_others = false;
+        for (size_t k = 0; k < overview->n_nodes; k++) {
+            const bool is_equal = status_builds_are_equal(first, overview->nodes[k]);
+            is_told |= is_equal && k < i;
+            has_others |= !is_equal && overview->nodes[k]->version[0] != 0;
+            if (is_equal) text_append(names, sizeof names, "%s%s", count++ > 0 ? ", " : "", overview->nodes[k]->name);
+        }
+        if (!is_told)
+            status_say("%s run%s lockstep %s (%s).", has_others ? names : "The cluster",
+                       has_others && count > 1 ? "" : "s", first->version, first->build_commit);
+    }
+}
+
 static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
 {
     const Lockstep__V1__ClusterView *cluster = overview->cluster;
@@ -137,6 +162,7 @@ static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
         status_say("%s", about);
     }
     if (overview->health->sentence[0] != 0) status_say("%s", overview->health->sentence);
+    status_print_builds(overview);
     if (cluster->machine_runtime[0] != 0) status_say("The machine's runtime is %s.", cluster->machine_runtime);
     if (cluster->backup_ms != 0)
         status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",

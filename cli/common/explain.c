@@ -53,7 +53,7 @@ static const struct error_text {
     {LOCKSTEP_EGONE, "The node no longer keeps the commands or events at this position.", "",
      "Read the state again, and follow from its position."},
     {LOCKSTEP_EVERSION, "A file or a message has a format that this build cannot read.", "",
-     "Use the build that wrote it, or a newer build."},
+     "Use the release that the message names."},
     {LOCKSTEP_EFOREIGN,
      "A directory, a position or a peer belongs to another cluster or member. A cluster gets a new id by 'recover' and "
      "by 'backup restore'.",

@@ -511,8 +511,8 @@ const struct command command_backup_verify = {
                "With --restore, the machine in the backup runs in a child process, as your user and with the memory "
                "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log "
                "with its upgrades and skipped commands. Nothing is written.\n"
-               "Exit: 7 corrupt, with the location, or the machine fails; 1 unreadable, or written by another "
-               "version.\n"
+               "Exit: 7 corrupt, with the location, or the machine fails; 2 it needs a newer release; 1 "
+               "unreadable.\n"
                "\n"
                "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
     .flags = verify_flags,
@@ -531,7 +531,7 @@ const struct command command_backup_restore = {
                "--config and "
                "--node an item for each shard, with commas, or restore each shard on its own host with --shard.\n"
                "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is "
-               "corrupt. In both cases nothing is created.\n"
+               "corrupt; 2 it needs a newer release. In these cases nothing is created.\n"
                "\n"
                "  lockstep backup restore demo.backup --config lockstep.toml --node n1\n"
                "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n",

@@ -107,6 +107,9 @@ void backup_link_close(struct backup_link *link)
 int backup_link_fail(const struct backup_link *link, int error, const char *why)
 {
     struct admin_failure failure;
+    /* U9: a service manager starts a continuous backup again after this exit code, with the program that is installed by then. */
+    if (error == LOCKSTEP_EVERSION && link->cli->command == &command_backup_follow)
+        return cli_fail(link->cli, EXIT_FAILED, link->cli->command->name, "", "%s", why);
     if (!link->has_failed) return offline_fail(link->cli, error, why);
     admin_failure_set(&failure, error, why);
     return admin_fail(link->cli, &failure);

@@ -19,6 +19,7 @@ struct point_choice {
     struct backup_point *ret;
     bool is_found;
     char passed_over[BACKUP_WHY_BYTES]; /* why a newer point is not used */
+    char refusal[BACKUP_WHY_BYTES];     /* U9: an archive needs a newer release; "" = none does */
     struct point_archive {
         uint32_t folder;
         struct buffer ranges;
@@ -41,8 +42,10 @@ static bool point_is_reached(struct point_choice *choice, const struct point_sha
         struct archive archive;
         buffer_close(&known->ranges);
         *known = (struct point_archive){.folder = shard->folder};
-        if (archive_load(&archive, disk_posix(), path.text, (char[1]){0}, 1) == 0)
-            (void)archive_ranges(&archive, &known->ranges, (char[1]){0}, 1);
+        char why[BACKUP_WHY_BYTES];
+        int rc = archive_load(&archive, disk_posix(), path.text, why, sizeof why);
+        if (rc == 0) rc = archive_ranges(&archive, &known->ranges, why, sizeof why);
+        if (rc == LOCKSTEP_EVERSION) memcpy(choice->refusal, why, sizeof why);
         archive_close(&archive);
     }
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_range, known->ranges); i++) {
@@ -77,6 +80,7 @@ int backup_point_choose(const struct cli *cli, const char *directory, struct bac
     ret->point.count = 0;
     const int rc = points_read(disk_posix(), directory, point_consider, &choice, why, sizeof why);
     for (uint32_t shard = 1; shard <= SHARDS_MAX; shard++) buffer_close(&choice.archives[shard].ranges);
+    if (choice.refusal[0] != 0) return offline_fail(cli, LOCKSTEP_EVERSION, choice.refusal);
     if (rc == LOCKSTEP_ECORRUPT && choice.is_found)
         cli_complain(cli->command->name, why, "an older restore point may be used");
     else if (rc != 0)

@@ -48,7 +48,8 @@ static int replay_plan_head(void *context, const struct backup_head *head)
         (struct runner_setup){.sessions = {first->session_window, first->sessions_max, first->session_replies_bytes,
                                            LOCKSTEP_MILLISECONDS(first->session_expiry_ms), first->keys_max},
                               .constants = first->constants,
-                              .cluster_id = head->bootstrap.cluster_id};
+                              .cluster_id = head->bootstrap.cluster_id,
+                              .format_level = first->format_level};
     r->writer = record->active;
     r->skipped_count = record->skipped_count;
     r->base = backup_head_base(head);

@@ -40,6 +40,7 @@ int offline_exit_of(int error)
     case LOCKSTEP_EGONE:
     case LOCKSTEP_EFOREIGN: return EXIT_REFUSED;
     case LOCKSTEP_ENOTFOUND:
+    case LOCKSTEP_EVERSION:
     case LOCKSTEP_EINVAL: return EXIT_USAGE;
     default: return EXIT_FAILED;
     }

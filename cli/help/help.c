@@ -3,15 +3,13 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/formats.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/help/help.h"
 #include "cli/common/output.h"
 #include "cli/common/prose.h"
-
-#ifndef LOCKSTEP_VERSION
-#error "the build says which version this is"
-#endif
+#include "server/build.h"
 
 enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 
@@ -235,9 +233,10 @@ static int help_run(struct cli *cli)
 static int version_run(struct cli *cli)
 {
     if (cli->json)
-        output_print(OUTPUT(Program, .version = LOCKSTEP_VERSION));
+        output_print(OUTPUT(Program, .version = build_version, .commit = build_commit,
+                            .format_level_min = FORMAT_LEVEL_MIN, .format_level = FORMAT_LEVEL));
     else
-        printf("lockstep %s\n", LOCKSTEP_VERSION);
+        printf("lockstep %s (%s)\n", build_version, build_commit);
     return EXIT_OK;
 }
 
@@ -254,4 +253,5 @@ const struct command command_help = {
     .flags = own_flags,
     .run = help_run,
 };
-const struct command command_version = {.name = "version", .text = "print the version", .run = version_run};
+const struct command command_version = {
+    .name = "version", .text = "print the version and the commit", .run = version_run};

@@ -403,6 +403,7 @@ bool child_process_load(struct child_process *child, const struct machine_under_
 
 static const struct runner_setup test_setup = {.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1, 0},
                                                .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test"},
+                                               .format_level = FORMAT_LEVEL,
                                                .keeps_events = true};
 
 /* A payload has no final 0. The bytes after a call's last payload show a machine that expects one. */

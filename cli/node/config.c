@@ -21,6 +21,7 @@
 #include "cli/node/serve.h"
 #include "server/credentials.h"
 #include "server/folders.h"
+#include "storage/directory/boot.h"
 #include "transport/tcp/tcp.h"
 
 enum { CHECK_FLUSHES = 100, CHECK_FLUSH_MS_MAX = 100, CHECK_TEXT_COLUMN = 23 };
@@ -193,6 +194,19 @@ static enum check_result checker_fits_member(struct checker *c, const struct ide
     return CHECK_OK;
 }
 
+/* U9. Any other fault of the file `boot` is left to the start. */
+static enum check_result checker_fits_level(struct checker *c)
+{
+    const char *directory = c->options.node.data_directory;
+    struct boot boot;
+    int rc = boot_read(disk_posix(), directory, &boot);
+    if (rc != LOCKSTEP_EVERSION &&
+        (rc != 0 || format_levels_have((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, boot.format_level)))
+        return CHECK_OK;
+    return checker_say(c, CHECK_FAILED, "data directory %s: its cluster %s", directory,
+                       format_refusal(rc == 0 ? boot.format_level : boot.version).text);
+}
+
 static enum check_result config_check_directory(struct checker *c)
 {
     static struct identity identity; /* large */
@@ -207,6 +221,7 @@ static enum check_result config_check_directory(struct checker *c)
         rc = identity_peek(disk_posix(), o->data_directory, o->members[o->self].name, &identity, c->text,
                            sizeof c->text);
     if (rc != 0) return CHECK_FAILED;
+    if (checker_fits_level(c) != CHECK_OK) return CHECK_FAILED;
     if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
     if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
         return CHECK_FAILED;
@@ -367,7 +382,8 @@ static int config_check_run(struct cli *cli)
 const struct command command_config_check = {
     .name = "config check",
     .text = "check that a node could start, without changing anything",
-    .details = "Checks the file, the machine, the addresses, the directory and the certificates, and times 100 "
+    .details = "Checks the file, the machine, the addresses, the directory with its format level, and the "
+               "certificates, and times 100 "
                "flushes on the journal's disk. Run it on the node's host, as the node's user. The node may be "
                "running.\n"
                "Exit: 0 even with warnings; 2 if a check has failed.\n"

@@ -61,7 +61,8 @@ const struct command command_serve = {
         "A node with an empty data directory waits for 'lockstep cluster init', or until it is admitted to a cluster.\n"
         "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
         "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
-        "Exit: 2 if flags, file or machine are wrong: nothing was created; 7 if data is corrupt; 1 if a later "
+        "Exit: 2 if flags, file or machine are wrong, or the data needs another release: nothing was written; 7 if "
+        "data is corrupt; 1 if a later "
         "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
     .overrides = true,
     .flags = flags,

@@ -8,7 +8,7 @@ dep_client = declare_dependency(include_directories: inc, link_with: lib_client,
 # For users: one shared library with base/ and proto/ inside. It exports the functions of client.h alone.
 lib_client_shared = shared_library('lockstep-client', link_whole: lib_client, dependencies: [dep_base, dep_proto, dep_threads],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'client.map', link_depends: 'client.map',
-  version: meson.project_version(), soversion: '1', install: true)
+  soversion: '1', install: true)
 install_headers('../../sdk/include/lockstep/client.h', subdir: 'lockstep')
 import('pkgconfig').generate(
   name: 'lockstep-client',

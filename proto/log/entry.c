@@ -56,7 +56,7 @@ void entry_seal(uint8_t *entry, struct entry_header *header)
     lk_assert(header->bytes <= ENTRY_BYTES_MAX);
     lk_assert(header->bytes % 8 == 0);
     header->magic = ENTRY_MAGIC;
-    header->version = ENTRY_VERSION;
+    header->version = FORMAT_WRITTEN(ENTRY, FORMAT_LEVEL_MIN);
     header->body_crc = crc32c(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
     header->header_crc = header_crc(header);
     memcpy(entry, header, sizeof *header);
@@ -75,7 +75,7 @@ int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *r
         *ret = (struct entry_header){.version = header.version};
         return LOCKSTEP_EVERSION;
     }
-    if (header.version < ENTRY_VERSION_MIN) return LOCKSTEP_ECORRUPT;
+    if (header.version < FORMAT_LEVEL_FIRST) return LOCKSTEP_ECORRUPT;
     if (header.bytes < ENTRY_HEADER_BYTES || header.bytes > ENTRY_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (header.bytes % 8 != 0) return LOCKSTEP_ECORRUPT;
     *ret = header;

@@ -3,7 +3,7 @@
  * An entry has the same bytes in the ring, on the network, in the journal and in LMDB. Little-endian.
  *
  *    0 magic u32         4 header_crc u32 (bytes 8..63)   8 body_crc u32    12 bytes u32 (header included)
- *   16 version u8  17 flags u8  18 type u16              20 count u32      24 index u64
+ *   16 version u16  18 flags u8  19 type u8              20 count u32      24 index u64
  *   32 term u64         40 time_ns u64                   48 first_position u64
  *   56 group u32        60 previous_crc u32 (header_crc of the previous entry)
  *
@@ -43,7 +43,7 @@ enum entry_type {
     ENTRY_SNAPSHOT = 4,      /* N1: every replica takes a snapshot after this entry. Holds no commands. */
     /* A node may ignore an unknown type with this bit. After any other unknown type the machine applies nothing more
      * (M5). */
-    ENTRY_TYPE_IGNORABLE = 0x8000,
+    ENTRY_TYPE_IGNORABLE = 0x80,
     /* X5: the leader does not wait for a silent member at later commands. The body is that member's id. */
     ENTRY_SILENCE = ENTRY_TYPE_IGNORABLE | 0x10,
 };
@@ -102,9 +102,9 @@ struct entry_header {
     uint32_t header_crc;
     uint32_t body_crc;
     uint32_t bytes;
-    uint8_t version;
+    uint16_t version;
     uint8_t flags; /* enum entry_flag */
-    uint16_t type;
+    uint8_t type;
     uint32_t count;
     raft_index index;
     raft_term term;

@@ -20,7 +20,7 @@ void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_
     lk_assert(body_bytes <= PEER_BODY_BYTES_MAX);
     struct peer_header header = {
         .magic = PEER_MAGIC,
-        .version = PEER_HEADER_VERSION,
+        .version = FORMAT_WRITTEN(PEER_HEADER, FORMAT_LEVEL_MIN),
         .type = type,
         .group = group,
         .bytes = (uint32_t)(PEER_HEADER_BYTES + fields_bytes + body_bytes),

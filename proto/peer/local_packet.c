@@ -62,7 +62,8 @@ socklen_t local_address(uint64_t cluster_id, raft_member member_id, struct socka
 
 void local_handshake_write(const struct local_handshake *handshake, uint8_t to[LOCAL_HANDSHAKE_BYTES])
 {
-    const struct handshake_packet p = {.magic = HANDSHAKE_MAGIC, .version = LOCAL_PACKET_VERSION, .is = *handshake};
+    const struct handshake_packet p = {
+        .magic = HANDSHAKE_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .is = *handshake};
     memcpy(to, &p, sizeof p);
 }
 
@@ -95,7 +96,7 @@ void local_reply_write(const struct local_reply *reply, uint8_t to[LOCAL_REPLY_B
 {
     struct reply_packet p = {
         .magic = REPLY_MAGIC,
-        .version = LOCAL_PACKET_VERSION,
+        .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN),
         .error = reply->error,
         .group = reply->group,
         .cluster_id = reply->cluster_id,
@@ -123,7 +124,8 @@ int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret)
 
 void local_ask_write(const struct local_ask *ask, uint8_t to[LOCAL_ASK_BYTES])
 {
-    const struct ask_packet p = {.magic = ASK_MAGIC, .version = LOCAL_PACKET_VERSION, .is = *ask};
+    const struct ask_packet p = {
+        .magic = ASK_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .is = *ask};
     memcpy(to, &p, sizeof p);
 }
 
@@ -141,7 +143,8 @@ int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret)
 
 void local_answer_write(const struct local_answer *answer, uint8_t to[LOCAL_ANSWER_BYTES])
 {
-    const struct answer_packet p = {.magic = ANSWER_MAGIC, .version = LOCAL_PACKET_VERSION, .is = *answer};
+    const struct answer_packet p = {
+        .magic = ANSWER_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .is = *answer};
     memcpy(to, &p, sizeof p);
 }
 

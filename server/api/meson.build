@@ -46,7 +46,6 @@ lib_api = static_library('api',
   'port/unidentified.c',
   page_source,
   page_policy,
-  c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
   dependencies: [dep_base, dep_client, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv])
 dep_api = declare_dependency(include_directories: inc, link_with: lib_api,

@@ -103,7 +103,8 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     struct node *node = calloc(1, sizeof *node);
     if (node == NULL) goto no_memory;
     node->options = *options;
-    if (options->format_level_max == 0) node->options.format_level_max = FORMAT_LEVEL;
+    if (options->build.levels.max == 0)
+        node->options.build.levels = (struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL};
     if (options->first_quota_bytes == 0) node->options.first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT;
     if (options->replies_bytes == 0) node->options.replies_bytes = NODE_QUEUE_BYTES;
     if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;

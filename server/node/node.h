@@ -68,6 +68,13 @@ enum node_init {
     NODE_INIT_AT_ONCE, /* nobody listens for an existing cluster first, and the first node campaigns at once */
 };
 
+/* The program that runs a node. */
+struct node_build {
+    char version[24], commit[16];
+    struct format_levels levels; /* U9; all zero = those of base/formats.h */
+    bool needs_own_commit;       /* U13: it is no release, and refuses peers of another commit */
+};
+
 /* The defaults and ranges of the fields that a user can set are in the table of server/options.c. */
 struct node_options {
     char cluster[IDENTITY_NAME_BYTES_MAX];
@@ -103,7 +110,7 @@ struct node_options {
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     uint64_t events_bytes;                 /* of the history for watchers; a power of two */
     enum durability_level level;
-    uint32_t format_level_max; /* U9: the highest level that this node reads, for tests; 0 = FORMAT_LEVEL */
+    struct node_build build; /* the server sets this, and tests make builds up */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
     char substitute_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */

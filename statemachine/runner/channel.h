@@ -46,7 +46,8 @@ struct runner_setup {
     uint64_t queries_bytes; /* size of `queries`; a power of two */
     struct session_limits sessions;
     struct machine_constants constants;
-    uint64_t cluster_id; /* the cluster id in the bootstrap record */
+    uint64_t cluster_id;   /* the cluster id in the bootstrap record */
+    uint32_t format_level; /* likewise */
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
     bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */
@@ -65,6 +66,7 @@ struct runner_setup {
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
     raft_index replay_goal; /* D5: publish the hashes after this entry as `replayed`; 0 = none */
+    uint32_t abi_max;       /* U9: the level in force, if the file is a candidate for an upgrade; 0 = any ABI */
     bool keeps_events;      /* otherwise `events` stays empty */
     bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */

@@ -126,7 +126,8 @@ struct runner {
     struct lockstep_hash reply_hash;
     struct sessions *sessions;
     struct runner_configuration configuration;
-    uint64_t cluster_id; /* of that configuration (E7) */
+    uint64_t cluster_id;   /* of that configuration (E7) */
+    uint32_t format_level; /* likewise, so it rises at the same entry on all replicas (U9) */
 
     /* N1: when the next snapshot is due. */
     uint64_t bytes_since; /* bytes of entries that were applied since the last snapshot */
@@ -145,6 +146,7 @@ struct runner {
         struct state_begin begin;
         struct lockstep_hash state_hash, sessions_hash, reply_hash;
         struct runner_configuration configuration;
+        uint32_t format_level;
         uint64_t bytes;          /* size of the snapshot; runner_write() sets it at the end */
         const char *failure;     /* why the snapshot cannot be completed; NULL = it can */
         uint64_t sessions_bytes; /* at most, of their copy */

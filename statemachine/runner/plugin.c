@@ -35,6 +35,7 @@ enum {
     MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, name),
     DESCRIBE_SECONDS_MAX = 30,
 };
+static_assert(LOCKSTEP_MACHINE_ABI <= FORMAT_LEVEL, "an ABI is a format level");
 static_assert(offsetof(struct lockstep_machine, definition) == 8, "size and abi come first, for ever");
 static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers after them");
 
@@ -245,11 +246,9 @@ static int read_table(const char *path, void *handle, struct lockstep_machine *r
                          path);
     uint32_t head[2] = {0, LOCKSTEP_MACHINE_ABI}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
-    if (head[1] != LOCKSTEP_MACHINE_ABI)
-        return text_fail(LOCKSTEP_EABI, why, why_capacity,
-                         "plugin %s: built for ABI %u, this lockstep has ABI %d; build it again with this version's "
-                         "lockstep/machine.h",
-                         path, head[1], LOCKSTEP_MACHINE_ABI);
+    if (head[1] < FORMAT_LEVEL_FIRST || head[1] > FORMAT_LEVEL)
+        return text_fail(LOCKSTEP_EABI, why, why_capacity, "plugin %s: %s, or build the file again with this lockstep",
+                         path, format_refusal(head[1]).text);
     size_t size = head[0];
     if (size < MACHINE_BYTES_MIN || size > table_bytes)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,

@@ -815,7 +815,10 @@ static bool queries_answer_some(struct runner *runner)
 /* X2: open the machine, and restore the snapshot as soon as the node has sent enough of it. */
 static void runner_start(struct runner *runner)
 {
-    if (!runner->opened) {
+    if (runner->setup.abi_max != 0 && runner->table.abi > runner->setup.abi_max) {
+        runner_stop(runner, CAUSE_FILE, LOCKSTEP_EABI,
+                    "the previous release cannot load it, so run `lockstep cluster finalize-upgrade` first");
+    } else if (!runner->opened) {
         runner_enter(runner, CALL_OPEN);
         int rc = runner->table.open(&runner->services, &runner->machine);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
@@ -933,6 +936,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     if (runner->setup.without_hash) runner->table.hash = NULL;
     pthread_mutex_init(&runner->lines_lock, NULL);
     runner->cluster_id = runner->setup.cluster_id;
+    runner->format_level = runner->setup.format_level;
     runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next, .peek = apply_peek};
     runner->run.runner = runner;
     runner->replies =

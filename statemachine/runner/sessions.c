@@ -802,7 +802,7 @@ int sessions_freeze(struct sessions *sessions)
     if (frozen == NULL) return LOCKSTEP_ENOMEM;
     struct state_header header = {
         .magic = STATE_MAGIC,
-        .version = SESSIONS_VERSION,
+        .version = FORMAT_WRITTEN(SESSIONS, FORMAT_LEVEL_MIN),
         .window = sessions->limits.window,
         .sessions_max = sessions->limits.sessions_max,
         .replies_bytes = sessions->limits.replies_bytes,

@@ -83,6 +83,7 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     if (rc != 0) return rc;
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
+    runner->format_level = configuration.format_level;
     runner->configuration.index = index;
     runner->configuration.count = count;
     memcpy(runner->configuration.bytes, body, count);
@@ -201,6 +202,7 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
         (struct state_begin){.base = runner->base, .base_crc = runner->base_crc, .purpose = purpose};
     runner->frozen_is.bytes = 0;
     runner->frozen_is.configuration = runner->configuration;
+    runner->frozen_is.format_level = runner->format_level;
     runner->frozen_is.reply_hash = runner->reply_hash;
     runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
     runner->frozen_is.state_hash = runner_state_hash(runner);
@@ -329,7 +331,7 @@ static int state_write(struct runner *runner, struct sink *sink)
     const struct runner_configuration *configuration = &runner->frozen_is.configuration;
     struct head head = {
         .magic = MAGIC,
-        .version = SNAPSHOT_STATE_VERSION,
+        .version = FORMAT_WRITTEN(SNAPSHOT_STATE, runner->frozen_is.format_level),
         .flags = runner->table.hash != NULL ? FLAG_HASH : 0,
         .index = base->index,
         .term = base->term,

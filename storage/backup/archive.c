@@ -22,13 +22,14 @@ struct log_head {
     uint64_t entries_bytes;
 };
 
+static int archive_refuse_version(uint32_t version, const char *path, char *why, size_t why_capacity)
+{
+    return text_fail(LOCKSTEP_EVERSION, why, why_capacity, "%s: %s", path, format_refusal(version).text);
+}
+
 static int archive_fail(int rc, const char *path, char *why, size_t why_capacity)
 {
     const char *advice = rc == LOCKSTEP_ENOMEM ? "free some" : "check its path, its permissions and the disk";
-    if (rc == LOCKSTEP_EVERSION)
-        return text_fail(rc, why, why_capacity,
-                         "%s: made by another version of lockstep, or corrupt; use that version, or move the file away",
-                         path);
     if (rc == LOCKSTEP_ECORRUPT)
         return text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path);
     return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
@@ -204,10 +205,10 @@ static void archive_on_name(void *context, const char *name)
 }
 
 /* ECORRUPT, ENOTFOUND: the name is a stray. */
-static int archive_base_load(struct archive *a, const char *name, struct archive_path *ret_path)
+static int archive_base_load(struct archive *a, const char *name, struct archive_path *ret_path, uint32_t *ret_version)
 {
     uint8_t bytes[BACKUP_HEAD_BYTES_MAX];
-    struct backup_head head;
+    struct backup_head head = {0};
     struct disk_file *file = NULL;
     size_t count = 0;
     raft_index index = archive_name_number(&(const char *){name}, 10);
@@ -217,6 +218,7 @@ static int archive_base_load(struct archive *a, const char *name, struct archive
     if (rc == 0) rc = a->disk->pread(file, bytes, sizeof bytes, 0, &count);
     a->disk->close(file);
     if (rc == 0) rc = backup_head_read(bytes, count, &head);
+    if (rc == LOCKSTEP_EVERSION) *ret_version = head.version;
     if (rc == 0 && (head.snapshot.base.index != index || head.last != index)) rc = LOCKSTEP_ECORRUPT;
     if (rc == LOCKSTEP_ECORRUPT) a->corrupt_base = MAX(a->corrupt_base, index + 1);
     return rc == 0 ? archive_base_add(a, &head) : rc;
@@ -267,7 +269,9 @@ int archive_load(struct archive *a, const struct disk *disk, const char *folder,
     buffer_open(&a->strays, names.limit_bytes);
     while (rc == 0 && buffer_count(&names) > 0) {
         const char *name = (const char *)buffer_bytes(&names);
-        rc = archive_base_load(a, name, &path);
+        uint32_t version = 0;
+        rc = archive_base_load(a, name, &path, &version);
+        if (rc == LOCKSTEP_EVERSION) (void)archive_refuse_version(version, path.text, why, why_capacity);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND)
             rc = buffer_append(&a->strays, name, strlen(name) + 1) ? 0 : LOCKSTEP_ENOMEM;
         buffer_consume(&names, strlen(name) + 1);
@@ -285,7 +289,7 @@ int archive_load(struct archive *a, const struct disk *disk, const char *folder,
         if (rc == LOCKSTEP_ECORRUPT) a->corrupt_change = log->last;
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
-    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
+    return rc == 0 || rc == LOCKSTEP_EVERSION ? rc : archive_fail(rc, path.text, why, why_capacity);
 }
 
 /* --- log files --- */
@@ -299,7 +303,8 @@ const uint8_t *archive_entry_next(const struct archive *a, size_t *offset, struc
     return entry;
 }
 
-static int archive_log_expand(struct archive *a, struct disk_file *file)
+/* ret_version  of the file's layout */
+static int archive_log_expand(struct archive *a, struct disk_file *file, uint32_t *ret_version)
 {
     uint8_t bytes[STEP_BYTES];
     struct log_head head;
@@ -310,6 +315,7 @@ static int archive_log_expand(struct archive *a, struct disk_file *file)
     if (rc == 0) rc = a->disk->pread(file, &head, sizeof head, 0, &in.count);
     if (rc != 0) return rc;
     if (in.count != sizeof head || head.magic != LOG_MAGIC) return LOCKSTEP_ECORRUPT;
+    *ret_version = head.version;
     if (!FORMAT_IS_READ(BACKUP_LOG, head.version)) return LOCKSTEP_EVERSION;
     if (head.entries_bytes == 0 || head.entries_bytes >= ARCHIVE_LOG_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     /* With a spare byte, the stream can always reach its end. */
@@ -340,18 +346,21 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct en
     struct disk_file *file = NULL;
     struct entry_base last = {0};
     struct entry_header header;
+    uint32_t version = 0;
     buffer_clear(&a->entries);
     int rc = a->disk->open(a->disk->context, path.text, DISK_READ_ONLY, &file);
-    if (rc == 0) rc = archive_log_expand(a, file);
+    if (rc == 0) rc = archive_log_expand(a, file, &version);
     a->disk->close(file);
     for (size_t at = 0; rc == 0 && at < buffer_count(&a->entries); at += header.bytes) {
         rc = backup_entry_read(buffer_bytes(&a->entries) + at, buffer_count(&a->entries) - at, &header);
         if (rc == LOCKSTEP_EINVAL ||
             (rc == 0 && (at == 0 ? header.index != log->first : entry_chain_check(&last, &header) != 0)))
             rc = LOCKSTEP_ECORRUPT;
+        if (rc == LOCKSTEP_EVERSION) version = header.version;
         if (rc != 0) break;
         last = entry_base_after(&header);
     }
+    if (rc == LOCKSTEP_EVERSION) return archive_refuse_version(version, path.text, why, why_capacity);
     if (rc == 0 && last.index != log->last) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0 && ret_last != NULL) *ret_last = last;
     return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
@@ -360,7 +369,7 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct en
 static int archive_log_compress(const struct archive *a, struct backup_writer *writer)
 {
     uint8_t bytes[STEP_BYTES];
-    const struct log_head head = {LOG_MAGIC, BACKUP_LOG_VERSION, buffer_count(&a->entries)};
+    const struct log_head head = {LOG_MAGIC, FORMAT_WRITTEN(BACKUP_LOG, FORMAT_LEVEL_MIN), buffer_count(&a->entries)};
     struct compress_in in = {buffer_bytes(&a->entries), buffer_count(&a->entries), 0};
     struct compress *stream = NULL;
     int rc = compress_open(&stream);

@@ -54,10 +54,17 @@ enum { PART_BYTES_MAX = ENTRY_BYTES_MAX };
 
 /* --- head and summary --------------------------------------------------------------------------------------------- */
 
+static uint32_t backup_head_version(const struct backup_head *head)
+{
+    const struct configuration *newest =
+        head->configuration.index != 0 ? &head->configuration.configuration : &head->bootstrap.configuration;
+    return FORMAT_WRITTEN(BACKUP, newest->format_level);
+}
+
 uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX])
 {
     struct head_bytes h = {.magic = HEAD_MAGIC,
-                           .version = BACKUP_VERSION,
+                           .version = backup_head_version(head),
                            .made_ns = head->made_ns,
                            .member_id = head->member_id,
                            .snapshot_base = base_to_bytes(&head->snapshot.base),
@@ -98,10 +105,13 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
         (h.configuration_index != 0) != (h.configuration_bytes != 0))
         return LOCKSTEP_ECORRUPT;
     memcpy(ret->node, h.node, sizeof ret->node);
-    int rc = bootstrap_record_read(bytes + sizeof h, h.bootstrap_bytes, &ret->bootstrap);
-    if (rc == 0 && h.configuration_bytes != 0)
-        rc = configuration_read(bytes + sizeof h + h.bootstrap_bytes, h.configuration_bytes,
-                                &ret->configuration.configuration);
+    const uint8_t *bootstrap = bytes + sizeof h, *configuration = bootstrap + h.bootstrap_bytes;
+    int rc = bootstrap_record_read(bootstrap, h.bootstrap_bytes, &ret->bootstrap);
+    if (rc == LOCKSTEP_EVERSION) ret->version = bootstrap_record_unread_version(bootstrap);
+    if (rc == 0 && h.configuration_bytes != 0) {
+        rc = configuration_read(configuration, h.configuration_bytes, &ret->configuration.configuration);
+        if (rc == LOCKSTEP_EVERSION) ret->version = configuration_unread_version(configuration);
+    }
     raft_index base = ret->snapshot.base.index;
     bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
     return rc == LOCKSTEP_EVERSION || (rc == 0 && is_possible) ? rc : LOCKSTEP_ECORRUPT;
@@ -141,7 +151,13 @@ int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, con
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret)
 {
     int rc = entry_header_read(bytes, count, ret);
-    return rc != 0 ? rc : ret->bytes > count ? LOCKSTEP_EINVAL : entry_body_check(bytes, ret);
+    if (rc == 0) rc = ret->bytes > count ? LOCKSTEP_EINVAL : entry_body_check(bytes, ret);
+    if (rc != 0 || ret->type != ENTRY_CONFIGURATION) return rc;
+    struct configuration configuration;
+    const uint8_t *body = bytes + ENTRY_HEADER_BYTES;
+    if (configuration_read(body, ret->bytes - ENTRY_HEADER_BYTES, &configuration) != LOCKSTEP_EVERSION) return 0;
+    ret->version = (uint16_t)configuration_unread_version(body);
+    return LOCKSTEP_EVERSION;
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
@@ -342,7 +358,6 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                          " has changed a command in this node's snapshot; make the backup from another node",
                          v->versions.outdated);
     struct backup_head head = {.made_ns = now_ns,
-                               .version = BACKUP_VERSION,
                                .member_id = v->identity.member_id,
                                .bootstrap = v->identity.bootstrap,
                                .snapshot = v->table.snapshot,
@@ -351,6 +366,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     char reason[512] = "";
     memcpy(head.node, v->identity.name, sizeof head.node);
     inspect_configuration(inspection, head.snapshot.base.index, &head.configuration);
+    head.version = backup_head_version(&head);
     backup_summary_begin(ret, &head);
     int rc = backup_writer_open(&writer, target, why, why_capacity);
     if (rc != 0) return rc;
@@ -381,6 +397,11 @@ struct reading {
 static int backup_corrupt(struct reading *r, const char *what)
 {
     return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "%s; use a different backup", what);
+}
+
+static int backup_refuse_version(struct reading *r, uint32_t version)
+{
+    return BACKUP_REFUSE(r, LOCKSTEP_EVERSION, "%s", format_refusal(version).text);
 }
 
 static int backup_read_some(struct reading *r, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
@@ -414,16 +435,11 @@ static int backup_read_head(struct reading *r)
     if (rc != 0) return rc;
     if (h.magic != HEAD_MAGIC)
         return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
-    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
+    if (h.bytes < sizeof h || h.bytes > PART_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
     rc = backup_read_content(r, h.bytes, 0);
     if (rc != 0) return rc;
     rc = backup_head_read(r->buffer, h.bytes, &head);
-    if (rc == LOCKSTEP_EVERSION && FORMAT_IS_READ(BACKUP, head.version))
-        return BACKUP_REFUSE(r, rc, "its configuration is of another version of lockstep; use that version");
-    if (rc == LOCKSTEP_EVERSION)
-        return BACKUP_REFUSE(
-            r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
-            head.version, BACKUP_VERSION);
+    if (rc == LOCKSTEP_EVERSION) return backup_refuse_version(r, head.version);
     if (rc != 0) return backup_corrupt(r, "its header is corrupt");
     backup_summary_begin(&r->summary, &head);
     if (r->sink.head != NULL) rc = r->sink.head(r->sink.context, &head);
@@ -455,10 +471,7 @@ static int backup_take_entry(struct reading *r, uint32_t count)
         return backup_corrupt(r, "the end of the snapshot is missing");
     if (r->entries_ended) return backup_corrupt(r, "an entry follows a machine's file");
     int rc = backup_entry_read(r->buffer, count, &header);
-    if (rc == LOCKSTEP_EVERSION)
-        return BACKUP_REFUSE(
-            r, rc, "an entry of a newer version of lockstep (format %d, this one reads up to %d); use that version",
-            header.version, ENTRY_VERSION);
+    if (rc == LOCKSTEP_EVERSION) return backup_refuse_version(r, header.version);
     if (rc != 0 || header.bytes != count) return backup_corrupt(r, "an entry is corrupt");
     if (entry_chain_check(&r->summary.base, &header) != 0)
         return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT,
@@ -557,5 +570,6 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     r.summary.bytes = r.offset;
     *ret = r.summary;
     if (r.reason[0] == 0) return rc;
+    if (rc == LOCKSTEP_EVERSION) return text_fail(rc, why, why_capacity, "%s: %s", path, r.reason);
     return text_fail(rc, why, why_capacity, "%s: at byte %" PRIu64 ": %s", path, r.offset, r.reason);
 }

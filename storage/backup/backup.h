@@ -33,7 +33,7 @@
 #define BACKUP_MARK "backed-up"
 
 struct backup_head {
-    uint32_t version;                   /* the only field that is set after EVERSION */
+    uint32_t version;                   /* after EVERSION, only this is set: to the level that a reader needs */
     uint64_t made_ns;                   /* wall clock */
     raft_member member_id;              /* of the directory that the backup was made from */
     char node[IDENTITY_NAME_BYTES_MAX]; /* name of that directory's node */
@@ -57,7 +57,8 @@ struct entry_base backup_head_base(const struct backup_head *head);
  * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
 int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header);
-/* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT, EVERSION. */
+/* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT;
+ * EVERSION: the entry, or the configuration in it, needs the level ret->version. */
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);
 
 enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
@@ -117,7 +118,7 @@ struct backup_sink {
 };
 
 /* Read and check the whole backup. Each part is checked before the sink gets it, so the parts before an error are good.
- * ECORRUPT (why and ret->bytes say where), EVERSION (why names both versions), ENOTFOUND, EIO, ENOMEM; `why` begins with
+ * ECORRUPT (why and ret->bytes say where), EVERSION (why names the release), ENOTFOUND, EIO, ENOMEM; `why` begins with
  * the path. The sink's errors leave `why` unchanged. */
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
                      struct backup_summary *ret, char *why, size_t why_capacity);

@@ -64,10 +64,9 @@ void backup_fetch_done(struct backup_fetch *f)
     (void)fetch_part(f, (struct backup_request){.part = BACKUP_DONE, .age_ms = age_ms}, &answer);
 }
 
-static int fetch_other_format(struct backup_fetch *f)
+static int fetch_other_format(struct backup_fetch *f, uint32_t version)
 {
-    return text_fail(LOCKSTEP_EVERSION, f->why, f->why_capacity,
-                     "the cluster writes other formats than this program reads; use the version that the nodes run");
+    return text_fail(LOCKSTEP_EVERSION, f->why, f->why_capacity, "the cluster %s", format_refusal(version).text);
 }
 
 int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backup_head *ret)
@@ -76,7 +75,7 @@ int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backu
     int rc = fetch_part(f, (struct backup_request){.part = BACKUP_HEAD, .index = index_min}, &answer);
     if (rc != 0) return rc;
     rc = backup_head_read(answer.bytes, answer.count, ret);
-    if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f);
+    if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f, ret->version);
     if (rc != 0 || ret->snapshot.base.index < index_min) return fetch_malformed(f, "a corrupt head");
     ret->made_ns = f->client->wall_ns();
     ret->last = ret->snapshot.base.index;
@@ -102,7 +101,8 @@ int backup_fetch_entries(struct backup_fetch *f, struct entry_base *base, raft_i
                 break;
             }
             if (rc != 0) {
-                rc = rc == LOCKSTEP_EVERSION ? fetch_other_format(f) : fetch_malformed(f, "a corrupt log entry");
+                rc = rc == LOCKSTEP_EVERSION ? fetch_other_format(f, header.version)
+                                             : fetch_malformed(f, "a corrupt log entry");
             } else if (entry_chain_check(base, &header) != 0) {
                 rc = text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
                                "log entry %" PRIu64

@@ -78,6 +78,7 @@ static int points_list(const struct disk *disk, const char *directory, struct bu
 /* --- reading --- */
 
 struct points_reading {
+    uint32_t version; /* of the file */
     struct restore_point point;
     uint8_t bytes[sizeof(struct points_head) + BLOCK_BYTES + sizeof(struct restore_point)];
     size_t count;
@@ -94,6 +95,7 @@ static int points_load(const struct disk *disk, const char *path, struct points_
     memcpy(&head, r->bytes, sizeof head);
     if (r->count < sizeof head || head.magic != POINTS_MAGIC || head.crc != storage_record_crc(r->bytes, r->count))
         return LOCKSTEP_ECORRUPT;
+    r->version = head.version;
     return FORMAT_IS_READ(BACKUP_POINTS, head.version) ? 0 : LOCKSTEP_EVERSION;
 }
 
@@ -136,11 +138,14 @@ int points_read(const struct disk *disk, const char *directory,
                 text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path.text);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
+    if (rc == LOCKSTEP_EVERSION)
+        (void)text_fail(rc, why, why_capacity, "%s: %s", path.text, format_refusal(r->version).text);
     free(r);
     buffer_close(&list);
+    if (rc == LOCKSTEP_EVERSION) return rc;
     if (rc == 0 || rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL) return rc == 0 ? corruption : LOCKSTEP_ENOTFOUND;
-    return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; check the disk, and the version of lockstep",
-                     path.text, lockstep_error_text(rc));
+    return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; check the disk", path.text,
+                     lockstep_error_text(rc));
 }
 
 /* --- writing --- */
@@ -186,7 +191,7 @@ static int points_begin_block(struct points_writer *w, uint64_t now_ns)
 int points_add(struct points_writer *w, const struct restore_point *point, uint64_t wall_ns, char *why,
                size_t why_capacity)
 {
-    struct points_head head = {POINTS_MAGIC, 0, BACKUP_POINTS_VERSION, 0};
+    struct points_head head = {POINTS_MAGIC, 0, FORMAT_WRITTEN(BACKUP_POINTS, FORMAT_LEVEL_MIN), 0};
     struct backup_writer writer;
     struct buffer next;
     const bool is_full = w->count == BLOCK_POINTS || buffer_count(&w->points) >= BLOCK_BYTES;

@@ -2,7 +2,7 @@
 /* boot.c - see boot.h. The file stores the record twice (record_file.h).
  *    0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (whole record)   16 boot u64   24 stored u64
  *   32 journal_id u64   40 member_id u64   48 host_boot u64   56 promise_ns u64   64 clean u32   68 outdated u32
- *   72 earlier u32[] */
+ *   72 format_level u32   76 earlier u32[] */
 #include "storage/directory/boot.h"
 
 #include <assert.h>
@@ -61,7 +61,7 @@ int boot_write(const struct disk *disk, const char *directory, const struct boot
 {
     struct boot record = *boot;
     record.magic = BOOT_MAGIC;
-    record.version = BOOT_VERSION;
+    record.version = FORMAT_WRITTEN(BOOT, boot->format_level);
     record.bytes = sizeof record;
     record.crc = storage_record_crc(&record, sizeof record);
     return record_file_replace(disk, directory, "boot", &record, sizeof record, 2);

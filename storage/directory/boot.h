@@ -14,7 +14,7 @@
 #include "storage/configuration.h"
 #include "storage/disk.h"
 
-enum { BOOT_EARLIER_MAX = 1006 /* so the record fits a page */ };
+enum { BOOT_EARLIER_MAX = 1005 /* so the record fits a page */ };
 
 /* The struct has no padding, and is stored byte for byte. */
 struct boot {
@@ -29,6 +29,7 @@ struct boot {
     uint64_t promise_ns; /* R5: how long a leader may rely on the last answer from this directory; 0 = no leases */
     uint32_t clean;      /* 1: the process flushed everything before its end, or had nothing to flush */
     uint32_t outdated;   /* 1: this directory is an older copy: other members know newer promises of this node */
+    uint32_t format_level;              /* U9: the level in force, so that `config check` need not read the log */
     uint32_t earlier[BOOT_EARLIER_MAX]; /* random bits of the starts before `boot`, newest first */
 };
 

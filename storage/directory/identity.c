@@ -11,11 +11,11 @@
  * Names are padded with zeros to 64 bytes; the last byte is always 0. */
 #include "storage/directory/identity.h"
 
-#include <inttypes.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/formats.h"
@@ -62,7 +62,7 @@ uint32_t bootstrap_record_write(const struct bootstrap_record *record, uint8_t t
 {
     uint32_t bytes = BOOTSTRAP_HEADER_BYTES + configuration_write(&record->configuration, to + BOOTSTRAP_HEADER_BYTES);
     little_put32(to, BOOTSTRAP_MAGIC);
-    little_put32(to + 8, BOOTSTRAP_VERSION);
+    little_put32(to + 8, FORMAT_WRITTEN(BOOTSTRAP, record->configuration.format_level));
     little_put32(to + 12, bytes);
     little_put64(to + 16, record->cluster_id);
     little_put64(to + 24, record->time_ns);
@@ -86,6 +86,17 @@ int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_re
     return rc;
 }
 
+uint32_t bootstrap_record_unread_version(const uint8_t *at)
+{
+    if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + 8))) return little_get32(at + 8);
+    return configuration_unread_version(at + BOOTSTRAP_HEADER_BYTES);
+}
+
+uint32_t identity_format_level(const struct identity *identity)
+{
+    return MAX(identity->bootstrap.configuration.format_level, identity->joined.configuration.format_level);
+}
+
 static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_FILE_BYTES_MAX])
 {
     uint32_t bootstrap_bytes = 0, joined_bytes = 0;
@@ -97,7 +108,7 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     uint32_t bytes = IDENTITY_HEADER_BYTES + bootstrap_bytes + joined_bytes;
     memset(to, 0, IDENTITY_HEADER_BYTES);
     little_put32(to, IDENTITY_MAGIC);
-    little_put32(to + 8, STORAGE_VERSION);
+    little_put32(to + 8, FORMAT_WRITTEN(STORAGE, identity_format_level(identity)));
     little_put32(to + 12, bytes);
     little_put64(to + 16, identity->member_id);
     little_put32(to + 24, identity->state);
@@ -152,33 +163,21 @@ static int identity_read(const uint8_t *at, size_t capacity, struct identity *re
 /* The parsed file `identity`. */
 struct identity_parsed {
     struct identity *identity;
-    /* With EVERSION: the part that has another format, that format, and the format that this version knows. */
-    const char *part;
-    uint32_t format, known;
+    uint32_t version; /* with EVERSION: of the part that this build cannot read */
 };
 
-static void name_other_part(const uint8_t *at, struct identity_parsed *ret)
+static uint32_t identity_unread_version(const uint8_t *at)
 {
-    const uint8_t *bootstrap = at + IDENTITY_HEADER_BYTES, *joined = bootstrap + little_get32(at + 28);
-    ret->part = "the record";
-    ret->format = little_get32(at + 8);
-    ret->known = STORAGE_VERSION;
-    if (ret->format != ret->known) return;
-    ret->part = "the bootstrap record";
-    ret->format = little_get32(bootstrap + 8);
-    ret->known = BOOTSTRAP_VERSION;
-    if (ret->format > ret->known) return;
-    ret->part = "a configuration";
-    ret->format = configuration_version(bootstrap + BOOTSTRAP_HEADER_BYTES);
-    ret->known = CONFIGURATION_VERSION;
-    if (FORMAT_IS_READ(CONFIGURATION, ret->format)) ret->format = configuration_version(joined);
+    if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return little_get32(at + 8);
+    const uint32_t version = bootstrap_record_unread_version(at + IDENTITY_HEADER_BYTES);
+    return version != 0 ? version : configuration_unread_version(at + IDENTITY_HEADER_BYTES + little_get32(at + 28));
 }
 
 static int identity_parse(void *context, const uint8_t *at, size_t capacity)
 {
     struct identity_parsed *parsed = context;
     int rc = identity_read(at, capacity, parsed->identity);
-    if (rc == LOCKSTEP_EVERSION) name_other_part(at, parsed);
+    if (rc == LOCKSTEP_EVERSION) parsed->version = identity_unread_version(at);
     return rc;
 }
 
@@ -231,13 +230,8 @@ static int identity_load(struct identity_directory *directory, struct identity *
     case 0:
     case LOCKSTEP_ENOTFOUND: return rc;
     case LOCKSTEP_EVERSION:
-        return text_fail(rc, why, why_capacity,
-                         parsed.format > parsed.known
-                             ? "data directory %s: %s in its file 'identity' was written by a newer version of "
-                               "lockstep (format %" PRIu32 ", this one reads up to %" PRIu32 "); install that version"
-                             : "data directory %s: %s in its file 'identity' was written by an older version of "
-                               "lockstep (format %" PRIu32 ", this one reads %" PRIu32 "); " ADVICE_OLDER,
-                         directory->path, parsed.part, parsed.format, parsed.known);
+        return text_fail(rc, why, why_capacity, "data directory %s: its file 'identity' %s", directory->path,
+                         format_refusal(parsed.version).text);
     case LOCKSTEP_ECORRUPT:
         return text_fail(rc, why, why_capacity, "data directory %s: both copies in its file 'identity' are corrupt; %s",
                          directory->path, ADVICE_LOST);

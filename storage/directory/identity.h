@@ -75,6 +75,9 @@ int identity_claim(const struct disk *disk, const char *path, struct identity_di
 /* Store the identity durably. EIO, ENOSPC. Asserts that no complete bootstrap record is replaced. */
 int identity_store(struct identity_directory *directory, const struct identity *identity);
 
+/* U9: the level at which this member has come to its cluster; 0 = it has no cluster. */
+uint32_t identity_format_level(const struct identity *identity);
+
 /* The base that the log's first entry follows. */
 struct entry_base bootstrap_record_base(const struct bootstrap_record *record);
 
@@ -82,5 +85,7 @@ struct entry_base bootstrap_record_base(const struct bootstrap_record *record);
 enum { BOOTSTRAP_RECORD_BYTES_MAX = 32 + 2 * IDENTITY_NAME_BYTES_MAX + CONFIGURATION_BYTES_MAX };
 uint32_t bootstrap_record_write(const struct bootstrap_record *record, uint8_t to[BOOTSTRAP_RECORD_BYTES_MAX]);
 int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_record *ret); /* ECORRUPT, EVERSION */
+/* After a read that did not return ECORRUPT: the version of the part that this build cannot read; 0 = there is no such part. */
+uint32_t bootstrap_record_unread_version(const uint8_t *at);
 
 #endif

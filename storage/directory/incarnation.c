@@ -10,6 +10,7 @@ uint32_t incarnation_steps(const struct incarnation *incarnation, const struct c
                                                                                   : incarnation->number_before;
     now.cluster_id = incarnation->cluster_id;
     now.incarnation = before + 1;
+    if (now.format_level < FORMAT_LEVEL_MIN) now.format_level = FORMAT_LEVEL_MIN; /* U9: a backup may be of any level */
     if (configuration_is_joint(&now)) {
         configuration_end_joint(&now);
         ret[count++] = now;

@@ -52,14 +52,9 @@ __attribute__((format(printf, 6, 7))) static void found(struct inspection *i, in
 }
 
 static void found_format(struct inspection *i, const char *file, uint64_t offset, raft_index index, const char *what,
-                         uint32_t format, uint32_t known)
+                         uint32_t version)
 {
-    found(i, LOCKSTEP_EVERSION, file, offset, index,
-          format > known ? "%s of a newer version of lockstep (format %" PRIu32 ", this one reads up to %" PRIu32
-                           "); look at it with that version"
-                         : "%s of an older version of lockstep (format %" PRIu32 ", this one reads %" PRIu32
-                           "); " ADVICE_OLDER,
-          what, format, known);
+    found(i, LOCKSTEP_EVERSION, file, offset, index, "%s%s", what, format_refusal(version).text);
 }
 
 /* --- reading the parts -------------------------------------------------------------------------------------------- */
@@ -78,11 +73,12 @@ static void look_at_boot(struct inspection *i)
                   ADVICE_LOST);
         return;
     case LOCKSTEP_ECORRUPT: found(i, rc, "boot", 0, 0, "is corrupt; %s", ADVICE_LOST); return;
-    case LOCKSTEP_EVERSION: found_format(i, "boot", 0, 0, "is", boot.version, BOOT_VERSION); return;
+    case LOCKSTEP_EVERSION: found_format(i, "boot", 0, 0, "", boot.version); return;
     default:
         found(i, rc, "boot", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         return;
     }
+    if (boot.format_level > FORMAT_LEVEL_READ_MAX) found_format(i, "boot", 0, 0, "its cluster ", boot.format_level);
     i->view.has_boot = true;
     i->view.boot = boot;
     uint64_t host_boot = 0;
@@ -121,9 +117,7 @@ static void look_at_table(struct inspection *i)
         if (i->view.has_boot && i->view.boot.stored != 0)
             found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0, "is empty: the log was lost; %s", ADVICE_LOST);
         return;
-    case LOCKSTEP_EVERSION:
-        found_format(i, "data.mdb", UINT64_MAX, 0, "its state record is", table.format, STORAGE_VERSION);
-        return;
+    case LOCKSTEP_EVERSION: found_format(i, "data.mdb", UINT64_MAX, 0, "its state record ", table.format); return;
     case LOCKSTEP_ECORRUPT:
         found(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is corrupt, votes may be lost; %s", ADVICE_LOST);
         return;
@@ -176,7 +170,7 @@ static void look_at_journal(struct inspection *i)
                   directory, ADVICE_LOST);
         return;
     case LOCKSTEP_ECORRUPT: found(i, rc, "journal", 0, 0, "its first page is corrupt; %s", ADVICE_LOST); return;
-    case LOCKSTEP_EVERSION: found_format(i, "journal", 0, 0, "is", i->journal.version, JOURNAL_VERSION); return;
+    case LOCKSTEP_EVERSION: found_format(i, "journal", 0, 0, "", i->journal.version); return;
     default:
         found(i, rc, "journal", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         return;
@@ -243,8 +237,8 @@ static void look_at_configuration(struct inspection *i)
         const void *value;
         size_t count;
         if (i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, index, &value, &count) == 0)
-            found_format(i, "data.mdb", i->options.kv->offset_of(i->txn, value), index, "a configuration is",
-                         configuration_version(value), CONFIGURATION_VERSION);
+            found_format(i, "data.mdb", i->options.kv->offset_of(i->txn, value), index, "a configuration ",
+                         configuration_unread_version(value));
     }
     v->committed = *to; /* data.mdb holds only committed entries */
     look_at_versions(i);
@@ -365,7 +359,7 @@ static void found_entry(struct inspection *i, raft_index index, int rc, const st
     if (i->options.kv->get(i->txn, TABLE_ENTRIES, index, &value, &count) == 0)
         offset = i->options.kv->offset_of(i->txn, value);
     if (rc == LOCKSTEP_EVERSION)
-        found_format(i, "data.mdb", offset, index, "an entry is", header->version, ENTRY_VERSION);
+        found_format(i, "data.mdb", offset, index, "an entry ", header->version);
     else if (rc == LOCKSTEP_EIO)
         found(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
     else
@@ -470,7 +464,7 @@ static void inspect_verify_snapshot(struct inspection *i)
     int rc = inspect_snapshot_read(i, NULL, NULL, &offset);
     if (rc == 0) return;
     if (rc == LOCKSTEP_EVERSION) {
-        found_format(i, i->snapshot_name, 0, 0, "is", i->snapshot_header.version, SNAPSHOT_FILE_VERSION);
+        found_format(i, i->snapshot_name, 0, 0, "", i->snapshot_header.version);
         return;
     }
     if (rc == LOCKSTEP_ENOTFOUND) {

@@ -38,7 +38,7 @@ void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYT
 {
     header->header_bytes = frame_header_bytes(header);
     struct fixed fixed = {.magic = FRAME_MAGIC,
-                          .version = FRAME_VERSION,
+                          .version = FORMAT_WRITTEN(FRAME, FORMAT_LEVEL_MIN),
                           .type = header->type,
                           .header_bytes = (uint16_t)header->header_bytes,
                           .groups = header->has_group,
@@ -80,7 +80,7 @@ int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *r
         *ret = (struct frame_header){.version = fixed.version};
         return LOCKSTEP_EVERSION;
     }
-    if (fixed.version < FRAME_VERSION_MIN || fixed.groups > 1 || fixed.repeats > 1 || fixed.zero != 0) {
+    if (fixed.version < FORMAT_LEVEL_FIRST || fixed.groups > 1 || fixed.repeats > 1 || fixed.zero != 0) {
         return LOCKSTEP_ECORRUPT;
     }
     if (fixed.type != FRAME_RECORDS && fixed.type != FRAME_MARKER && fixed.type != FRAME_RELOCATION &&

@@ -62,7 +62,8 @@ struct journal_place journal_bootstrap(void)
 
 int journal_create(const struct disk *disk, const char *directory, uint64_t id)
 {
-    struct file_header header = {.magic = HEADER_MAGIC, .version = JOURNAL_VERSION, .journal_id = id};
+    struct file_header header = {
+        .magic = HEADER_MAGIC, .version = FORMAT_WRITTEN(JOURNAL, FORMAT_LEVEL_MIN), .journal_id = id};
     header.crc = storage_record_crc(&header, sizeof header);
     return record_file_replace(disk, directory, "journal", &header, sizeof header, 1);
 }

@@ -76,12 +76,10 @@ __attribute__((format(printf, 3, 4))) static int replay_refuse(struct replay *r,
     return rc;
 }
 
-static int replay_refuse_newer(struct replay *r, const char *what, uint32_t format, uint32_t known, uint64_t offset)
+static int replay_refuse_newer(struct replay *r, const char *what, uint32_t version, uint64_t offset)
 {
-    return replay_refuse(r, LOCKSTEP_EVERSION,
-                         "journal: %s at byte %" PRIu64 " is of a newer version of lockstep (format %" PRIu32
-                         ", this one reads up to %" PRIu32 "); install that version",
-                         what, offset, format, known);
+    return replay_refuse(r, LOCKSTEP_EVERSION, "journal: %s at byte %" PRIu64 " %s", what, offset,
+                         format_refusal(version).text);
 }
 
 /* Parse and check an entry at `at`, where `capacity` bytes are readable. ret->offset is 0. */
@@ -154,8 +152,7 @@ static int read_frame(struct replay *r, struct read_frame *ret)
     int rc = replay_read_at(r, r->buffer, FRAME_PAGE_BYTES, frame.offset, &count);
     if (rc != 0) return rc;
     rc = frame_header_read(r->buffer, count, &frame.header);
-    if (rc == LOCKSTEP_EVERSION)
-        return replay_refuse_newer(r, "a frame", frame.header.version, FRAME_VERSION, frame.offset);
+    if (rc == LOCKSTEP_EVERSION) return replay_refuse_newer(r, "a frame", frame.header.version, frame.offset);
     frame.header_good = rc == 0 && chains(r, &frame);
     if (!frame.header_good) goto out;
     const struct frame_header *h = &frame.header;
@@ -176,7 +173,7 @@ static int read_frame(struct replay *r, struct read_frame *ret)
         struct entry_header newer;
         rc = entry_header_read(r->buffer + at, whole - at, &newer);
         lk_assert(rc == LOCKSTEP_EVERSION);
-        return replay_refuse_newer(r, "an entry", newer.version, ENTRY_VERSION, frame.offset + at);
+        return replay_refuse_newer(r, "an entry", newer.version, frame.offset + at);
     }
     frame.good = rc == 0;
     for (size_t i = 0; i < frame.parsed_count; i++) r->parsed[i].offset += frame.offset + h->header_bytes;

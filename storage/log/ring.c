@@ -104,7 +104,7 @@ int ring_open(const struct ring_options *options, struct ring **ret)
     ring->slots = (struct ring_map_slot *)(void *)(ring->mapping + RING_SEGMENT_PAGE_BYTES);
     ring->bytes_at = ring->mapping + bytes_at;
     ring->segment->magic = RING_SEGMENT_MAGIC;
-    ring->segment->version = RING_SEGMENT_VERSION;
+    ring->segment->version = FORMAT_WRITTEN(RING_SEGMENT, FORMAT_LEVEL_MIN);
     ring->segment->group = options->group;
     ring->segment->slot_count = ring->slot_count;
     ring->segment->bytes = ring->bytes;

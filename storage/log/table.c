@@ -91,7 +91,7 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
 int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct table_state *state)
 {
     struct state_bytes bytes = {.magic = STATE_MAGIC,
-                                .format = STORAGE_VERSION,
+                                .format = FORMAT_WRITTEN(STORAGE, FORMAT_LEVEL_MIN),
                                 .group = state->group,
                                 .member_id = state->member_id,
                                 .journal_id = state->journal_id,

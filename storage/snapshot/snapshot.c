@@ -125,7 +125,8 @@ static int taken_finish(struct storage *s)
     const struct storage_snapshot *is = &s->taking.is;
     int rc = taken_compress(s, NULL, 0, true);
     if (rc != 0) return rc;
-    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION, .group = s->group, .is = *is};
+    struct snapshot_file_header header = {
+        .version = FORMAT_WRITTEN(SNAPSHOT_FILE, FORMAT_LEVEL_MIN), .group = s->group, .is = *is};
     header.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
     rc = snapshot_file_write_header(s->taking.file, &header);
     if (rc == 0) rc = snapshot_file_flush(s->taking.file);
@@ -408,7 +409,7 @@ static int incoming_drop(struct storage *s)
 static int incoming_begin(struct storage *s)
 {
     struct incoming *in = &s->incoming;
-    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION,
+    struct snapshot_file_header header = {.version = FORMAT_WRITTEN(SNAPSHOT_FILE, FORMAT_LEVEL_MIN),
                                           .group = s->group,
                                           .chunk_bytes = s->install.chunk_bytes,
                                           .is = s->install.snapshot};

@@ -332,7 +332,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .stuck_after_ns = 300000 * CLUSTER_MS,
         .plugin = &cluster->files[m->configured],
         .machine_delay_ns = m->machine_delay_ns,
-        .format_level_max = m->format_level_max,
+        .build = m->build,
         .stops_on_fault = cluster->options.stops_on_fault,
         .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
@@ -597,9 +597,9 @@ void cluster_machine_kill(struct cluster *cluster, unsigned i)
     sim_processes_kill(&cluster->members[i].host);
 }
 
-void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level)
+void cluster_build_install(struct cluster *cluster, unsigned i, struct node_build build)
 {
-    cluster->members[i].format_level_max = format_level;
+    cluster->members[i].build = build;
 }
 
 void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool substitutes)

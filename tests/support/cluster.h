@@ -220,8 +220,8 @@ struct cluster_fault {
 void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_fault fault);
 /* Kill the machine's processes at node i, as the memory killer would. */
 void cluster_machine_kill(struct cluster *cluster, unsigned i);
-/* Let node i read the format levels up to this one, from its next start on; 0 = as this build. */
-void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level);
+/* Let node i run this build, from its next start on. */
+void cluster_build_install(struct cluster *cluster, unsigned i, struct node_build build);
 /* Set the configured file of node i from its next start on, and whether that file substitutes for CLUSTER_V1 (U7). */
 void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool substitutes);
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);

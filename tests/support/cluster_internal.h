@@ -44,7 +44,7 @@ struct member {
     uint32_t iterations;
     enum cluster_version configured;
     bool substitutes;
-    uint32_t format_level_max;
+    struct node_build build;
     struct cluster_fault fault;
     uint64_t flush_ns;
     bool writes, writer_ends; /* writes: a snapshot is being written now */

@@ -273,12 +273,12 @@ class ForgedPeers(SharedCase):
         cluster_id, name = self.known["cluster_id"], self.follower.name
         for claims in (dict(cluster_id=0, member_id=77), dict(cluster_id=0, member_id=77, name="n9"),
                        dict(cluster_id=cluster_id ^ 1), dict(cluster="other"),
-                       dict(machine="other"), dict(feature_level=3), dict(name='x"} 1'), dict(protocol=9)):
+                       dict(machine="other"), dict(format_level=10200), dict(name='x"} 1'), dict(format_level_max=9)):
             _, accepted, reason, handshake = self.greet(**{"member_id": self.member_id, "name": name, **claims})
             say(f"{claims}: {reason}")
             self.assertFalse(accepted)
             self.assertNotEqual(reason, "")
-            self.assertEqual({value for value in handshake.values() if value}, set())
+            self.assertEqual({field for field, value in handshake.items() if value}, {"format_level", "format_level_min", "format_level_max"})
             for secret in (f"{cluster_id:016x}", f"{self.member_id:016x}", self.leader.name, str(self.leader.peer_port)):
                 self.assertNotIn(secret, reason)
         self.office.check_kept()

@@ -112,6 +112,8 @@ static bool unidentified_answer(struct connection *c, struct peer_handshake_repl
 {
     uint8_t message[REPLY_MESSAGE_BYTES];
     reply->accepted = reply->code == 0;
+    reply->handshake.format_level = c->tcp->handshake.format_level;
+    reply->handshake.format_levels = c->tcp->handshake.format_levels;
     peer_handshake_reply_write(reply, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
     if (tcp_connection_say(c, message, sizeof message) && reply->accepted) return true;
@@ -196,18 +198,23 @@ static void unidentified_refuse_name(struct connection *c, const struct transpor
 void tcp_unidentified_read(struct connection *c)
 {
     struct transport_handshake handshake;
-    uint16_t type;
+    struct peer_header header;
     /* P1: TLS delivers no byte before the certificate has proven to be of a node of this cluster. */
-    int rc = tcp_greeting_read(c, HANDSHAKE_MESSAGE_BYTES, &type);
+    int rc = tcp_greeting_read(c, &header);
     struct tls *tls = c->socket.tls;
     if (rc == 0) return;
     if (rc == LOCKSTEP_EHANDSHAKE) unidentified_report(c, tls_socket_error(&c->socket, EPROTO));
-    bool is_handshake = rc == 1 && (type == MESSAGE_HANDSHAKE || (type == RENEWAL_HANDSHAKE && tls != NULL));
-    if (!is_handshake || peer_handshake_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_BYTES, &handshake) != 0)
+    const bool is_handshake =
+        rc == 1 && (header.type == MESSAGE_HANDSHAKE || (header.type == RENEWAL_HANDSHAKE && tls != NULL));
+    rc = is_handshake ? peer_handshake_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &handshake)
+                      : LOCKSTEP_EPROTO;
+    if (rc == LOCKSTEP_EVERSION)
+        unidentified_greet(c, &handshake); /* the owner refuses by the levels alone */
+    else if (rc != 0)
         tcp_unidentified_refuse(c);
     else if (tls != NULL && strcmp(handshake.name, tls_other(tls)->name) != 0)
         unidentified_refuse_name(c, &handshake);
-    else if (type == RENEWAL_HANDSHAKE)
+    else if (header.type == RENEWAL_HANDSHAKE)
         unidentified_renew(c, &handshake);
     else
         unidentified_greet(c, &handshake);

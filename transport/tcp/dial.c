@@ -317,14 +317,19 @@ static void attempt_greeted(struct peer *peer)
 {
     struct connection *c = peer->attempt;
     struct peer_handshake_reply reply;
-    uint16_t type;
-    int rc = tcp_greeting_read(c, REPLY_MESSAGE_BYTES, &type);
+    struct peer_header header;
+    int rc = tcp_greeting_read(c, &header);
     if (rc == 0) return;
-    if (rc < 0)
+    if (rc == 1 && header.type != MESSAGE_HANDSHAKE_REPLY) rc = LOCKSTEP_EPROTO;
+    const bool is_reply = rc == 1;
+    if (is_reply) rc = peer_handshake_reply_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &reply);
+    if (is_reply && rc == LOCKSTEP_EVERSION) { /* the owner words the refusal, by the levels alone */
+        const struct transport_owner *owner = &peer->tcp->owner;
+        reply.code = owner->handshake_check(owner->context, &(unsigned){peer->number}, &reply.handshake, reply.reason);
+        rc = 0;
+    }
+    if (rc != 0)
         attempt_fail_with(peer, rc);
-    else if (type != MESSAGE_HANDSHAKE_REPLY ||
-             peer_handshake_reply_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_REPLY_BYTES, &reply) != 0)
-        attempt_fail_with(peer, LOCKSTEP_EPROTO);
     else if (peer->out == NULL)
         attempt_judge_reply(peer, &reply);
     else if (reply.accepted)

@@ -59,7 +59,7 @@ struct connection {
     int events;           /* events that uv_poll waits for */
     uint64_t deadline_ms; /* for an attempt or an UNIDENTIFIED connection */
     size_t filled;        /* bytes of `greeting` that have arrived */
-    uint8_t greeting[REPLY_MESSAGE_BYTES];
+    uint8_t greeting[PEER_HEADER_BYTES + PEER_FIELDS_BYTES_MAX];
 
     uint64_t stream_bytes; /* of the node's messages, sent or received here */
     bool renewal_requested;
@@ -167,9 +167,9 @@ bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */
 ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity);
-/* Read more of a peer handshake or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as
- * above, or of the message's form. */
-int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type);
+/* Read more of a peer handshake or its reply, of any length, and nothing after it. 1: complete, with the header in *ret;
+ * 0: not complete; else an error as above, or of the message's form. */
+int tcp_greeting_read(struct connection *c, struct peer_header *ret);
 /* P4: whether the other end's certificate has been invalid for too long. If so, logs the reason and fills `why`. */
 bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_MAX]);
 

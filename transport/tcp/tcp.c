@@ -27,6 +27,7 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "base/dial.h"
+#include "base/little.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "transport/tcp/internal.h"
@@ -218,18 +219,17 @@ ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity)
     return errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO;
 }
 
-int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type)
+int tcp_greeting_read(struct connection *c, struct peer_header *ret)
 {
-    struct peer_header header;
-    ssize_t got = tcp_connection_read(c, c->greeting + c->filled, whole_bytes - c->filled);
-    if (got <= 0) return (int)got;
-    c->filled += (size_t)got;
-    int rc = peer_header_read(c->greeting, c->filled, &header);
-    if (rc == LOCKSTEP_EINVAL) return c->filled < whole_bytes ? 0 : LOCKSTEP_EPROTO;
-    if (rc != 0) return rc;
-    if (header.bytes != whole_bytes || header.fields_bytes != whole_bytes - PEER_HEADER_BYTES) return LOCKSTEP_EPROTO;
-    *ret_type = header.type;
-    return 1;
+    int rc;
+    while ((rc = peer_header_read(c->greeting, c->filled, ret)) == LOCKSTEP_EINVAL) {
+        const size_t fields_bytes =
+            c->filled >= PEER_HEADER_BYTES ? little_get32(c->greeting + offsetof(struct peer_header, fields_bytes)) : 0;
+        ssize_t got = tcp_connection_read(c, c->greeting + c->filled, PEER_HEADER_BYTES + fields_bytes - c->filled);
+        if (got <= 0) return (int)got;
+        c->filled += (size_t)got;
+    }
+    return rc != 0 ? rc : peer_body_bytes(ret) == 0 ? 1 : LOCKSTEP_EPROTO;
 }
 
 bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_MAX])

@@ -19,7 +19,7 @@
     X(LOCKSTEP_ETOOBIG, -9, INVALID_ARGUMENT, REFUSED, "larger than the limit, send less")                             \
     X(LOCKSTEP_ELAPPED, -10, INTERNAL, FAILED, "already overwritten in memory, read the log")                          \
     X(LOCKSTEP_EGONE, -11, INTERNAL, REFUSED, "removed by compaction, only a snapshot has it")                         \
-    X(LOCKSTEP_EVERSION, -12, INTERNAL, FAILED, "written by a newer version, upgrade")                                 \
+    X(LOCKSTEP_EVERSION, -12, INTERNAL, USAGE, "needs another release of lockstep")                                    \
     X(LOCKSTEP_EFOREIGN, -13, INTERNAL, REFUSED, "belongs to another cluster or member")                               \
     X(LOCKSTEP_ELOCKED, -14, INTERNAL, REFUSED, "in use by another process")                                           \
     X(LOCKSTEP_EUNKNOWN, -15, ABORTED, FAILED, "appended, outcome unknown: retry only with the same session and seq")  \

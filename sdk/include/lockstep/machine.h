@@ -40,7 +40,8 @@
 extern "C" {
 #endif
 
-#define LOCKSTEP_MACHINE_ABI    3
+/* The oldest release that runs a file which was built with this header: 10000 * major + 100 * minor. */
+#define LOCKSTEP_MACHINE_ABI    200
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */

@@ -126,8 +126,8 @@ static void problem_metrics(const struct overview *o, struct buffer *to)
                 "Each problem that `lockstep status` shows here. The subject is a node, or the cluster.");
     for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
         char line[512] = "";
-        text_append(line, sizeof line, "lockstep_problem{code=\"%s\",level=\"%s\",subject=\"%s\"} 1\n",
-                    problem_kinds[p->code].code, problem_level_names[p->level],
+        text_append(line, sizeof line, "lockstep_problem{code=\"%s\",level=\"%s\",subject=\"%s\"} 1\n", p->name,
+                    problem_level_names[p->level],
                     label_of(p->node < o->node_count ? o->nodes[p->node].listed.name : "cluster").text);
         if (memmem(buffer_bytes(to), buffer_count(to), line, strlen(line)) == NULL) buffer_print(to, "%s", line);
     }
@@ -508,10 +508,10 @@ static void process_line(struct buffer *to, const char *type, const char *name, 
                  value);
 }
 
-static void process_metrics(const struct node_host *host, struct buffer *to)
+static void process_metrics(const struct node_host *host, const struct node_build *build, struct buffer *to)
 {
     metric_head(to, "gauge", "build_info", "The build of lockstep that runs here.");
-    buffer_print(to, "lockstep_build_info{version=\"%s\",commit=\"%s\"} 1\n", host->version, host->commit);
+    buffer_print(to, "lockstep_build_info{version=\"%s\",commit=\"%s\"} 1\n", build->version, build->commit);
     counter(to, "log_lines_dropped_total", "Log lines dropped because stderr did not take them.",
             host->log_lines_dropped);
     line_of_seconds(to, "counter", "machine_seconds_total", "Processor time of the machine's processes.",
@@ -544,7 +544,7 @@ void api_metrics_write(struct api *api, struct buffer *to)
     duration_metrics(node_durations_of(api->node), to);
     queue_metrics(api, to);
     disk_metrics(node_host_of(api->node), to);
-    process_metrics(node_host_of(api->node), to);
+    process_metrics(node_host_of(api->node), &node_options_of(api->node)->build, to);
     /* These come last, because a support bundle truncates a long text. */
     application_metrics(&overview->application, to);
     service_metrics(api, to);

@@ -129,7 +129,9 @@ static void view_cluster(struct view *view)
     to->backup_is_continuous =
         from->backups.continuous_ms != 0 && from->backups.continuous_ms == from->backups.newest_ms;
     to->durability = response_text(durabilities[api_durability(view->api)]);
-    to->version = response_text(LOCKSTEP_VERSION);
+    to->version = response_text(options->build.version);
+    to->build_commit = response_text(options->build.commit);
+    to->format_level = status->format_level;
     to->term = status->raft.term;
     to->leader = view_name(view, from->leader);
     if (from->leader != OVERVIEW_NOBODY) to->leader_since_ms = view_time_ms(view, from->leader_ms);
@@ -148,7 +150,7 @@ static void view_problems(struct view *view)
         const struct overview_problem *from = &view->overview->problems[i];
         Lockstep__V1__Problem *to = view->problem_list[i] = &view->problems[i];
         lockstep__v1__problem__init(to);
-        to->code = response_text(problem_kinds[from->code].code);
+        to->code = response_text(from->name);
         to->level = view_level(from->level);
         to->node = view_name(view, from->node);
         to->since_ms = view_time_ms(view, from->age_ms);
@@ -211,6 +213,7 @@ static void view_notes(struct view *view)
 static void view_figures(const struct view *view, const struct overview_figures *from, Lockstep__V1__NodeView *to)
 {
     to->version = response_text(from->version);
+    to->build_commit = response_text(from->build_commit);
     to->machine_version = response_text(from->machine_version);
     if (from->running_ms != 0) to->started_ms = view_time_ms(view, from->running_ms);
     to->term = from->term;

@@ -389,6 +389,9 @@ raft_index node_replay_differs(const struct apply *apply);
 raft_index node_replay_abstains(const struct apply *apply);
 /* This replica has the state of another member, or of all members. The alarm stays. */
 void node_replay_settle(struct apply *apply, bool all_agree);
+/* U14: whether the directory was last run by another build, and this build's replica has not agreed with a member yet. */
+bool node_build_is_new(const struct apply *apply);
+void node_build_compared(struct apply *apply, bool agrees);
 
 /* --- verification.c: N5: a snapshot that this node has written comes into force only when it is known to be good. */
 enum verification_state { SNAPSHOT_REJECTED, SNAPSHOT_WRITTEN, SNAPSHOT_VERIFYING, SNAPSHOT_VERIFIED };
@@ -425,6 +428,7 @@ enum report_flag {
     REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
     REPORT_ALLOWS_SHARDS = 64,
     REPORT_WAS_WATCHED = 128, /* W10 */
+    REPORT_NEW_BUILD = 256,   /* U14: node_build_is_new() */
 };
 enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
@@ -466,6 +470,8 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
+/* U14: whether this node's build is new, and a member runs with which it can be compared. */
+bool node_reports_await_agreement(const struct apply *apply);
 /* Send a report in this iteration or the next, because other members wait for the news. */
 void node_reports_soon(struct apply *apply);
 bool node_report_is_due(const struct apply *apply);

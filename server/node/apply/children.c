@@ -562,6 +562,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .sessions = *apply_sessions(apply),
         .constants = apply->identity.bootstrap.configuration.constants,
         .cluster_id = apply->identity.bootstrap.cluster_id,
+        .format_level = apply->identity.bootstrap.configuration.format_level,
         .restores = c->content != NULL || child->plan.parent != NULL,
         .converts = !verifies && !version_same(writer, file),
         .first_position = child->plan.is_dry_run ? 0 : child->start.position,
@@ -579,6 +580,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .without_hash = child_does_without(apply, child, apply->children->hash_faults),
         .without_report = child_does_without(apply, child, apply->children->report_faults),
         .is_dry_run = child->plan.is_dry_run,
+        .abi_max = child->plan.runs_candidate ? node_format_level(&apply->replication) : 0,
         .tries_upgrade = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);

@@ -170,7 +170,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     if (child->fault.cause == CAUSE_OUTDATED) return;
     if (child->has_unreadable_log) {
         node_fail(apply, child->fault.detail,
-                  "%s: %s; start the node again: it gets the entry back from the others; and look at its disk",
+                  "%s: %s; start the node again, which asks the others for the entry, and look at its disk",
                   apply->options.data_directory, child->why);
         return;
     }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply
  * hash is a chain (M6), so the newest hashes cover all earlier answers.
- * Owns: the file `hashes`. It is never flushed: an older record is still true, and a missing record only costs a comparison. */
+ * U14: also remembers the build whose replica has last agreed with another member.
+ * Owns: the file `hashes`, a struct replay_record. It is never flushed: an older record is still true, and a missing record only costs a comparison. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -13,14 +14,23 @@
 
 struct node_replays {
     struct replay_record {
-        uint64_t crc, cluster_id;
+        uint32_t crc, version; /* the checksum covers the rest */
+        uint64_t cluster_id;
+        uint64_t build; /* a checksum of its version and commit */
         struct runner_hashes newest;
         raft_index differs, abstains;
     } is, stored; /* `stored` belongs to the control thread while `stores` is set */
     _Atomic bool stores;
     uint64_t store_ns;
     raft_index alarm; /* the last replay that differed in this process */
+    uint64_t build;   /* of this process */
+    bool build_has_differed;
 };
+
+static uint32_t replay_record_crc(const struct replay_record *record)
+{
+    return crc32c(&record->version, sizeof *record - sizeof record->crc);
+}
 
 raft_index node_replay_goal(const struct apply *apply)
 {
@@ -44,6 +54,22 @@ void node_replay_settle(struct apply *apply, bool all_agree)
     if (all_agree) apply->replays->is.abstains = 0;
 }
 
+bool node_build_is_new(const struct apply *apply)
+{
+    return apply->replays->is.build != apply->replays->build;
+}
+
+/* A replica that has differed may get another member's state. It agrees then, but that proves nothing about the build. */
+void node_build_compared(struct apply *apply, bool agrees)
+{
+    struct node_replays *r = apply->replays;
+    if (!node_build_is_new(apply) || r->build_has_differed) return;
+    r->build_has_differed = !agrees;
+    if (agrees) r->is.build = r->build;
+    if (agrees) node_log(apply, NODE_LOG_INFO, "this build is new here, and its replica agrees with another member");
+    apply->changed = true;
+}
+
 /* Also reads a child that has just ended, because its last hashes cover the last answers. */
 static void replays_follow(struct apply *apply, const struct runner_status *status)
 {
@@ -55,6 +81,7 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
         r->is.newest = status->replayed;
         apply->counters.state_differs++;
         node_log(apply, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
+        node_build_compared(apply, false);
         node_reports_forget(apply);
     }
     if (status->hash_index >= node_machine_change_index(apply))
@@ -65,14 +92,15 @@ void node_replays_step(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
     if (r->is.cluster_id != replication_cluster_id(&apply->replication))
-        r->is = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication)};
+        r->is = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
     /* D2, X6: these hashes are wrong, or of a history that a machine change has rewritten. */
     if (node_state_differs(apply) || node_machine_changes_reach_back(apply, r->is.newest.index, r->is.newest.index))
         r->is.newest.index = 0;
     else if (apply->machine->child != NULL)
         replays_follow(apply, &apply->machine->child->status);
     if (apply->now_ns < r->store_ns || r->stores || memcmp(&r->is, &r->stored, sizeof r->is) == 0) return;
-    r->is.crc = crc32c(&r->is.cluster_id, sizeof r->is - sizeof r->is.crc);
+    r->is.version = FORMAT_WRITTEN(HASHES, node_format_level(&apply->replication));
+    r->is.crc = replay_record_crc(&r->is);
     r->stored = r->is;
     r->store_ns = apply->now_ns + REPLAYS_STORE_NS;
     r->stores = true;
@@ -106,6 +134,10 @@ static void replays_status(const struct apply *apply, struct node_status *ret)
         node_warn(ret, PROBLEM_REPLAY_DIFFERS,
                   "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state",
                   index);
+    if (apply->replays->build_has_differed)
+        node_warn(ret, PROBLEM_BUILD_DIFFERS,
+                  "this node has run lockstep %s (%s) since its start, and its replica has differed",
+                  apply->options.build.version, apply->options.build.commit);
 }
 
 static int replays_open(struct apply *apply)
@@ -114,7 +146,10 @@ static int replays_open(struct apply *apply)
     struct disk_file *file = replays_file(apply, DISK_READ_ONLY);
     if (file != NULL) (void)apply->options.disk->pread(file, &r->stored, sizeof r->stored, 0, &(size_t){0});
     apply->options.disk->close(file);
-    if (r->stored.crc == crc32c(&r->stored.cluster_id, sizeof r->is - sizeof r->is.crc)) r->is = r->stored;
+    const struct node_build *build = &apply->options.build;
+    r->build = r->is.build =
+        crc32c_extend(crc32c(build->version, strlen(build->version)), build->commit, strlen(build->commit));
+    if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version)) r->is = r->stored;
     return 0;
 }
 

@@ -28,6 +28,8 @@ struct report_peer {
     uint64_t heard_ns;
     uint64_t boot_seen; /* the member's start by its handshake, when the report came */
     raft_index known_since;
+    raft_index
+        first_applied; /* in the first report of the member's process. An agreement before that entry is stale. */
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
     enum majority majority;
@@ -66,6 +68,7 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
     if (report.boot == peer->report.boot && report.number < peer->report.number) return false;
     if (node_clock_take(&apply->replication, message, &report.clock)) node_reports_soon(apply);
     if (report.boot != peer->report.boot) peer->known_since = raft_last_index(apply->raft);
+    if (report.boot != peer->report.boot) peer->first_applied = report.applied_index;
     /* A new process has heard nothing yet, and a halted member needs to know how far this node is. */
     if (report.boot != peer->report.boot || log_point_compare(report.halted_at, peer->report.halted_at) != 0)
         node_reports_soon(apply);
@@ -307,6 +310,7 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     struct node_reports *r = apply->reports;
     uint32_t differing = 0, agreeing = 1;
     enum majority majority = MAJORITY_NOWHERE;
+    bool has_agreed = false; /* U14 */
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(&apply->replication, number)->id) continue;
@@ -314,12 +318,15 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
         /* D5: a member without a state hash cannot vouch for a state. */
         agreeing += peer->ours.index >= node_replay_abstains(apply) &&
                     memcmp(&peer->ours, &peer->theirs, sizeof peer->ours) == 0;
+        has_agreed |= peer->ours.index != 0 && peer->ours.index >= peer->first_applied &&
+                      !runner_hashes_differ(&peer->ours, &peer->theirs);
         if (!runner_hashes_differ(&peer->ours, &peer->theirs)) continue;
         differing |= 1u << number;
         if (peer->majority > majority) majority = peer->majority;
     }
     if (differing == 0 && agreeing >= node_configuration(&apply->replication)->configuration.member_count)
         node_replay_settle(apply, true);
+    if (has_agreed && (differing == 0 || majority == MAJORITY_HERE)) node_build_compared(apply, true);
     if (differing == r->differing && majority == r->majority) return false;
     if (r->differing == 0) apply->counters.state_differs++;
     r->differing = differing;
@@ -330,6 +337,17 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     else
         node_log(apply, NODE_LOG_INFO, "no member's report differs from this node's any more");
     return majority == MAJORITY_ELSEWHERE;
+}
+
+bool node_reports_await_agreement(const struct apply *apply)
+{
+    for (unsigned peer = 0; node_build_is_new(apply) && peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct report *report = node_report_of(apply, node_peer_at(&apply->replication, peer)->id);
+        if (peer != apply->options.self && report != NULL &&
+            (report->flags & (REPORT_HEALTHY | REPORT_NEW_BUILD)) == REPORT_HEALTHY)
+            return true;
+    }
+    return false;
 }
 
 static void report_fill(struct apply *apply, struct report *own)
@@ -344,12 +362,13 @@ static void report_fill(struct apply *apply, struct report *own)
             own->hashes[i] = (struct runner_hashes){.index = 0};
     own->applied_position = runner->applied_position;
     own->applied_index = runner->applied_index;
-    own->format_level = apply->options.format_level_max;
+    own->format_level = apply->options.build.levels.max;
     own->flags = (runner->started && !apply_machine_refuses(apply) ? REPORT_HEALTHY : 0u) |
                  (node_replay_differs(apply) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
                  (node_replay_abstains(apply) != 0 ? REPORT_ABSTAINS : 0u) |
                  (node_machine_lacks_memory(apply) ? REPORT_LACKS_MEMORY : 0u) |
                  (apply->reports->differing != 0 ? REPORT_ALARM : 0u) | (apply->was_watched ? REPORT_WAS_WATCHED : 0u) |
+                 (node_build_is_new(apply) ? REPORT_NEW_BUILD : 0u) |
                  (apply->options.allows_shards ? REPORT_ALLOWS_SHARDS : 0u) |
                  (node_version_is_stored(apply, &node_record(apply)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;

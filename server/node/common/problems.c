@@ -2,9 +2,7 @@
 /* problems.c - see problems.h. docs/operate.md lists the rows, and test_problems.c raises each of them. */
 #include "server/node/common/problems.h"
 
-#include <assert.h>
-
-static_assert(PROBLEM_CODES <= 64, "a set of codes is a uint64_t");
+#include <string.h>
 
 const char *const problem_level_names[] = {"ok", "info", "warn", "bad"};
 
@@ -98,8 +96,8 @@ const struct problem_kind problem_kinds[] = {
             .meaning =
                 "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
                 "leads without that data.",
-            .by_itself = "The node gets the data back from the other members, and then resumes. No leader is needed "
-                         "for that.",
+            .by_itself = "The node asks the other members for the data, and then resumes. No leader is needed "
+                         "for that. The others no longer have a log entry that they have compacted.",
             .to_do = "Check the disk. If no member has the data, start the node with an empty directory and run "
                      "`lockstep member replace`.",
         },
@@ -435,14 +433,24 @@ const struct problem_kind problem_kinds[] = {
             .cell = "upgrade open",
             .sentence = "An upgrade of lockstep is not finished.",
             .advice = "Restart the nodes with the same build, one at a time.",
-            .meaning = "info: the members have run different builds for an hour, or the cluster still writes an older "
-                       "format level than the leader's build can. bad: the log has a format level or a type of entry "
-                       "that the node's build does not know.",
+            .meaning =
+                "info: the members have run different builds for an hour, or the cluster still writes an older "
+                "format level than the leader's build can. warn: the node's replica has differed from the others after "
+                "a start with another build, so the node is not ready. bad: the log has a format level or a type of "
+                "entry "
+                "that the node's build does not know.",
             .by_itself = "Builds that know the format level work together. A node whose build is too old applies "
                          "nothing from that entry on, and does not lead.",
             .to_do =
                 "Restart the remaining nodes with the new build, and wait for /readyz of each node before you stop the "
                 "next. When no member will return to an older build, run `lockstep cluster finalize-upgrade`.",
+        },
+    [PROBLEM_BUILD_DIFFERS] =
+        {
+            .code = "builds",
+            .level = LEVEL_WARN,
+            .cell = "build differs",
+            .advice = "Stop the rollout, and restart NODE with the previous build.",
         },
     [PROBLEM_BUILD_TOO_OLD] =
         {
@@ -720,15 +728,16 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Queries are answered.",
             .to_do = "Restart the node without the setting. All timers that are overdue then fire.",
         },
-    [PROBLEM_UNKNOWN] =
-        {
-            .code = "unknown",
-            .level = LEVEL_WARN,
-            .cell = "has a problem",
-            .sentence = "NODE reports a problem that this build does not know.",
-            .advice = "Ask NODE itself for its status.",
-            .meaning = "The member runs a newer build, which knows more problems than the node that you asked.",
-            .by_itself = "The node shows the member's own text, and trusts the member to say whether it is available.",
-            .to_do = "Run `lockstep status` and `lockstep explain` of the newer build against that member.",
-        },
+    [PROBLEM_OF_NEWER_BUILD] = {.code = "",
+                                .level = LEVEL_WARN,
+                                .cell = "has a problem",
+                                .advice = "Ask NODE itself for its status."},
 };
+
+enum problem_code problem_find(const char *name, enum problem_level level)
+{
+    enum problem_code code = 0;
+    while (code < PROBLEM_CODES && (problem_kinds[code].level != level || strcmp(problem_kinds[code].code, name) != 0))
+        code++;
+    return code;
+}

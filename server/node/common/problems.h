@@ -8,7 +8,9 @@
 enum problem_level { LEVEL_OK, LEVEL_INFO, LEVEL_WARN, LEVEL_BAD };
 extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "warn", "bad" */
 
-/* A row for each level of a code. Reports carry these numbers, so a new row goes to the end. */
+enum { PROBLEM_NAME_BYTES_MAX = 32 }; /* of a code, with the final 0 */
+
+/* A row for each level of a code. The numbers stay in this process: a report has the code's text and the level. */
 enum problem_code {
     PROBLEM_NO_LEADER,
     PROBLEM_MEMBER_UNREACHABLE,
@@ -39,6 +41,7 @@ enum problem_code {
     PROBLEM_PEER_UNKNOWN,
     PROBLEM_CLIENT_LIMIT_NEAR,
     PROBLEM_UPGRADE_OPEN,
+    PROBLEM_BUILD_DIFFERS,
     PROBLEM_BUILD_TOO_OLD,
     PROBLEM_NEEDS_SNAPSHOT,
     PROBLEM_MEMORY_LOW,
@@ -61,8 +64,9 @@ enum problem_code {
     PROBLEM_BACKUP_STALLED,
     PROBLEM_STOP_WAITS,
     PROBLEM_READ_ONLY,
-    PROBLEM_UNKNOWN,
-    PROBLEM_CODES
+    PROBLEM_CODES,
+    PROBLEM_OF_NEWER_BUILD = PROBLEM_CODES, /* any reported problem that has no row here */
+    PROBLEM_ROWS
 };
 
 /* What a member with a problem cannot do. A member with any of these effects is not ready. */
@@ -82,6 +86,9 @@ struct problem_kind {
     /* For `lockstep explain`. Only the lowest level of a code has these texts, and they cover all its levels. */
     const char *sentence, *meaning, *by_itself, *to_do;
 };
-extern const struct problem_kind problem_kinds[PROBLEM_CODES];
+extern const struct problem_kind problem_kinds[PROBLEM_ROWS];
+
+/* The row of a code at a level, or PROBLEM_OF_NEWER_BUILD. */
+enum problem_code problem_find(const char *name, enum problem_level level);
 
 #endif

@@ -77,7 +77,6 @@ enum { NODE_RELOADS = 2 }; /* the configuration file, and the files of [tls] */
 
 /* The facts that only the process around a node can find out. 0 or "" = not known, or there is none. */
 struct node_host {
-    char version[24], commit[16];                /* of this build */
     char monitor[64];                            /* listen_monitor; "" = none, or too long */
     uint64_t started_ns;                         /* of the process, by the wall clock */
     struct disk_space data, journal;             /* journal: only with a journal_dir */

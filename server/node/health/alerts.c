@@ -21,14 +21,14 @@
 /* The time that a rollout may take. Kubernetes needs up to two minutes to bring a file to all pods. */
 enum { SETTINGS_RELOAD_MS = 3 * 60000, SETTINGS_RESTART_MS = 60 * 60000 };
 
-/* A member, or the whole cluster. The sets have a bit for each problem code. */
+/* A member, or the whole cluster. */
 struct alert_target {
     raft_member id;
     struct {
-        uint64_t holds; /* the condition is true */
-        uint64_t shown; /* and has been true for long enough */
-    } now, before;      /* in this update and in the previous update */
-    uint64_t age_ms[PROBLEM_CODES];
+        bool holds[PROBLEM_ROWS]; /* the condition is true */
+        bool shown[PROBLEM_ROWS]; /* and has been true for long enough */
+    } now, before;                /* in this update and in the previous update */
+    uint64_t age_ms[PROBLEM_ROWS];
 };
 
 struct node_alerts {
@@ -136,8 +136,12 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
                         const struct reported_problem *reported)
 {
     struct alert_target *target = &health->alerts->targets[peer];
+    const enum problem_level level = (enum problem_level)reported->level;
     struct overview_problem p = {
-        .code = reported->code, .level = reported->level, .node = peer, .age_ms = reported->age_ms};
+        .code = problem_find(reported->name, level), .level = level, .node = peer, .age_ms = reported->age_ms};
+    /* Most differences begin like this: two members have compared, and the deciding report is still on its way. */
+    if (p.code == PROBLEM_STATES_DISAGREE && p.age_ms < node_silence_ns(health) / NODE_MS) return;
+    memcpy(p.name, reported->name, sizeof p.name);
     alerts_format(health, reported->line, reporter, &p);
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
     if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
@@ -146,10 +150,9 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
         alerts_is_plain_command(health->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);
     alerts_insert(health->alerts->overview, &p);
-    if (((target->before.shown | target->now.shown) >> p.code & 1) == 0 && alerts_is_event(p.code))
+    if (!target->before.shown[p.code] && !target->now.shown[p.code] && alerts_is_event(p.code))
         node_event_log_add(&health->common, p.level, alerts_name(health, peer), "%s", p.text);
-    target->now.holds |= UINT64_C(1) << p.code;
-    target->now.shown |= UINT64_C(1) << p.code;
+    target->now.holds[p.code] = target->now.shown[p.code] = true;
     target->age_ms[p.code] = p.age_ms;
 }
 
@@ -158,12 +161,12 @@ __attribute__((format(printf, 5, 6))) static void
 alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint64_t after_ns, const char *format, ...)
 {
     struct alert_target *target = &health->alerts->targets[peer];
-    if (target->now.holds >> code & 1) return;
-    target->now.holds |= UINT64_C(1) << code;
-    target->age_ms[code] = target->before.holds >> code & 1 ? target->age_ms[code] + health->alerts->passed_ms : 0;
+    if (target->now.holds[code]) return;
+    target->now.holds[code] = true;
+    target->age_ms[code] = target->before.holds[code] ? target->age_ms[code] + health->alerts->passed_ms : 0;
     if (target->age_ms[code] < after_ns / NODE_MS) return;
-    struct reported_problem reported = {
-        .code = code, .level = problem_kinds[code].level, .age_ms = target->age_ms[code]};
+    struct reported_problem reported = {.level = problem_kinds[code].level, .age_ms = target->age_ms[code]};
+    text_append(reported.name, sizeof reported.name, "%s", problem_kinds[code].code);
     va_list args;
     va_start(args, format);
     vsnprintf(reported.line, sizeof reported.line, format, args);
@@ -179,8 +182,6 @@ static void alerts_reported(struct health *health, unsigned peer)
     for (uint32_t i = 0; i < view->latest.health.problem_count; i++) {
         struct reported_problem reported = view->latest.problems[i];
         reported.age_ms += (health->now_ns - view->heard_ns) / NODE_MS;
-        /* Most differences begin like this: two members have compared, and the deciding report is still on its way. */
-        if (reported.code == PROBLEM_STATES_DISAGREE && reported.age_ms < node_silence_ns(health) / NODE_MS) continue;
         alerts_show(health, peer, peer, &reported);
     }
 }
@@ -233,11 +234,12 @@ static void alerts_links(struct health *health, unsigned peer)
 
 static void alerts_build(struct health *health, unsigned peer)
 {
-    const char *own = node_view_of(health, health->options.self)->latest.health.figures.version;
-    const char *other = node_view_of(health, peer)->latest.health.figures.version;
-    if (strcmp(own, other) != 0)
+    const struct overview_figures *own = &node_view_of(health, health->options.self)->latest.health.figures,
+                                  *other = &node_view_of(health, peer)->latest.health.figures;
+    if (strcmp(own->version, other->version) != 0 || strcmp(own->build_commit, other->build_commit) != 0)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_UPGRADE_OPEN, ALERTS_VERSIONS_NS,
-                     "this node runs %s, and %s runs %s", own, alerts_name(health, peer), other);
+                     "this node runs %s (%s), and %s runs %s (%s)", own->version, own->build_commit,
+                     alerts_name(health, peer), other->version, other->build_commit);
 }
 
 /* Write the members in groups of equal digests: "n1, n2 against n3". Returns the number of groups. */
@@ -385,7 +387,7 @@ static void alerts_stopped_entities(struct health *health, const struct applicat
 /* Under load, a full state moves around its limit. So a problem lasts until the state is 1 % below that limit. */
 static bool alerts_is_above(const struct health *health, enum problem_code code, uint64_t bytes, uint64_t limit_bytes)
 {
-    bool was_above = health->alerts->targets[OVERVIEW_NOBODY].before.holds >> code & 1;
+    bool was_above = health->alerts->targets[OVERVIEW_NOBODY].before.holds[code];
     return bytes > limit_bytes - (was_above ? limit_bytes / 100 : 0);
 }
 
@@ -460,9 +462,8 @@ static void alerts_note_ends(struct health *health, unsigned peer)
 {
     const struct alert_target *target = &health->alerts->targets[peer];
     const char *name = alerts_name(health, peer);
-    uint64_t ended = node_view_of(health, peer)->is_heard ? target->before.shown & ~target->now.shown : 0;
-    for (unsigned code = 0; ended >> code != 0; code++) {
-        if ((ended >> code & 1) == 0 || !alerts_is_event(code)) continue;
+    for (enum problem_code code = 0; code < PROBLEM_ROWS && node_view_of(health, peer)->is_heard; code++) {
+        if (!target->before.shown[code] || target->now.shown[code] || !alerts_is_event(code)) continue;
         const struct text_bytes age = text_about_duration(target->age_ms[code] + health->alerts->passed_ms);
         if (code == PROBLEM_MEMBER_UNREACHABLE)
             node_event_log_add(&health->common, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
@@ -479,13 +480,12 @@ static void alerts_begin(struct health *health, struct overview *overview)
     a->passed_ms = health->now_ns / NODE_MS - a->updated_ms;
     a->updated_ms += a->passed_ms;
     overview->problem_count = 0;
-    overview->own_problems = 0;
     for (unsigned peer = 0; peer <= OVERVIEW_NOBODY; peer++) {
         struct alert_target *target = &a->targets[peer];
         raft_member id = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->id : 0;
         if (target->id != id) *target = (struct alert_target){.id = id};
         target->before = target->now;
-        target->now.holds = target->now.shown = 0;
+        memset(&target->now, 0, sizeof target->now);
     }
 }
 
@@ -510,11 +510,10 @@ void node_alerts_collect(struct health *health, const struct node_status *status
         alerts_no_leader(health, presence);
     alerts_settings(health);
     alerts_application(health, &ret->application);
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        alerts_note_ends(health, peer);
-        ret->own_problems |= targets[peer].now.shown & UINT64_C(1) << PROBLEM_MEMBER_UNREACHABLE;
-    }
-    ret->own_problems |= targets[health->options.self].now.shown | targets[OVERVIEW_NOBODY].now.shown;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) alerts_note_ends(health, peer);
+    for (enum problem_code code = 0; code < PROBLEM_ROWS; code++)
+        ret->own_problems[code] =
+            targets[health->options.self].now.shown[code] || targets[OVERVIEW_NOBODY].now.shown[code];
 }
 
 const struct health_module node_alerts_module = {NODE_STATE(alerts)};

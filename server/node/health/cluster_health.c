@@ -49,7 +49,8 @@ static void report_clean_text(char *text, size_t capacity)
 
 static void report_clean_problem(struct reported_problem *problem)
 {
-    if (problem->code >= PROBLEM_CODES) problem->code = PROBLEM_UNKNOWN;
+    problem->name[sizeof problem->name - 1] = 0;
+    problem->name[strspn(problem->name, "abcdefghijklmnopqrstuvwxyz0123456789_")] = 0; /* it becomes a metric's label */
     if (problem->level < LEVEL_INFO || problem->level > LEVEL_BAD) problem->level = LEVEL_WARN;
     problem->age_ms = MIN(problem->age_ms, CLUSTER_HEALTH_AGE_MS_MAX);
     report_clean_text(problem->line, sizeof problem->line);
@@ -70,6 +71,7 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     if (c.state.phase >= HEALTH_PHASES) c.state.phase = PHASE_RUNS;
     if (c.state.path >= HEALTH_PATHS) c.state.path = PATH_NONE;
     report_clean_text(c.figures.version, sizeof c.figures.version);
+    report_clean_text(c.figures.build_commit, sizeof c.figures.build_commit);
     report_clean_text(c.figures.machine_version, sizeof c.figures.machine_version);
     report_clean_text(c.figures.monitor, sizeof c.figures.monitor);
     c.figures.running_ms = MIN(c.figures.running_ms, CLUSTER_HEALTH_AGE_MS_MAX);
@@ -282,7 +284,7 @@ static bool stop_is_harmless(const struct health *health, const struct node_stat
         const struct member_state *state = cluster_health_state(health, peer);
         if (peer == health->options.self || !status->members[peer].voter || !node_view_of(health, peer)->is_heard)
             continue;
-        bool wishes = state->codes >> PROBLEM_STOP_WAITS & 1;
+        bool wishes = state->wishes_to_stop != 0;
         all_wish &= wishes || state->phase == PHASE_STOPS;
         /* An older report may be that of a node which has frozen since. */
         if ((presence.present >> peer & 1) == 0 || node_view_of(health, peer)->heard_ns <= c->stop_wish_ns) continue;
@@ -365,8 +367,7 @@ static void headline_working(const struct health *health, struct overview *o)
     for (unsigned i = 0; i < o->problem_count; i++)
         if (o->problems[i].code == PROBLEM_SHARD_FENCED)
             headline_set(o, LEVEL_WARN, "Fenced, and serves no entity", "");
-    if (o->nodes[o->leader].is_heard &&
-        (cluster_health_state(health, node_cluster_leader(health))->codes >> PROBLEM_APPLY_LAG_HIGH & 1))
+    if (o->nodes[o->leader].is_heard && cluster_health_state(health, node_cluster_leader(health))->lags != 0)
         headline_set(o, LEVEL_WARN, "Commands are delayed", "");
     text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
                 text_about_duration(o->leader_ms).text);
@@ -394,12 +395,12 @@ static void headline_refusing(const struct presence *presence, struct overview *
 
 void node_cluster_health_describe(const struct health *health, const struct presence *presence, struct overview *o)
 {
-    if (o->own_problems >> PROBLEM_NOT_BOOTSTRAPPED & 1)
+    if (o->own_problems[PROBLEM_NOT_BOOTSTRAPPED])
         headline_not_bootstrapped(o);
     else if (health->identity.state != IDENTITY_COMPLETE)
         headline_set(o, LEVEL_BAD, "Not a member",
                      "This node refuses commands. Ask a member for the cluster's status.");
-    else if (o->own_problems >> PROBLEM_NO_LEADER & 1)
+    else if (o->own_problems[PROBLEM_NO_LEADER])
         headline_leaderless(o);
     else if (o->leader == OVERVIEW_NOBODY)
         headline_set(o, LEVEL_WARN, "Electing a leader", "Commands resume when a leader is elected.");

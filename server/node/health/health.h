@@ -45,10 +45,11 @@ struct member_health {
     /* A change of these fields is reported at once. */
     struct member_state {
         uint8_t role, phase, path;
-        uint8_t effects; /* enum problem_effect */
-        uint8_t refuses; /* not 0: the member leads, but cannot serve commands */
-        uint8_t unused[3];
-        uint64_t codes;                       /* a bit for each problem */
+        uint8_t effects;              /* enum problem_effect */
+        uint8_t refuses;              /* not 0: the member leads, but cannot serve commands */
+        uint8_t wishes_to_stop, lags; /* not 0: the member has PROBLEM_STOP_WAITS; PROBLEM_APPLY_LAG_HIGH */
+        uint8_t unused;
+        uint64_t problems_digest;             /* changes when a problem begins or ends */
         raft_member misses[RAFT_MEMBERS_MAX]; /* the members that the sender does not hear; 0 = a free place */
     } state;
     struct overview_figures figures;
@@ -57,11 +58,11 @@ struct member_health {
 static_assert(sizeof(struct member_health) == 24 + 8 * RAFT_MEMBERS_MAX + 248 + 128, "no padding on the wire");
 
 struct reported_problem {
-    uint32_t code, level;
-    uint64_t age_ms;
+    char name[PROBLEM_NAME_BYTES_MAX]; /* the code's text */
+    uint64_t level, age_ms;
     char line[NODE_WARNING_BYTES]; /* see node_warn() */
 };
-static_assert(sizeof(struct reported_problem) == 528, "the size on the wire");
+static_assert(sizeof(struct reported_problem) == 560, "the size on the wire");
 
 /* The body of MESSAGE_REPORT. Only problem_count problems are sent. */
 struct report_body {

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/crc32c.h"
 #include "base/text.h"
 #include "server/node/health/health.h"
 
@@ -23,7 +24,8 @@ struct node_member_health {
     raft_index goal;                  /* covers all that was committed before this process started; 0 = not known yet */
     bool was_linked;                  /* health_is_linked() has been true since this process started */
     log_position uncounted;           /* the first command that is new to this node; 0 = not known yet */
-    uint64_t since_ns[PROBLEM_CODES]; /* when this node's problems began */
+    bool has[PROBLEM_CODES];          /* the problems of this node's last report */
+    uint64_t since_ns[PROBLEM_CODES]; /* when they began */
     /* The fields below change once a second. */
     uint64_t second; /* since opened_ns */
     uint64_t sampled_ns, sampled_commands, commands_per_s;
@@ -174,6 +176,7 @@ static struct overview_figures health_figures(const struct health *health, const
 {
     const struct node_member_health *h = health->member_health;
     const struct node_host *host = &health->host;
+    const struct node_build *build = &health->options.build;
     struct overview_figures ret = {
         .running_ms = health->now_ns > h->opened_ns ? (health->now_ns - h->opened_ns) / NODE_MS : 0,
         .leading_ms = status->raft.role == RAFT_LEADER ? node_leader_age_ns(&health->replication) / NODE_MS : 0,
@@ -189,7 +192,8 @@ static struct overview_figures health_figures(const struct health *health, const
         .commit_p99_us = (uint32_t)((h->commits.p99_ns + 999) / 1000),
         .flush_p99_us = (uint32_t)((h->flushes.p99_ns + 999) / 1000),
     };
-    text_printable(ret.version, sizeof ret.version, host->version, strlen(host->version));
+    text_printable(ret.version, sizeof ret.version, build->version, strlen(build->version));
+    text_printable(ret.build_commit, sizeof ret.build_commit, build->commit, strlen(build->commit));
     text_printable(ret.machine_version, sizeof ret.machine_version, status->version.text, strlen(status->version.text));
     text_printable(ret.monitor, sizeof ret.monitor, host->monitor, strlen(host->monitor));
     return ret;
@@ -235,6 +239,8 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
     /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
     if (!health->member_health->was_linked)
         return "this node and another running voter have not reached each other yet; see `lockstep status`";
+    if (node_reports_await_agreement(&health->apply))
+        return "this build is new here, and its replica has not agreed with another member; see `lockstep status`";
     if (leader == NULL) return NULL;
     if (node_view_misses(node_view_of(health, replication_leader(&health->replication)), health->identity.member_id))
         return "the leader receives nothing from this node; check the network to the leader's peer address";
@@ -298,21 +304,27 @@ static enum health_role health_role_of(const struct node_status *status)
 }
 
 /* A warning about another member is not reported: every node finds that out for itself. */
-static void health_list_problems(struct health *health, const struct node_status *status, uint64_t old_codes,
-                                 struct report_body *own)
+static void health_list_problems(struct health *health, const struct node_status *status, struct report_body *own)
 {
-    uint64_t *since_ns = health->member_health->since_ns;
+    struct node_member_health *h = health->member_health;
+    bool has[PROBLEM_CODES] = {false};
     for (uint32_t i = 0; i < status->warning_count; i++) {
-        enum problem_code code = status->warned[i].code;
+        const enum problem_code code = status->warned[i].code;
+        const struct problem_kind *kind = &problem_kinds[code];
         if (status->warned[i].peer != NODE_WARNING_OWN) continue;
-        if ((old_codes >> code & 1) == 0) since_ns[code] = health->now_ns;
-        own->health.state.codes |= UINT64_C(1) << code;
-        own->health.state.effects |= (uint8_t)problem_kinds[code].effects;
+        if (!h->has[code]) h->since_ns[code] = health->now_ns;
+        has[code] = true;
+        own->health.state.effects |= (uint8_t)kind->effects;
         struct reported_problem *problem = &own->problems[own->health.problem_count++];
-        *problem = (struct reported_problem){
-            .code = code, .level = problem_kinds[code].level, .age_ms = (health->now_ns - since_ns[code]) / NODE_MS};
+        *problem =
+            (struct reported_problem){.level = kind->level, .age_ms = (health->now_ns - h->since_ns[code]) / NODE_MS};
+        text_printable(problem->name, sizeof problem->name, kind->code, strlen(kind->code));
         text_printable(problem->line, sizeof problem->line, status->warnings[i], strlen(status->warnings[i]));
     }
+    memcpy(h->has, has, sizeof has);
+    own->health.state.wishes_to_stop = has[PROBLEM_STOP_WAITS];
+    own->health.state.lags = has[PROBLEM_APPLY_LAG_HIGH];
+    own->health.state.problems_digest = own->health.problem_count != 0 ? crc32c(has, sizeof has) : 0;
 }
 
 void node_health_describe(struct health *health, const struct node_status *status, struct report_body *own)
@@ -331,7 +343,7 @@ void node_health_describe(struct health *health, const struct node_status *statu
         state->path = status->members[status->leader_peer].shared_memory ? PATH_MEMORY : PATH_TCP;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (!node_view_of(health, peer)->is_heard) state->misses[peer] = node_view_of(health, peer)->id;
-    health_list_problems(health, status, before.codes, own);
+    health_list_problems(health, status, own);
     state->refuses = state->role == ROLE_LEADER && node_cluster_leader_refuses(health, status);
     if (memcmp(&before, state, sizeof before) == 0 || !status->operational) return;
     health->changed = true;

@@ -16,8 +16,9 @@ enum {
 
 /* O1: the figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
 struct overview_figures {
-    char version[48], machine_version[32]; /* of the build, and of the machine that runs */
-    char monitor[64];                      /* the address to which the monitor port is bound */
+    char version[24], build_commit[24]; /* of the build */
+    char machine_version[32];           /* of the machine that runs */
+    char monitor[64];                   /* the address to which the monitor port is bound */
     uint64_t running_ms;
     uint64_t leading_ms; /* 0 = the member does not lead */
     raft_term term;
@@ -52,6 +53,7 @@ struct overview_node {
 
 struct overview_problem {
     enum problem_code code;
+    char name[PROBLEM_NAME_BYTES_MAX]; /* the code's text, also of a problem that only a newer build knows */
     enum problem_level level;
     unsigned node; /* a place in `nodes`; OVERVIEW_NOBODY = the whole cluster */
     uint64_t age_ms;
@@ -87,11 +89,10 @@ struct overview {
     char headline[OVERVIEW_TEXT_BYTES]; /* "Working, with a problem" */
     char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are refused." */
     uint32_t voters, may_fail;
-    unsigned self, leader;   /* places in `nodes`; OVERVIEW_NOBODY = no leader */
-    uint64_t leader_ms;      /* for how long the leader has led */
-    uint64_t leader_changes; /* that this process has seen; its first leader is no change */
-    uint64_t
-        own_problems; /* bit `code`: this node or the whole cluster has the problem, or this node misses a member */
+    unsigned self, leader;           /* places in `nodes`; OVERVIEW_NOBODY = no leader */
+    uint64_t leader_ms;              /* for how long the leader has led */
+    uint64_t leader_changes;         /* that this process has seen; its first leader is no change */
+    bool own_problems[PROBLEM_ROWS]; /* this node or the whole cluster has the problem */
     uint32_t node_count, problem_count, event_count;
     struct overview_node nodes[RAFT_MEMBERS_MAX];
     struct overview_problem problems[OVERVIEW_PROBLEMS_MAX]; /* the worst first */

@@ -280,7 +280,7 @@ static int record_make(struct membership *membership)
                           .session_expiry_ms = (uint32_t)(o->sessions.expiry_ns / NODE_MS),
                           .keys_max = o->sessions.keys_max,
                           .incarnation = 1,
-                          .format_level = o->format_level_max,
+                          .format_level = o->build.levels.max,
                           .machine.active_from = 1,
                           .member_count = membership->listed_count},
     };

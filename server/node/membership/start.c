@@ -95,6 +95,8 @@ void node_storage_options(struct membership *membership, struct storage_options 
         .entry_bytes_max = ENTRY_BYTES_MAX,
         .uncommitted_bytes_max =
             (joined->index != 0 ? &joined->configuration : &bootstrap->configuration)->uncommitted_bytes_max,
+        .format_level = identity_format_level(&membership->identity),
+        .format_levels = o->build.levels,
         .member_id = membership->identity.member_id,
         .random_id = membership->env.random(membership->env.context),
         .start_random = (uint32_t)membership->env.random(membership->env.context),
@@ -145,10 +147,6 @@ int node_become_operational(struct membership *membership, char *why, size_t why
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "%s: the log cannot be read: %s; check the disk and its permissions",
                          o->data_directory, lockstep_error_text(rc));
-    if (node_format_level(&membership->replication) > o->format_level_max) /* U9 */
-        return text_fail(LOCKSTEP_EVERSION, why, why_capacity,
-                         "%s: this build cannot read format level %u; install the newer build again", o->data_directory,
-                         node_format_level(&membership->replication));
     rc = node_versions_start(&membership->apply, why, why_capacity);
     if (rc != 0) return rc;
     node_snapshots_start(&membership->apply, &recovered);

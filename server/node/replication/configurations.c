@@ -68,8 +68,18 @@ bool node_configurations_name(const struct replication *replication, raft_member
 
 uint32_t node_format_level(const struct replication *replication)
 {
-    const struct storage_configuration *known = node_configuration_known(replication);
-    return known != NULL ? known->configuration.format_level : FORMAT_LEVEL_MIN;
+    return node_configuration_settled(replication)->configuration.format_level;
+}
+
+static void configurations_store_level(struct replication *replication)
+{
+    if (replication->storage != NULL) storage_format_level_raise(replication->storage, node_format_level(replication));
+}
+
+void node_format_level_refuse(struct replication *replication, uint32_t level)
+{
+    node_fail(replication, LOCKSTEP_EVERSION, "the cluster %s",
+              format_refusal_by(replication->options.build.levels, level).text);
 }
 
 uint64_t node_agreed_bytes(const struct replication *replication)
@@ -145,6 +155,8 @@ int node_configuration_push(struct replication *replication, raft_index index,
     node_peers_update(replication);
     replication->changed = true;
     limits_follow(replication);
+    if (configuration->format_level > replication->options.build.levels.max)
+        node_format_level_refuse(replication, configuration->format_level);
     return 0;
 }
 
@@ -204,6 +216,7 @@ void node_configurations_commit(struct replication *replication, raft_index comm
     replication->changed = true;
     node_peers_update(replication);
     node_peers_handshake_update(replication);
+    configurations_store_level(replication);
     look_for_removal(replication);
 }
 
@@ -214,6 +227,7 @@ void node_configuration_install(struct replication *replication, raft_index inde
     int rc = node_configuration_push(replication, index, configuration);
     lk_assert(rc == 0); /* the list always has space for one */
     node_peers_handshake_update(replication);
+    configurations_store_level(replication);
     look_for_removal(replication);
 }
 

@@ -5,6 +5,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/crc32c.h"
 #include "base/formats.h"
@@ -28,9 +29,8 @@ void replication_transport_handshake(const struct replication *replication, stru
 {
     const struct node_options *o = &replication->options;
     *ret = (struct transport_handshake){
-        .protocol = PEER_PROTOCOL_VERSION,
-        .format = STORAGE_VERSION,
-        .feature_level = node_format_level(replication),
+        .format_level = node_format_level(replication),
+        .format_levels = o->build.levels,
         .level = (uint32_t)o->level,
         .cluster_id = replication_cluster_id(replication),
         .member_id = replication->identity.member_id,
@@ -39,6 +39,7 @@ void replication_transport_handshake(const struct replication *replication, stru
         .ring_bytes = o->ring_bytes,
     };
     ret->configuration_index = node_configuration_settled(replication)->index;
+    snprintf(ret->commit, sizeof ret->commit, "%s", o->build.commit);
     snprintf(ret->cluster, sizeof ret->cluster, "%s", o->cluster);
     snprintf(ret->name, sizeof ret->name, "%s", o->members[o->self].name);
     snprintf(ret->machine, sizeof ret->machine, "%s", o->plugin->name);
@@ -68,19 +69,38 @@ int node_handshake_refuse(struct replication *replication, char *reason, int cod
     return code;
 }
 
+/* U9. The handshake may have nothing but its levels. Nodes without a cluster would bootstrap it at their newest level. */
+static int handshake_compare_levels(struct replication *replication, const struct transport_handshake *theirs,
+                                    char *reason)
+{
+    const struct transport_handshake ours = {.format_level = node_format_level(replication),
+                                             .format_levels = replication->options.build.levels};
+    const struct format_levels *their = &theirs->format_levels, *our = &ours.format_levels;
+    const uint32_t level = MAX(theirs->format_level, ours.format_level);
+    if (format_levels_have(*our, transport_handshake_level(theirs)) &&
+        format_levels_have(*their, transport_handshake_level(&ours)) && (level != 0 || their->max == our->max))
+        return 0;
+    return node_handshake_refuse(
+        replication, reason, LOCKSTEP_EVERSION,
+        "%s runs at format levels %u to %u, the other node at %u to %u; use lockstep %s on both",
+        text_is_name(theirs->name) ? theirs->name : "one node", their->min, their->max, our->min, our->max,
+        format_release(level != 0 ? level : MAX(their->max, our->max)).text);
+}
+
 int node_handshake_compare(struct replication *replication, const struct transport_handshake *handshake, char *reason)
 {
     const struct node_options *o = &replication->options;
+    int rc = handshake_compare_levels(replication, handshake, reason);
+    if (rc != 0) return rc;
     if (!text_is_name(handshake->name) || handshake->member_id == 0 || handshake->ring_bytes < RING_BYTES_MIN)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EINVAL,
                                      "a node without a valid name, member id or ring sent a handshake");
-    if (!FORMAT_IS_READ(PEER_PROTOCOL, handshake->protocol) || handshake->format != STORAGE_VERSION ||
-        handshake->feature_level < FORMAT_LEVEL_MIN || handshake->feature_level > o->format_level_max)
+    if (o->build.needs_own_commit && strcmp(handshake->commit, o->build.commit) != 0)
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EVERSION,
-            "%s has peer protocol %u, storage format %u and feature level %u, the other node has not; run the "
-            "same version on all nodes",
-            handshake->name, handshake->protocol, handshake->format, handshake->feature_level);
+            "%s runs commit %s, and the other node a development build of another commit, which "
+            "mixes with no other build; run the same commit on all nodes, or releases",
+            handshake->name, handshake->commit);
     if (strcmp(handshake->cluster, o->cluster) != 0)
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,

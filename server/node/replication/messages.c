@@ -73,9 +73,10 @@ static int entries_read(struct replication *replication, const struct transport_
         }
         const struct raft_configuration *carried = NULL;
         if (header.type == ENTRY_CONFIGURATION) {
-            if (configuration_read(at + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
-                return -1;
-            if (configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
+            int rc = configuration_read(at + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration);
+            if (rc == LOCKSTEP_EVERSION) /* U9: this node was rolled back while the level was being raised */
+                node_format_level_refuse(replication, configuration_unread_version(at + ENTRY_HEADER_BYTES));
+            if (rc != 0 || configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
             node_configuration_core(&configuration, &replication->messages->configurations[configurations]);
             carried = &replication->messages->configurations[configurations++];
         }

@@ -161,8 +161,10 @@ void node_configuration_install(struct replication *replication, raft_index inde
 void node_removal_note(struct replication *replication);
 bool node_removal_is_known(const struct replication *replication);
 
-/* U9: the format level, by the newest configuration that this node knows. */
+/* U9: the format level in force, by the newest committed configuration that this node knows; 0 = it has no cluster. */
 uint32_t node_format_level(const struct replication *replication);
+/* The cluster has reached a level at which this build cannot run. End the process, and name the release to use. */
+void node_format_level_refuse(struct replication *replication, uint32_t level);
 /* R10: how many bytes may be uncommitted, by the newest configuration; UINT64_MAX = this node has no cluster yet. */
 uint64_t node_agreed_bytes(const struct replication *replication);
 /* The size of the largest entry that this node seals as a leader. */

@@ -66,11 +66,23 @@ static void request_skip(struct requests *requests, const struct node_machine_re
     }
 }
 
+/* The leader may be the one member that still runs the old build, and must not say then that nothing is left to do. */
+static uint32_t request_newest_level(const struct requests *requests, const struct configuration *c)
+{
+    uint32_t level = requests->options.build.levels.max;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        const struct report *report = node_report_of(&requests->apply, c->members[i].id);
+        if (report != NULL && report->format_level > level) level = report->format_level;
+    }
+    return level;
+}
+
 /* U10: every member must read the new level. */
-static void request_finalize_upgrade(struct requests *requests, bool members_change, struct node_machine_result *ret)
+static void request_finalize_upgrade(struct requests *requests, bool is_dry_run, bool members_change,
+                                     struct node_machine_result *ret)
 {
     const struct configuration *c = &node_configuration(&requests->replication)->configuration;
-    const uint32_t level = requests->options.format_level_max;
+    const uint32_t level = request_newest_level(requests, c);
     struct configuration next;
     if (node_configuration_committed(&requests->replication)->configuration.format_level >= level)
         request_end(ret, 0, "the cluster writes format level %u", level);
@@ -85,9 +97,11 @@ static void request_finalize_upgrade(struct requests *requests, bool members_cha
                         "%s does not answer; start it, or remove it with `lockstep member remove`", name);
         else if (report->format_level < level)
             request_end(ret, LOCKSTEP_EINVAL,
-                        "%s runs a build that cannot read format level %u; restart it with this build", name, level);
+                        "%s runs a build that cannot read format level %u; restart it with lockstep %s", name, level,
+                        format_release(level).text);
     }
-    if (ret->error != 0 || node_configuration_prepare(requests, &next) != 0) return;
+    if (ret->error == 0 && is_dry_run) request_end(ret, 0, "all members read format level %u", level);
+    if (ret->error != 0 || ret->done || node_configuration_prepare(requests, &next) != 0) return;
     next.format_level = level;
     (void)node_propose_configuration(requests, &next);
 }
@@ -101,7 +115,7 @@ void requests_machine_request(struct requests *requests, const struct node_machi
     if (!node_is_operational(requests) || requests->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
-        request_finalize_upgrade(requests, members_change, ret);
+        request_finalize_upgrade(requests, request->is_dry_run, members_change, ret);
     else if (request->action == NODE_MACHINE_STORE)
         node_version_store_request(&requests->apply, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)

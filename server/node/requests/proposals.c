@@ -166,7 +166,7 @@ static void proposals_publish(struct requests *requests, uint8_t *entry, enum en
     struct entry_header header = {
         .bytes = bytes,
         .flags = flags,
-        .type = (uint16_t)type,
+        .type = (uint8_t)type,
         .count = count,
         .index = last.index + 1,
         .term = raft_current_term(requests->raft),

@@ -339,7 +339,7 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
 static void upgrade_status(const struct requests *requests, struct node_status *ret)
 {
     if (!node_is_operational(requests)) return;
-    if (node_format_level(&requests->replication) < requests->options.format_level_max &&
+    if (node_format_level(&requests->replication) < requests->options.build.levels.max &&
         raft_is_leader(requests->raft))
         node_warn(ret, PROBLEM_UPGRADE_OPEN,
                   "the cluster writes format level %u; when all members will stay on this build, run `lockstep cluster "

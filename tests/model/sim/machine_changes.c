@@ -27,7 +27,7 @@ void machine_changes_check_level(struct world *world, const struct configuration
     world->admin.is_raised = is_raised;
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if (m->host.node != NULL && configuration_find(committed, m->id) != NULL &&
-            m->host.node->options.format_level_max < committed->format_level)
+            m->host.node->options.build.levels.max < committed->format_level)
             world_violated(world, "U10: the log has a format level that n%u cannot read", m->i + 1);
 }
 

@@ -10,12 +10,13 @@ NUMBERS = {PRE_VOTE: 3, PRE_VOTE_RESPONSE: 1, REQUEST_VOTE: 3, REQUEST_VOTE_RESP
            INSTALL_SNAPSHOT: 4}
 HIGHEST_TERM = (1 << 62) - 1
 
-FIELDS = ("protocol format feature_level level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
-          "machine machine_version address client").split()
-HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s16x")
+FIELDS = ("format_level format_level_min format_level_max level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
+          "machine machine_version address client commit").split()
+HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s16x16s")
 HEADER_BYTES, REASON_BYTES = 32, 256
-HANDSHAKE_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
-REPLY_BYTES = HEADER_BYTES + HANDSHAKE_AT + HANDSHAKE_FORM.size + REASON_BYTES
+REASON_AT = HANDSHAKE_FORM.size + 40  # in a reply, after a handshake and {accepted, code, known start, index and term, the member that knows them}
+REPLY_BYTES = HEADER_BYTES + REASON_AT + REASON_BYTES
+HEADER_VERSION = 200
 REPORT_BYTES, HEALTH_BYTES = 896, 528  # struct report, and the struct member_health that follows it
 HEALTH_HEAD = struct.pack("<II", HEALTH_BYTES, 0)  # no problems follow
 FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
@@ -33,7 +34,7 @@ def crc32c(data):
 
 
 def frame(kind, fields=b"", body=b""):
-    rest = struct.pack("<HHIIIII", 1, kind, 0, HEADER_BYTES + len(fields) + len(body), len(fields), crc32c(body), 0)
+    rest = struct.pack("<HHIIIII", HEADER_VERSION, kind, 0, HEADER_BYTES + len(fields) + len(body), len(fields), crc32c(body), 0)
     return struct.pack("<II", 0x4650534c, crc32c(rest + fields)) + rest + fields + body
 
 
@@ -73,9 +74,9 @@ def greet(node, handshake, seconds, identity=None):
     except OSError:
         connection.close()
         raise
-    accepted = struct.unpack_from("<I", reply)[0] == 1
-    reason = reply[HANDSHAKE_AT + HANDSHAKE_FORM.size:].rstrip(b"\0").decode()
-    return connection, accepted, reason, handshake_read(reply[HANDSHAKE_AT:HANDSHAKE_AT + HANDSHAKE_FORM.size])
+    accepted = struct.unpack_from("<I", reply, HANDSHAKE_FORM.size)[0] == 1
+    reason = reply[REASON_AT:].rstrip(b"\0").decode()
+    return connection, accepted, reason, handshake_read(reply[:HANDSHAKE_FORM.size])
 
 
 def overhear(host, port, seconds):

@@ -287,7 +287,7 @@ void entry_add(struct runner_rig *rig, const char *text)
     entry_add_bytes(rig, text, (uint32_t)strlen(text));
 }
 
-raft_index entry_end(struct runner_rig *rig, uint16_t type)
+raft_index entry_end(struct runner_rig *rig, uint8_t type)
 {
     rig->open.type = type;
     entry_seal(open_entry, &rig->open);
@@ -306,7 +306,7 @@ raft_index entry_of(struct runner_rig *rig, const char *const *commands)
     return entry_end(rig, ENTRY_COMMANDS);
 }
 
-raft_index entry_empty(struct runner_rig *rig, uint16_t type)
+raft_index entry_empty(struct runner_rig *rig, uint8_t type)
 {
     entry_begin(rig);
     return entry_end(rig, type);

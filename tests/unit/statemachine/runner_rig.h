@@ -80,11 +80,11 @@ void probe_await_hanging(void); /* Wait until an h command hangs. */
 void entry_begin(struct runner_rig *rig);
 void entry_add(struct runner_rig *rig, const char *text);
 void entry_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes);
-raft_index entry_end(struct runner_rig *rig, uint16_t type);
+raft_index entry_end(struct runner_rig *rig, uint8_t type);
 /* One entry with these commands. */
 #define entry(rig, ...) entry_of(rig, (const char *const[]){__VA_ARGS__, NULL})
 raft_index entry_of(struct runner_rig *rig, const char *const *commands);
-raft_index entry_empty(struct runner_rig *rig, uint16_t type);
+raft_index entry_empty(struct runner_rig *rig, uint8_t type);
 /* Write a configuration entry. With cluster_id 0 the configuration names no cluster. If commands are
  * skipped, the configuration contains rig->record. */
 raft_index entry_configuration(struct runner_rig *rig, uint64_t cluster_id);

@@ -38,7 +38,7 @@ static const struct refusal {
     int code;
     const char *says[3];
 } refusals[] = {
-    {"newer_abi", LOCKSTEP_EABI, {"built for ABI 4", "this lockstep has ABI 3", "build it again"}},
+    {"newer_abi", LOCKSTEP_EABI, {"needs a newer release", "use lockstep 1.2", "build the file again"}},
     {"no_symbol", LOCKSTEP_EABI, {"exports no table `lockstep_machine`", "as lockstep/machine.h shows"}},
     {"function", LOCKSTEP_EABI, {"exports no table `lockstep_machine`"}},
     {"tiny", LOCKSTEP_EINVAL, {"table claims 0 bytes, has 4", "sizeof(struct lockstep_machine)"}},
@@ -180,7 +180,7 @@ TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason)
     ck_assert(version_same(&about.file.id, &id));
     free(about.file.bytes);
     ck_assert_int_eq(plugin_describe(fixture("newer_abi"), true, &about, why, sizeof why), LOCKSTEP_EABI);
-    ck_assert_ptr_nonnull(strstr(why, "built for ABI 4"));
+    ck_assert_ptr_nonnull(strstr(why, "use lockstep 1.2"));
 }
 
 TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_process) /* X1 */

@@ -223,7 +223,7 @@ TEST(right_checksum_over_wrong_fields_is_refused)
         uint8_t value;
         int rc;
     } cases[] = {
-        {8, CONFIGURATION_VERSION_MIN - 1, LOCKSTEP_EVERSION},
+        {8, FORMAT_LEVEL_FIRST - 1, LOCKSTEP_EVERSION},
         {8, CONFIGURATION_VERSION + 1, LOCKSTEP_EVERSION},
         {28, 4, LOCKSTEP_ECORRUPT},
         {28, 255, LOCKSTEP_ECORRUPT},

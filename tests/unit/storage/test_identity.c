@@ -216,9 +216,8 @@ TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
     static const struct {
         uint32_t format;
         const char *version, *advice;
-    } others[] = {
-        {STORAGE_VERSION + 1, "a newer version of lockstep (format 5, this one reads up to 4)", "install that"},
-        {STORAGE_VERSION - 1, "an older version of lockstep (format 3, this one reads 4)", "use that version"}};
+    } others[] = {{10200, "needs a newer release (format level 10200)", "use lockstep 1.2"},
+                  {4, "from before the first release", "use that build"}};
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
     directory = NULL;

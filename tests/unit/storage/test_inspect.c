@@ -347,13 +347,11 @@ TEST(corruption_of_both_copies_of_small_files_is_named_and_the_log_is_still_read
 /* --- unknown formats ---------------------------------------------------------------------------------------------- */
 
 /* A start fails with both version numbers and changes nothing. An inspection names the file. */
-static void check_refused(const char *file, unsigned format, unsigned known)
+static void check_refused(const char *file, const char *advice)
 {
-    char both[96];
     struct identity_directory *own = NULL;
     struct identity there;
     struct store store;
-    snprintf(both, sizeof both, "(format %u, this one reads %s%u)", format, format > known ? "up to " : "", known);
     int rc = identity_open(disk_posix(), directory, "n1", 1, &own, &there, why, sizeof why);
     if (rc == 0) {
         store_options(&store, directory, disk_posix(), kv_lmdb());
@@ -363,16 +361,18 @@ static void check_refused(const char *file, unsigned format, unsigned known)
         identity_close(own);
     }
     ck_assert_msg(rc == LOCKSTEP_EVERSION, "%s: %d %s", file, rc, why);
-    ck_assert_msg(strstr(why, both) != NULL, "%s", why);
+    ck_assert_msg(strstr(why, advice) != NULL, "%s", why);
     ck_assert_msg(strstr(why, file) != NULL, "%s does not name %s", why, file);
     look();
-    ck_assert_int_eq(found(file, both)->error, LOCKSTEP_EVERSION);
+    ck_assert_int_eq(found(file[0] != 0 ? file : "boot", advice)->error, LOCKSTEP_EVERSION);
 }
 
-TEST(a_newer_identity_is_refused_with_both_numbers)
+enum { FUTURE = 10200 };
+
+TEST(a_newer_identity_is_refused_with_the_release_to_use)
 {
-    patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 8, 9, 4);
-    check_refused("identity", 9, STORAGE_VERSION);
+    patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 8, FUTURE, 4);
+    check_refused("identity", "use lockstep 1.2");
     size_t before, after;
     (void)inspect_issues(inspection, &before);
     inspect_verify_versions(inspection); /* the identity would have named the first version */
@@ -380,34 +380,46 @@ TEST(a_newer_identity_is_refused_with_both_numbers)
     ck_assert_uint_eq(after, before);
 }
 
-TEST(a_newer_bootstrap_record_is_refused_with_both_numbers)
+TEST(a_newer_bootstrap_record_is_refused_with_the_release_to_use)
 {
-    patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 8, 7, 4);
+    patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 8, FUTURE, 4);
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
-    check_refused("identity", 7, 1);
+    check_refused("identity", "use lockstep 1.2");
 }
 
-TEST(a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers)
+TEST(a_newer_configuration_in_the_bootstrap_record_is_refused_with_the_release_to_use)
 {
-    patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, CONFIGURATION_VERSION + 1, 4);
+    patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, FUTURE, 4);
     patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
-    check_refused("identity", CONFIGURATION_VERSION + 1, CONFIGURATION_VERSION);
+    check_refused("identity", "use lockstep 1.2");
 }
 
-TEST(a_newer_boot_counter_is_refused_with_both_numbers)
+TEST(a_newer_boot_counter_is_refused_with_the_release_to_use)
 {
-    patch_file("boot", 0, RECORD_FILE_PAGE_BYTES, 8, 5, 4);
-    check_refused("boot", 5, BOOT_VERSION);
+    patch_file("boot", 0, RECORD_FILE_PAGE_BYTES, 8, FUTURE, 4);
+    check_refused("boot", "use lockstep 1.2");
 }
 
-TEST(a_newer_journal_is_refused_with_both_numbers)
+TEST(a_directory_whose_level_has_risen_is_refused_with_the_release_to_use) /* U9 */
 {
-    patch_file("journal", 0, 4096, 8, 4, 4);
-    check_refused("journal", 4, JOURNAL_VERSION);
+    patch_file("boot", 0, RECORD_FILE_PAGE_BYTES, offsetof(struct boot, format_level), FUTURE, 4);
+    check_refused("", "use lockstep 1.2");
 }
 
-TEST(a_newer_frame_is_refused_with_both_numbers)
+TEST(a_newer_level_in_the_log_is_refused_with_the_release_to_use) /* U9: its layout is the same */
+{
+    patch_value(TABLE_CONFIGURATIONS, 20, 60, FUTURE, 4, 0);
+    check_refused("data.mdb", "use lockstep 1.2");
+}
+
+TEST(a_newer_journal_is_refused_with_the_release_to_use)
+{
+    patch_file("journal", 0, 4096, 8, FUTURE, 4);
+    check_refused("journal", "use lockstep 1.2");
+}
+
+TEST(a_newer_frame_is_refused_with_the_release_to_use)
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -415,11 +427,11 @@ TEST(a_newer_frame_is_refused_with_both_numbers)
     look();
     ck_assert_int_eq(inspect_entry(inspection, STORED + 1, &entry, &header, NULL, &offset), 0); /* begins a frame */
     inspect_close(inspection);
-    patch_file("journal", offset - offset % FRAME_PAGE_BYTES, offset % FRAME_PAGE_BYTES, 8, 6, 2);
-    check_refused("journal", 6, FRAME_VERSION);
+    patch_file("journal", offset - offset % FRAME_PAGE_BYTES, offset % FRAME_PAGE_BYTES, 8, FUTURE, 2);
+    check_refused("journal", "use lockstep 1.2");
 }
 
-TEST(a_newer_entry_in_the_journal_is_refused_with_both_numbers)
+TEST(a_newer_entry_in_the_journal_is_refused_with_the_release_to_use)
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -427,30 +439,30 @@ TEST(a_newer_entry_in_the_journal_is_refused_with_both_numbers)
     look();
     ck_assert_int_eq(inspect_entry(inspection, STORED + 4, &entry, &header, NULL, &offset), 0);
     inspect_close(inspection);
-    patch_file("journal", offset, ENTRY_HEADER_BYTES, 16, 3, 2);
-    check_refused("journal", 3, ENTRY_VERSION);
+    patch_file("journal", offset, ENTRY_HEADER_BYTES, 16, FUTURE, 2);
+    check_refused("journal", "use lockstep 1.2");
 }
 
-TEST(a_newer_state_record_is_refused_with_both_numbers)
+TEST(a_newer_state_record_is_refused_with_the_release_to_use)
 {
-    patch_value(TABLE_STATE, 1, 8, 8, 4, 0);
-    check_refused("data.mdb", 8, STORAGE_VERSION);
+    patch_value(TABLE_STATE, 1, 8, FUTURE, 4, 0);
+    check_refused("data.mdb", "use lockstep 1.2");
 }
 
-TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not corruption */
+TEST(an_older_state_record_is_refused_with_the_release_to_use) /* another layout, not corruption */
 {
     patch_value(TABLE_STATE, 1, 8, 1, 4, 0);
-    check_refused("data.mdb", 1, STORAGE_VERSION);
+    check_refused("data.mdb", "use that build");
 }
 
-TEST(a_newer_entry_in_the_log_is_refused_with_both_numbers)
+TEST(a_newer_entry_in_the_log_is_refused_with_the_release_to_use)
 {
-    patch_value(TABLE_ENTRIES, STORED, 16, ENTRY_VERSION + 1, 2, ENTRY_HEADER_BYTES);
-    check_refused("data.mdb", ENTRY_VERSION + 1, ENTRY_VERSION);
+    patch_value(TABLE_ENTRIES, STORED, 16, FUTURE, 2, ENTRY_HEADER_BYTES);
+    check_refused("data.mdb", "use lockstep 1.2");
 }
 
-TEST(a_newer_configuration_in_the_log_is_refused_with_both_numbers)
+TEST(a_newer_configuration_in_the_log_is_refused_with_the_release_to_use)
 {
-    patch_value(TABLE_CONFIGURATIONS, 20, 8, CONFIGURATION_VERSION + 1, 4, 0);
-    check_refused("data.mdb", CONFIGURATION_VERSION + 1, CONFIGURATION_VERSION);
+    patch_value(TABLE_CONFIGURATIONS, 20, 8, FUTURE, 4, 0);
+    check_refused("data.mdb", "use lockstep 1.2");
 }

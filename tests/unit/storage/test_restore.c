@@ -502,26 +502,26 @@ TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
     free(bytes);
 }
 
-TEST(a_backup_of_another_format_is_refused_with_both_numbers)
+TEST(a_backup_of_another_format_is_refused_with_the_release_to_use)
 {
     size_t count;
-    uint32_t head_bytes, version = 9;
+    uint32_t head_bytes, version = 10200;
     uint8_t *bytes = backup_bytes(&count);
     memcpy(&head_bytes, bytes + 12, sizeof head_bytes);
     memcpy(bytes + 8, &version, sizeof version);
     uint32_t crc = crc32c(bytes + 8, head_bytes - 8);
     memcpy(bytes + 4, &crc, sizeof crc);
     ck_assert_int_eq(read_bytes(bytes, count), LOCKSTEP_EVERSION);
-    ck_assert_ptr_nonnull(strstr(why, "(format 9, this one knows 3)"));
+    ck_assert_ptr_nonnull(strstr(why, "use lockstep 1.2"));
     free(bytes);
 }
 
-TEST(a_backup_with_a_record_of_another_format_is_not_called_corrupt)
+TEST_LOOP(a_backup_with_a_newer_layout_or_level_in_a_record_is_not_called_corrupt, 0, 2)
 {
     size_t count;
     uint8_t *bytes = backup_bytes(&count), *configuration = memmem(bytes, count, "LSCG", 4);
     uint8_t *const records[] = {configuration, memmem(bytes, count, "LSBT", 4), bytes}; /* each within the next */
-    configuration[8]++;                                                                 /* its version */
+    memcpy(configuration + (_i == 0 ? 8 : 60), &(uint32_t){10200}, 4);
     for (size_t i = 0; i < 3; i++) {
         uint32_t record_bytes;
         memcpy(&record_bytes, records[i] + 12, sizeof record_bytes);
@@ -529,6 +529,7 @@ TEST(a_backup_with_a_record_of_another_format_is_not_called_corrupt)
         memcpy(records[i] + 4, &crc, sizeof crc);
     }
     ck_assert_int_eq(read_bytes(bytes, count), LOCKSTEP_EVERSION);
+    ck_assert_ptr_nonnull(strstr(why, "use lockstep 1.2"));
     free(bytes);
 }
 

@@ -369,14 +369,14 @@ TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: only the state record
     check_taken(10000);
 }
 
-TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the file stays unchanged */
+TEST(a_snapshot_of_another_format_is_refused_with_the_release_to_use) /* the file stays unchanged */
 {
     log_grow(30, 1);
     struct entry_base base = ring_last(store.ring);
     take(&base, 10000);
     char path[512], name[32];
     uint8_t head[SNAPSHOT_FILE_HEADER_BYTES];
-    uint32_t version = 77;
+    uint32_t version = 10200;
     for (int incoming = 0; incoming < 2; incoming++) {
         struct storage_snapshot is = offered(10000, 40);
         if (incoming) ck_assert_int_eq(offer(&is, 0, 4096), 0);
@@ -397,9 +397,8 @@ TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the file stay
         ck_assert_int_eq(fclose(file), 0);
         write_file("snapshot-7", content, 5);
         ck_assert_int_eq(store_open(&store), LOCKSTEP_EVERSION);
-        ck_assert_msg(strstr(store.why, name) != NULL && strstr(store.why, "format 77") != NULL &&
-                          strstr(store.why, "reads up to 1") != NULL,
-                      "%s", store.why);
+        ck_assert_msg(strstr(store.why, name) != NULL && strstr(store.why, "use lockstep 1.2") != NULL, "%s",
+                      store.why);
         ck_assert_ptr_nonnull(strstr(files(), "snapshot-7 "));
         file = fopen(path, "r+");
         ck_assert_uint_eq(fwrite(before, 1, sizeof before, file), sizeof before);

@@ -95,6 +95,10 @@ static int owner_handshake_check(void *context, unsigned *peer, const struct tra
                                  char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct end *end = context;
+    if (handshake->format_level > FORMAT_LEVEL) {
+        snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "level %u", handshake->format_level);
+        return LOCKSTEP_EVERSION;
+    }
     for (unsigned i = 0; i < end->ends->count && *peer == RAFT_MEMBERS_MAX; i++)
         if (strcmp(handshake->name, names[i]) == 0) *peer = i;
     bool known = handshake->cluster_id == 7 || (end->takes_fresh && handshake->cluster_id == 0);
@@ -132,7 +136,10 @@ struct tcp_options end_options(struct end *end)
                   .handshake_check = owner_handshake_check,
                   .secret = owner_secret_of_end,
                   .connected = owner_connected},
-        .handshake = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->peer), .boot = 1},
+        .handshake = {.format_levels = {FORMAT_LEVEL, FORMAT_LEVEL},
+                      .cluster_id = 7,
+                      .member_id = end_member(end->peer),
+                      .boot = 1},
         .self = end->peer,
         .peer_count = end->ends->count,
         .queued_bytes_max = end->ends->queued_bytes_max,

@@ -115,9 +115,9 @@ TEST(handshake_and_reply_are_read_as_they_were_written)
 {
     struct peer_handshake_reply read, written = {
                                           .accepted = true,
-                                          .handshake = {.protocol = 1,
-                                                        .format = 2,
-                                                        .feature_level = 3,
+                                          .handshake = {.format_level = FORMAT_LEVEL,
+                                                        .format_levels = {2, 3},
+                                                        .commit = "0123456789ab",
                                                         .level = 1,
                                                         .promise_ns = 300000000,
                                                         .ring_bytes = 8 << 20,
@@ -155,14 +155,16 @@ TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refuse
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         uint8_t bytes[PEER_HANDSHAKE_REPLY_BYTES];
         struct peer_handshake_reply read;
-        peer_handshake_reply_write(&cases[i], bytes);
+        read = cases[i];
+        read.handshake.format_level = FORMAT_LEVEL;
+        peer_handshake_reply_write(&read, bytes);
         ck_assert_int_eq(peer_handshake_reply_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     }
 }
 
 TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* names appear in log lines */
 {
-    struct transport_handshake read, handshake = {.name = "n1"};
+    struct transport_handshake read, handshake = {.format_level = FORMAT_LEVEL, .name = "n1"};
     uint8_t bytes[PEER_HANDSHAKE_BYTES];
     peer_handshake_write(&handshake, bytes);
     ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), 0);

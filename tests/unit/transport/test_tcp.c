@@ -291,7 +291,8 @@ TEST(peer_that_stops_reading_is_given_up_within_seconds)
         fd = accept(listener, NULL, NULL);
     }
     uint8_t message[PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES];
-    struct peer_handshake_reply reply = {.accepted = true, .handshake = {.cluster_id = 7, .name = "n2"}};
+    struct peer_handshake_reply reply = {.accepted = true,
+                                         .handshake = {.format_level = FORMAT_LEVEL, .cluster_id = 7, .name = "n2"}};
     peer_handshake_reply_write(&reply, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
     for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* n1's handshake */
@@ -512,7 +513,8 @@ static void closed_after(const void *bytes, size_t count)
 
 static size_t handshake_message(uint8_t *message, const char *name)
 {
-    struct transport_handshake handshake = {.protocol = 1, .cluster_id = 7, .member_id = 42, .boot = 1};
+    struct transport_handshake handshake = {
+        .format_levels = {FORMAT_LEVEL, FORMAT_LEVEL}, .cluster_id = 7, .member_id = 42, .boot = 1};
     snprintf(handshake.name, sizeof handshake.name, "%s", name);
     peer_handshake_write(&handshake, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
@@ -600,8 +602,9 @@ static struct peer_handshake_reply answer_to(const struct transport_handshake *h
 
 TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id)
 {
-    static const struct transport_handshake nothing;
-    struct transport_handshake handshake = {.protocol = 1, .cluster_id = 8, .member_id = 42, .name = "n1"};
+    static const struct transport_handshake nothing = {.format_levels = {FORMAT_LEVEL, FORMAT_LEVEL}};
+    struct transport_handshake handshake = {
+        .format_levels = {FORMAT_LEVEL, FORMAT_LEVEL}, .cluster_id = 8, .member_id = 42, .name = "n1"};
     end_open(&ends.end[1]);
     ends.end[1].takes_fresh = true;
     struct peer_handshake_reply reply = answer_to(&handshake);
@@ -615,6 +618,55 @@ TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id)
     ck_assert_uint_eq(reply.handshake.cluster_id, 0);
     handshake.cluster_id = 7;
     ck_assert_uint_eq(answer_to(&handshake).handshake.cluster_id, 7);
+}
+
+/* U9: these bytes are what a release of the far future may send. */
+static size_t future_message(uint8_t *message, uint16_t type)
+{
+    enum { FIELDS_BYTES = 1200 };
+    const uint32_t fixed[] = {70100, 70000, 70100, 1};
+    memset(message + PEER_HEADER_BYTES, 0xee, FIELDS_BYTES);
+    memcpy(message + PEER_HEADER_BYTES, fixed, sizeof fixed);
+    peer_header_seal(message, type, 0, FIELDS_BYTES, 0, 0);
+    return PEER_HEADER_BYTES + FIELDS_BYTES;
+}
+
+TEST(handshake_of_an_unknown_layout_is_answered_with_the_levels_and_a_reason) /* U9 */
+{
+    uint8_t message[2048];
+    uint32_t fixed[3];
+    end_open(&ends.end[1]);
+    struct unidentified s = {.fd = end_dial_raw(&ends.end[1])};
+    const size_t bytes = future_message(message, MESSAGE_HANDSHAKE);
+    ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
+    ck_assert(ends_run(&ends, is_closed, &s));
+    memcpy(fixed, s.got + PEER_HEADER_BYTES, sizeof fixed);
+    ck_assert(fixed[0] == 0 && fixed[1] == FORMAT_LEVEL && fixed[2] == FORMAT_LEVEL);
+    ck_assert_ptr_nonnull(memmem(s.got, s.filled, "level 70100", 11));
+    close(s.fd);
+}
+
+static bool tells_of_the_future(struct ends *all, const void *context)
+{
+    struct transport_peer_status status;
+    (void)context;
+    all->end[0].transport->ops->peer_status(all->end[0].transport, 1, &status);
+    return status.refused == LOCKSTEP_EVERSION && strcmp(status.reason, "level 70100") == 0;
+}
+
+TEST(reply_of_an_unknown_layout_is_explained_by_its_levels) /* U9 */
+{
+    uint8_t message[2048];
+    int listener = unit_listen(ends.end[1].port), fd = -1;
+    fcntl(listener, F_SETFL, O_NONBLOCK);
+    end_open(&ends.end[0]);
+    while ((fd = accept(listener, NULL, NULL)) < 0) ends_run_ms(&ends, 1);
+    for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* n1's handshake */
+    const size_t bytes = future_message(message, MESSAGE_HANDSHAKE_REPLY);
+    ck_assert_int_eq(send(fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
+    ck_assert(ends_run(&ends, tells_of_the_future, NULL));
+    close(fd);
+    close(listener);
 }
 
 static bool has_refused_a_crowd(struct ends *unused, const void *context)

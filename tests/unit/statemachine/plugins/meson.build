@@ -3,7 +3,7 @@
 fixture_64_characters = 'a234567890123456789012345678901234567890123456789012345678901234'
 fixtures = {
   'good': [],
-  'newer_abi': ['-DFIXTURE_ABI=4'],
+  'newer_abi': ['-DFIXTURE_ABI=10200'],
   'no_symbol': ['-DFIXTURE_NO_SYMBOL'],
   'function': ['-DFIXTURE_FUNCTION'],
   'tiny': ['-DFIXTURE_TINY'],

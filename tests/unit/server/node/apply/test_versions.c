@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_versions.c - U1 to U10 on whole simulated nodes. cluster_check() demands one version at each position. */
+/* test_versions.c - U1 to U14 on whole simulated nodes. cluster_check() demands one version at each position. */
 #include "server/node/layers.h"
+#include "storage/directory/boot.h"
+#include "storage/directory/record_file.h"
 #include "tests/unit/server/node/machines.h"
 
 /* The stored file of a version at node i; NULL = the node has none. */
@@ -573,11 +575,27 @@ TEST(try_names_the_answers_that_differ_and_changes_nothing)
 
 enum { NEXT_LEVEL = FORMAT_LEVEL + 1 }; /* of a build that exists only in tests */
 
+static struct node_build build_of_level(uint32_t level)
+{
+    return (struct node_build){.levels = {FORMAT_LEVEL, level}};
+}
+
 static void restart_with_build(unsigned i, uint32_t format_level)
 {
-    cluster_build_install(cluster, i, format_level);
+    cluster_build_install(cluster, i, build_of_level(format_level));
     restart_with(i, CLUSTER_V1, false);
     expect_healthy(CLUSTER_V1);
+}
+
+/* Every start that writes anything begins with the file `boot`. */
+static void expect_start_refused(unsigned i, const char *words)
+{
+    uint8_t before[RECORD_FILE_PAGE_BYTES];
+    uint64_t bytes;
+    memcpy(before, cluster_file(cluster, i, "boot", &bytes), sizeof before);
+    ck_assert(!cluster_start(cluster, i));
+    expect_words(cluster_why(cluster), words);
+    ck_assert_mem_eq(cluster_file(cluster, i, "boot", &bytes), before, sizeof before);
 }
 
 TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
@@ -599,8 +617,11 @@ TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
     expect_refusal(raise_level(), "does not answer");
     isolate(follower, false);
     restart_with_build(follower, FORMAT_LEVEL); /* the way back is still open */
-    expect_refusal(raise_level(), "cannot read format level 3");
+    expect_refusal(raise_level(), "cannot read format level 201");
     restart_with_build(follower, NEXT_LEVEL);
+    expect_done(operate(leader_of(cluster),
+                        (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE, .is_dry_run = true}));
+    cluster_run(cluster, SECOND);
     ck_assert_uint_eq(status_of(cluster, follower).format_level, FORMAT_LEVEL);
 
     expect_done(raise_level());
@@ -619,9 +640,8 @@ TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     expect_done(raise_level());
     expect_healthy(CLUSTER_V1);
     cluster_kill(cluster, follower);
-    cluster_build_install(cluster, follower, FORMAT_LEVEL);
-    ck_assert(!cluster_start(cluster, follower));
-    expect_words(cluster_why(cluster), "this build cannot read format level 3");
+    cluster_build_install(cluster, follower, build_of_level(FORMAT_LEVEL));
+    expect_start_refused(follower, "needs a newer release (format level 201); use lockstep 0.2");
 
     cluster_wipe(cluster, follower);
     start_node(follower);
@@ -629,6 +649,96 @@ TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 5 * SECOND);
     ck_assert_int_ne(cluster_change_wait(cluster, change, 20 * SECOND), 0);
     ck_assert(cluster_runs(cluster, follower) && !status_of(cluster, follower).operational);
+}
+
+TEST(leader_with_the_old_build_does_not_call_the_upgrade_finalized) /* U10 */
+{
+    begin();
+    restart_with_build(follower, NEXT_LEVEL);
+    restart_with_build(other, NEXT_LEVEL);
+    ck_assert_uint_eq(leader_of(cluster), leader);
+    expect_refusal(raise_level(), "runs a build that cannot read format level 201");
+}
+
+TEST(file_boot_tells_of_a_raise_at_once) /* U9: `config check` reads only this file */
+{
+    struct boot boot;
+    uint64_t bytes;
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    expect_done(raise_level());
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        memcpy(&boot, cluster_file(cluster, i, "boot", &bytes), sizeof boot);
+        ck_assert_uint_eq(boot.format_level, NEXT_LEVEL);
+    }
+}
+
+TEST(build_that_has_dropped_the_level_neither_starts_nor_joins) /* U9 */
+{
+    begin();
+    cluster_kill(cluster, follower);
+    cluster_build_install(cluster, follower, (struct node_build){.levels = {300, 400}});
+    expect_start_refused(follower, "too old for this release (format level 200); use lockstep 0.3 first");
+    cluster_wipe(cluster, follower);
+    start_node(follower);
+    cluster_run(cluster, 3 * SECOND);
+    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.2 on both");
+}
+
+TEST(build_between_releases_refuses_other_commits_and_a_release_does_not) /* U13 */
+{
+    begin();
+    cluster_build_install(cluster, follower, (struct node_build){.commit = "bbb", .needs_own_commit = true});
+    restart_with(follower, CLUSTER_V1, false);
+    ck_assert(!status_of(cluster, follower).ready);
+    expect_words(status_of(cluster, leader).members[follower].note, "a development build of another commit");
+    cluster_build_install(cluster, follower, (struct node_build){.commit = "bbb"});
+    restart_with(follower, CLUSTER_V1, false);
+    expect_healthy(CLUSTER_V1);
+}
+
+/* --- a start with another build --- */
+
+static void start_with_commit(unsigned i, const char *commit)
+{
+    struct node_build build = {0};
+    strcpy(build.commit, commit);
+    cluster_build_install(cluster, i, build);
+    start_node(i);
+}
+
+/* _i: the new build computes another result for a command that came while the node was down */
+TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 2) /* U14 */
+{
+    bool was_ready = false;
+    begin();
+    cluster_kill(cluster, follower);
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, SECOND);
+    cluster_clock_set(cluster, (uint32_t)_i, true);
+    start_with_commit(follower, "new");
+    for (unsigned ms = 0; ms < 8000; ms += 5) { /* a busy cluster compares only its checkpoints */
+        propose_to(0);
+        cluster_run(cluster, 5 * CLUSTER_MS);
+        was_ready |= status_of(cluster, follower).ready;
+    }
+    ck_assert(was_ready == !_i);
+    ck_assert(!status_of(cluster, follower).state_differs); /* a state transfer has repaired the replica */
+    cluster_kill(cluster, follower);
+    start_with_commit(follower, "");
+    run_until(status_of(cluster, follower).ready, 5 * SECOND);
+}
+
+TEST(whole_cluster_starts_with_a_new_build_although_no_replica_agrees) /* U14 */
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) cluster_kill(cluster, i);
+    cluster_clock_set(cluster, 1, false);
+    for (unsigned i = 0; i < 3; i++) start_with_commit(i, "new");
+    for (unsigned i = 0; i < 3; i++) run_until(status_of(cluster, i).ready, 10 * SECOND);
 }
 
 TEST(operator_reads_why_restore_has_failed)

@@ -369,9 +369,11 @@ TEST(hostile_report_yields_only_printable_text_and_plain_commands)
         expect_printable(o->nodes[follower].figures.version);
         expect_printable(o->nodes[follower].role);
         for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
+            expect_printable(p->name);
             expect_printable(p->text);
             expect_printable(p->advice);
-            ck_assert(p->code < PROBLEM_CODES && p->level <= LEVEL_BAD && strchr(p->command, '$') == NULL);
+            ck_assert(p->code < PROBLEM_ROWS && strchr(p->name, '"') == NULL && p->level <= LEVEL_BAD &&
+                      strchr(p->command, '$') == NULL);
         }
     }
     expect_healthy(CLUSTER_V1);

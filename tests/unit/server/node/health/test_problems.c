@@ -307,9 +307,12 @@ static void many_clients(bool on)
 
 static void two_builds(bool on)
 {
-    for (unsigned i = 0; i < node_count; i++) set_host(i, (struct node_host){.version = "0.2.0"});
+    for (unsigned i = 0; i < node_count; i++) {
+        struct node_build *build = &cluster_node(cluster, i)->options.build;
+        strcpy(build->version, "0.2.0");
+        strcpy(build->commit, on && i == follower ? "bbb" : "aaa");
+    }
     if (!on) return;
-    set_host(follower, (struct node_host){.version = "0.1.0"});
     cluster_run(cluster, 2 * SECOND);
     sleep_through(59 * MINUTE);
     ck_assert_ptr_null(shown(other, PROBLEM_UPGRADE_OPEN));
@@ -366,13 +369,24 @@ static void old_build(bool on)
 
 static void next_level(bool on)
 {
-    for (unsigned i = 0; i < node_count; i++) cluster_build_install(cluster, i, FORMAT_LEVEL + on);
+    for (unsigned i = 0; i < node_count; i++)
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL, FORMAT_LEVEL + on}});
     power_cut_everywhere();
+}
+
+static void build_differs(bool on)
+{
+    cluster_build_install(cluster, follower, on ? (struct node_build){.version = "9.0.0"} : (struct node_build){0});
+    if (on) propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, SECOND);
+    cluster_clock_set(cluster, on, true);
+    restart(follower);
 }
 
 static void report_of_new_problem(uint8_t *body, size_t *bytes)
 {
-    if (*bytes > offsetof(struct report_body, problems)) body[offsetof(struct report_body, problems)] = 200;
+    if (*bytes > offsetof(struct report_body, problems))
+        strcpy((char *)body + offsetof(struct report_body, problems), "too_hot");
 }
 
 static void new_build(bool on)
@@ -581,7 +595,8 @@ static const struct {
     {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
      "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise "
      "limits.connections.|lockstep status --clients --to nF:1"},
-    {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
+    {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.2.0 (aaa), and nF runs 0.2.0 (bbb)."},
+    {PROBLEM_BUILD_DIFFERS, build_differs, LEVEL_WARN, 1, "and its replica has differed.|Stop the rollout"},
     {PROBLEM_BUILD_TOO_OLD, old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     {PROBLEM_UPGRADE_OPEN, next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
     {PROBLEM_NEEDS_SNAPSHOT, far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
@@ -612,7 +627,7 @@ static const struct {
     {PROBLEM_BACKUP_STALLED, backup_silent, LEVEL_WARN, 1, "continuous backup has stored nothing for 5 min.|Check"},
     {PROBLEM_STOP_WAITS, wants_to_stop, LEVEL_OK, 1, "nF stops when the cluster can spare it.|"},
     {PROBLEM_READ_ONLY, started_read_only, LEVEL_WARN, 1, "nF"},
-    {PROBLEM_UNKNOWN, new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
+    {PROBLEM_OF_NEWER_BUILD, new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 
 static void expect_said(const struct overview_problem *problem, const char *pattern)
@@ -635,6 +650,8 @@ TEST_LOOP(every_problem_has_a_case_and_one_explanation, 0, PROBLEM_CODES)
     for (int i = 0; i < ROWS(cases); i++) case_count += (int)cases[i].code == _i;
     ck_assert_msg(kind->code != NULL && case_count > 0, "problem %d needs a row and a case", _i);
     ck_assert_uint_le(strlen(kind->cell), 16);
+    ck_assert_uint_lt(strlen(kind->code), PROBLEM_NAME_BYTES_MAX);
+    ck_assert_int_eq(problem_find(kind->code, kind->level), _i); /* a report names the row by these two */
     for (const struct problem_kind *level = problem_kinds; level < problem_kinds + PROBLEM_CODES; level++)
         explanations += strcmp(level->code, kind->code) == 0 && level->sentence != NULL && level->meaning != NULL &&
                         level->by_itself != NULL && level->to_do != NULL;
@@ -653,6 +670,7 @@ TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
                   view(other)->may_fail == cases[_i].may_fail,
               10 * SECOND);
     expect_said(shown(other, code), cases[_i].words);
+    ck_assert_str_eq(shown(other, code)->name, code == PROBLEM_OF_NEWER_BUILD ? "too_hot" : problem_kinds[code].code);
     if (cases[_i].cluster_level == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
 
     cases[_i].set(false);

@@ -1,0 +1,35 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* formats.c - see formats.h. */
+#include "base/formats.h"
+
+#include <inttypes.h>
+
+#include "base/text.h"
+
+struct format_text format_release(uint32_t level)
+{
+    struct format_text ret = {""};
+    text_append(ret.text, sizeof ret.text, "%" PRIu32 ".%" PRIu32, level / 10000, level / 100 % 100);
+    return ret;
+}
+
+struct format_text format_refusal_by(struct format_levels runs, uint32_t level)
+{
+    struct format_text ret = {""};
+    if (level < FORMAT_LEVEL_FIRST)
+        text_append(ret.text, sizeof ret.text, "is of a build from before the first release; use that build");
+    else if (level < runs.min)
+        text_append(ret.text, sizeof ret.text,
+                    "is too old for this release (format level %" PRIu32
+                    "); use lockstep %s first, and run `lockstep cluster finalize-upgrade`",
+                    level, format_release(runs.min).text);
+    else
+        text_append(ret.text, sizeof ret.text, "needs a newer release (format level %" PRIu32 "); use lockstep %s",
+                    level, format_release(level).text);
+    return ret;
+}
+
+struct format_text format_refusal(uint32_t level)
+{
+    return format_refusal_by((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, level);
+}
