@@ -15,16 +15,16 @@ tree_git() { git -c "safe.directory=$tree" -C "$tree" "$@"; }
 
 # The packages are for the Debian release of this host, whose libraries they link.
 codename=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-release=$(sed -n "s/^  version: '\(.*\)',$/\1/p" "$tree/meson.build")
-# A later commit has a higher version, so that apt takes its packages for an upgrade.
-version=$release+$(TZ=UTC tree_git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)
+release=$("$tree/dist/version.py")
+# For apt, a development build comes after all earlier commits, and before the release that it leads to.
+version=${release/-dev/\~dev+$(TZ=UTC tree_git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)}
 
 # dpkg-buildpackage wants debian/ at the top of the sources, and writes beside them. So it gets a copy.
 build_debs() {
     local source=$work/lockstep
     mkdir "$source"
     tree_git ls-files -z --cached --others --exclude-standard | tar -C "$tree" --null --ignore-failed-read -T - -c | tar -C "$source" -x
-    ln -s "$(tree_git rev-parse --absolute-git-dir)" "$source/.git" # for the commit in lockstep_build_info
+    tree_git rev-parse HEAD >"$source/.commit"
     mv "$source/dist/debian" "$source"
     cat >"$source/debian/changelog" <<END
 lockstep ($version) $codename; urgency=medium

@@ -29,5 +29,7 @@ subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
   test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'])
+  test('surface', python3, args: [files('releases/surface.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
+  test('version', python3, args: files('../dist/version.py'), suite: 'unit')
   test('calls', python3, args: [files('calls.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
 endif

@@ -41,7 +41,10 @@ jobs:
           apt-get update -q
           apt-get install -y -q --no-install-recommends ca-certificates git
           git config --system safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v5
+      - &checkout
+        uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests look at the commits of releases
       - run: ./dev test
 
   all:
@@ -52,7 +55,7 @@ jobs:
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
-      - uses: actions/checkout@v5
+      - *checkout
       - run: .ci/run
 
   long:
@@ -68,7 +71,7 @@ jobs:
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
-      - uses: actions/checkout@v5
+      - *checkout
       - if: matrix.part == 'programs' || matrix.part == 'large' || matrix.part == 'kubernetes'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
       - if: matrix.part == 'programs' || matrix.part == 'large' || matrix.part == 'kubernetes'

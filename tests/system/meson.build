@@ -25,7 +25,9 @@ system_tests = {
   'bad_disk': ['bad_disk'],
   'bench': ['demo', 'Bench'],
   'bootstrap': ['bootstrap'],
-  'builds': ['builds'],
+  'builds_etcd': ['builds', 'Etcd'],
+  'builds_kv': ['builds', 'Kv', 'Samples'],
+  'builds_shop': ['builds', 'Shop'],
   'calls': ['calls'],
   'cert': ['cert'],
   'cli': ['cli'],
@@ -134,7 +136,7 @@ system_tests = {
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
 smoke_tests = ['kill_3', 'entities_commands']
 # These start first, so that no long test runs alone at the end.
-longest_tests = ['clients', 'clients_faults', 'entities_guide', 'kit_entities', 'kit_mistakes', 'machine_faults', 'page', 'peer_tls',
+longest_tests = ['builds_kv', 'builds_shop', 'clients', 'clients_faults', 'entities_guide', 'kit_entities', 'kit_mistakes', 'machine_faults', 'page', 'peer_tls',
   'shard_clients', 'shards', 'shards_tickets']
 sanitized_tests = {
   # Each parser of the program gets input, and each kind of machine runs until its node ends in order.

@@ -1,98 +1,370 @@
 # SPDX-License-Identifier: Apache-2.0
-"""U9, U10: a rolling restart under load. The tests of simulated nodes raise a level that exists only for them."""
+"""U9, U10, U13, U14: upgrades of lockstep itself, with two real programs (harness/programs.py), as docs/upgrading.md describes them.
+The old program's command line and packages make the load."""
+import contextlib
 import hashlib
+import json
 import pathlib
+import shutil
 import subprocess
+import sys
 import threading
 
-from harness import process, settings
+from harness import etcd, process, programs, settings
 from harness.case import Case, main, say
 from harness.cluster import until
+from harness.etcd_history import judge
+from harness.shards import Shards
+from test_etcd_faults import Clients
+
+sys.path.insert(0, str(programs.RECORDS))
+import sample
 
 IN_FLIGHT = 64
+ROUNDS = settings.by_length(1, 1, 5)  # of going forward and back
+SNAPSHOTS = {"storage": {"snapshot_after": "64KiB", "snapshot_age": "1s"}}  # so that a restarted node needs another build's snapshot
 
 
-class Counting:
-    """`lockstep propose -` increments one key all the time. Every command must be answered, and counted once."""
+class Load:
+    """A program that answers each line. Every answer is checked, and `count` is their number."""
 
-    def __init__(self, cluster):
-        self.cluster, self.sent, self.answers = cluster, 0, []
-        self._stopping = threading.Event()
-        command = [settings.PROGRAM, "propose", "-", "--to", ",".join(cluster.endpoints()), "--timeout", f"{settings.timeout(30)}s"]
-        self._client = subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+    def __init__(self, case, command, line, is_right, batch=1):
+        self.count, self._failure, self._stopping = 0, None, threading.Event()
+        self._client = subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
                                         env=process.clean_environment())
-        self._thread = threading.Thread(target=self._count, daemon=True)
+        self._thread = threading.Thread(target=self._send, args=(line, is_right, batch), daemon=True)
+        self._thread.start()
+        case.addCleanup(process.end, self._client)
+        case.addCleanup(self._stopping.set)
 
-    def _count(self):
-        with self._client:
-            while not self._stopping.wait(0.02):
-                self._client.stdin.write(b"incr count 1\n" * IN_FLIGHT)
-                self._client.stdin.flush()
-                self.sent += IN_FLIGHT
-                self.answers += [int(self._client.stdout.readline()) for _ in range(IN_FLIGHT)]
+    def _send(self, line, is_right, batch):
+        with contextlib.suppress(BrokenPipeError), self._client:
+            while not self._failure and not self._stopping.wait(0.02):
+                print(*[line] * batch, sep="\n", file=self._client.stdin, flush=True)
+                answers = [self._client.stdout.readline().strip() for _ in range(batch)]
+                self._failure = not is_right(answers, self.count) and f"after {self.count} answers: {answers}"
+                self.count += batch
 
     def goes_on(self):
-        sent = self.sent
-        until(lambda: len(self.answers) > sent, settings.timeout(40), "the client gets more answers")
+        goal = self.count + 2
+        until(lambda: self._failure or self.count >= goal, settings.timeout(60), "the client gets more answers")
+        assert not self._failure, self._failure
 
-    def __enter__(self):
-        self._thread.start()
-        self.goes_on()
-        return self
-
-    def __exit__(self, failure, *_):
+    def finish(self):
         self._stopping.set()
-        self._thread.join(0 if failure else settings.timeout(40))
-        code = process.end(self._client)
-        if failure:
-            return
-        assert code == 0, f"the client ended with {code}"
-        assert sorted(self.answers) == list(range(1, self.sent + 1)), "a command was lost or applied twice"
-        self.cluster.wait_equal()
-        self.cluster.wait_hashes()
-        for node in self.cluster.nodes:
-            assert node.read(b"get count").reply == b"%d" % self.sent
-            assert b"differ" not in node.output.read_bytes(), node.tail()
-        say(f"{self.sent} commands, none lost or refused")
+        self._thread.join(settings.timeout(60))
+        assert not self._failure and self._client.returncode == 0, (self._failure, self._client.returncode)
+        return self.count
 
 
-class RollingRestart(Case):
-    def lockstep(self, nodes, *words):
-        """Return the exit code and all that the program prints."""
-        code, out, errors = process.run([settings.PROGRAM, *words, "--to", ",".join(node.client_endpoint for node in nodes),
-                                         "--timeout", f"{settings.timeout(30)}s"], seconds=settings.timeout(60))
-        return code, out + errors
+def counts_on(answers, before):
+    return sorted(answers) == sorted(str(before + number + 1) for number in range(len(answers)))
 
-    def done(self, cluster, *words):
-        code, text = self.lockstep(cluster.running(), *words)
-        self.assertEqual(code, 0, text)
-        say(text.strip())
 
-    def restart(self, node):
-        if node.running():
-            self.assertEqual(node.terminate(), 0, node.tail())
+def contents(folder):
+    return {path: (path.stat().st_mtime_ns, path.is_file() and hashlib.sha256(path.read_bytes()).digest()) for path in folder.rglob("*")}
+
+
+class Upgrade(Case):
+    """A subclass sets `clusters`, and has goes_on(), which waits for the load, and while_mixed(), which may add to the load."""
+
+    def setUp(self):
+        self.old, self.new = programs.upgrade()
+        super().setUp()
+        self.clusters, self.folder = [], pathlib.Path(self.directory)
+        say(f"from {self.old} to {self.new}")
+
+    def cluster(self, **options):
+        cluster = super().cluster(sections=SNAPSHOTS, ring=8 << 20, **options)
+        for node in cluster.nodes:
+            node.program = self.old.path
+            node.environment.update(programs.MIXES)
+        self.clusters.append(cluster)
+        return cluster
+
+    def reach(self):
+        return ["--to", ",".join(self.clusters[0].endpoints()), "--timeout", f"{settings.timeout(60)}s"]
+
+    def lockstep(self, *words, code=0, program=None):
+        ended, out, errors = process.run_through_stalls([(program or self.old).path, *words], settings.timeout(120))
+        self.assertEqual(ended, code, f"{words}: {out}{errors}")
+        return out + errors
+
+    def ask(self, *words, **options):
+        return self.lockstep(*words, *self.reach(), **options)
+
+    def while_mixed(self):
+        pass
+
+    def roll(self, program):
+        """Restart one node of each cluster at a time."""
+        for number, nodes in enumerate(zip(*(self.random.sample(cluster.nodes, 3) for cluster in self.clusters))):
+            for node in nodes:
+                self.assertEqual(node.terminate(), 0, node.tail())
+            self.goes_on()
+            for node in nodes:
+                node.program = program.path
+                node.start()
+            for node in nodes:
+                until(lambda node=node: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(60), node.tail)
+                self.assertIn("its replica agrees with another member", node.output.read_text().rpartition("server: started")[2])
+            self.goes_on()
+            if number == 1:
+                self.assertIn("cannot read format level", self.ask("cluster", "finalize-upgrade", code=5))
+                self.while_mixed()
+
+    def forward_back_forward_and_finalize(self):
+        for program in [self.new, self.old] * ROUNDS + [self.new]:
+            self.roll(program)
+        self.ask_for_backup(self.old, self.folder / "before")
+        say(self.ask("cluster", "finalize-upgrade").strip())
+        for node in (node for cluster in self.clusters for node in cluster.nodes):
+            until(lambda node=node: node.metric("format_level") == self.new.facts["format_level"], settings.timeout(30), node.tail)
+            index = node.status_now().last_index
+            until(lambda node=node, index=index: node.metric("snapshot_index") > index, settings.timeout(30), node.tail)
+        self.goes_on()
+        self.check_refusal(self.clusters[0].nodes[0])
+        self.goes_on()
+
+    def ask_for_backup(self, program, path):
+        self.lockstep("backup", "create", "--from", self.reach()[1], "--to", path, *self.reach()[2:], program=program)
+
+    def check_refusal(self, node):
+        """The old program writes nothing, and names the release to use. A backup from before still leads back."""
+        advice = "use lockstep " + ".".join(self.new.facts["version"].split(".")[:2])
+        own = ("--config", node.config, "--node", node.name)
+        self.ask_for_backup(self.new, self.folder / "after")
+        self.assertIn(advice, self.lockstep("config", "check", *own, code=2))
+        self.assertEqual(node.terminate(), 0, node.tail())
+        before = contents(node.data)
+        self.assertIn(advice, self.lockstep("serve", *own, code=2))
+        self.assertEqual(contents(node.data), before)
+
+        kept = node.data.rename(self.folder / "kept")
+        shard = ("--shard", "1") if len(self.clusters) > 1 else ()
+        self.assertIn(advice, self.lockstep("backup", "verify", self.folder / "after", code=2))
+        self.assertIn(advice, self.lockstep("backup", "restore", self.folder / "after", *own, *shard, code=2))
+        self.assertFalse(node.data.exists())
+        for program, backup in ((self.old, "before"), (self.new, "before"), (self.new, "after")):
+            self.lockstep("backup", "verify", "--restore", self.folder / backup, program=program)
+
+        node.program = self.old.path  # with an empty directory, only the handshake tells of the level
         node.start()
-        until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(30), node.tail)
+        until(lambda: advice + " on both" in node.tail(), settings.timeout(30), node.tail)
+        node.kill()
+        shutil.rmtree(node.data)
+        kept.rename(node.data)
+        node.program = self.new.path
+        node.start()
 
-    def other_kv(self):
-        """Return a file with kv's rules and another SHA-256."""
-        file = pathlib.Path(self.directory) / "other.so"
-        file.write_bytes((settings.BUILD / "kv.so").read_bytes() + b"other")
-        return file
+    def check_equal(self):
+        for cluster in self.clusters:
+            cluster.wait_equal()
+            cluster.wait_hashes()
+            for node in cluster.nodes:
+                self.assertNotRegex(node.output.read_text(), r"differ[s ]|is halted|given up")
 
-    def test_a_cluster_is_restarted_and_upgraded_while_a_client_counts(self):
+
+KV_CLIENT = """
+import lockstep, sys
+client = lockstep.Client(sys.argv[1], timeout=300)
+for number, _ in enumerate(sys.stdin, 1):
+    first, again, older = (client.propose("incr keyed 1", idempotency_key=f"key-{key}").reply for key in (number, number, number // 2 + 1))
+    try:
+        client.propose("create keyed 0")
+    except lockstep.Refused as refused:
+        print(int(first) if (again, int(older), refused.code) == (first, number // 2 + 1, 7) else "wrong", flush=True)
+"""
+
+
+class Kv(Upgrade):
+    def goes_on(self):
+        for load in self.loads:
+            load.goes_on()
+
+    def while_mixed(self):
+        status = " ".join(self.ask("status").split())
+        for program in (self.old, self.new):
+            self.assertRegex(status, r"n\d runs? lockstep " + str(program).replace("(", r"\(").replace(")", r"\)"))
+
+    def test_no_command_is_lost_or_applied_twice(self):
         cluster = self.cluster().start()
-        other = self.other_kv()
-        cluster.settled()
-        with Counting(cluster) as counting:
-            for words in (("machine", "upgrade", other), ("cluster", "finalize-upgrade")):
-                for node in cluster.nodes:
-                    self.restart(node)
-                    counting.goes_on()
-                self.done(cluster, *words)
-                counting.goes_on()
-        until(lambda: not any(node.warnings() for node in cluster.nodes), settings.timeout(30), cluster.tails)
-        self.assertIn(hashlib.sha256(other.read_bytes()).hexdigest()[:12], self.lockstep(cluster.nodes, "machine", "versions")[1])
+        cluster.ready()
+        self.loads = [Load(self, [self.old.path, "propose", "-", *self.reach()], "incr count 1", counts_on, IN_FLIGHT),
+                      Load(self, [*self.old.python, "-c", KV_CLIENT, self.reach()[1]], "", counts_on)]
+        self.forward_back_forward_and_finalize()
+        cluster.ready()
+        self.ask("machine", "upgrade", "--configured")
+        self.goes_on()
+        counts = [load.finish() for load in self.loads]
+        self.assertEqual([int(self.ask("query", f"get {key}")) for key in ("count", "keyed")], counts)
+        self.check_equal()
+        say(f"{counts} commands, none lost or refused")
+
+    def test_a_machine_that_only_the_new_program_loads_waits_for_the_level(self):
+        if self.new == programs.TODAY:
+            self.old, self.new = programs.TODAY, programs.next_level()  # a real release need not have a new ABI
+        cluster = self.cluster(nodes=1).start()
+        node, file = cluster.ready(), self.new.build / "kv.so"
+        self.assertEqual(node.terminate(), 0)
+        for command in (("serve",), ("config", "check")):
+            self.assertIn("use lockstep", self.lockstep(*command, "--config", node.config, "--node", "n1", "--machine", file, code=2))
+        node.program = self.new.path
+        cluster.start().ready()
+        self.assertIn("finalize-upgrade` first", self.ask("machine", "upgrade", "--configured", code=5))
+        self.ask("cluster", "finalize-upgrade")
+        self.ask("machine", "upgrade", "--configured")
+
+    def test_a_development_build_refuses_another_commit(self):
+        cluster = self.cluster(nodes=2)
+        cluster.nodes[0].program = programs.TODAY.path
+        cluster.start().ready()
+        for node, program in zip(cluster.nodes, (programs.TODAY, programs.next_level())):
+            self.assertEqual(node.terminate(), 0)
+            node.program, node.environment = program.path, {}
+        cluster.start()
+        if programs.TODAY.facts["version"].endswith("-dev"):
+            until(lambda: "a development build of another commit" in cluster.nodes[0].tail(), settings.timeout(30), cluster.tails)
+        else:
+            cluster.ready()
+
+
+class Etcd(Upgrade):
+    def goes_on(self):
+        self.clients.wait_for_writes()
+
+    def while_mixed(self):
+        """A lease that outlasts a restart, and whose end is a timer."""
+        self.leases += 1
+        self.probe.call("Lease/LeaseGrant", settings.timeout(30), ID=self.leases, TTL=2)
+
+    def test_the_history_is_linearizable_and_every_watch_is_complete(self):
+        cluster = self.cluster(machine="etcd-api").start()
+        cluster.ready()
+        self.clients, self.probe, self.leases = Clients(cluster, self.seed), etcd.Client(cluster.endpoints()[1]), 0
+        self.addCleanup(self.clients.close)
+        self.addCleanup(self.probe.close)
+        self.forward_back_forward_and_finalize()
+        self.clients.wait_for_every_node()
+        until(lambda: not self.probe.call("Lease/LeaseLeases").leases, settings.timeout(30), "all leases end")
+        last_revision = self.clients.finish()
+        say(judge(self.clients.calls, self.clients.watches, last_revision))
+        self.check_equal()
+
+
+# An order's price is its number. Nobody is asked to pay for every fifth order, so a timer cancels it.
+PLACING = "order->cents = place->cents;"
+CHANGES = """
+    if (order->cents == UINT32_MAX) __builtin_trap();
+    if (order->cents % 5 == 0) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_MILLISECONDS(1500));
+    if (order->cents % 5 == 0) return 0;"""
+SHOP_CLIENT = """
+import lockstep, sys
+client = lockstep.Client(sys.argv[1], timeout=300)
+def refusal(*words):
+    try:
+        client.ask(*words)
+    except lockstep.Refused as refused:
+        return refused.code
+for number, _ in enumerate(sys.stdin, 1):
+    assert refusal(f"order/{number}", "place", {"cents": 0}) == 1
+    for key in (number, number // 2 + 1):
+        assert client.ask(f"order/{key}", "place", {"customer": key % 7, "cents": key}, idempotency_key=f"key-{key}").phase == "placed"
+    refusal(f"order/{number // 2}", "ship")
+    print(number, flush=True)
+"""
+
+
+class Shop(Upgrade):
+    def goes_on(self):
+        self.orders.goes_on()
+
+    def while_mixed(self):
+        """A new leader leaves the skip to the operator."""
+        self.poisons += 1
+        words = ("ask", f"order/poison-{self.poisons}", "place", f"cents={2**32 - 1}", *self.reach())
+        poison = process.start([self.old.path, *words], self.folder / "poison.log")
+        self.addCleanup(process.end, poison)
+
+        def is_skipped():
+            for number, cluster in self.shards.clusters.items():
+                for problem in cluster.leader().overview().problems:
+                    if problem.code == "skip_in_doubt":
+                        self.shards.run(*problem.command.split()[1:], "--confirm", cluster.name, shard=number)
+            return poison.poll() is not None
+        until(is_skipped, settings.timeout(90), "the command is skipped", pause=0.2)
+        self.assertEqual(poison.returncode, 5, (self.folder / "poison.log").read_text())
+        self.goes_on()
+
+    def entities(self, kind):
+        return [json.loads(line) for line in self.ask("list", kind, "--limit", "1000000", "-o", "json").splitlines() if line.startswith("{")]
+
+    def start_workers(self, shop):
+        (shop / "node_modules").mkdir()
+        (shop / "node_modules/lockstep-client").symlink_to(self.old.source / "clients/node")
+        for command in (["node", "worker.js", self.reach()[1]], [self.old.path, "work", "payments", "--exec", "./pay.sh", *self.reach()]):
+            self.addCleanup(process.end, process.start(command, shop / "workers.log", directory=shop))
+
+    def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
+        shop = shutil.copytree(self.old.source / "examples/shop", self.folder / "shop")
+        (shop / "order.c").write_text((shop / "order.c").read_text().replace(PLACING, PLACING + CHANGES))
+        self.shards, self.poisons = Shards(self, machine=self.old.machine(shop / "order.c")), 0
+        self.shards.add()
+        self.ask("shard", "rebalance")
+        for cluster in self.clusters:
+            cluster.machine_may_fail = True
+        self.start_workers(shop)
+        self.orders = Load(self, [*self.old.python, "-c", SHOP_CLIENT, self.reach()[1]], "", counts_on)
+        self.forward_back_forward_and_finalize()
+        count = self.orders.finish()
+
+        def shipped_cents(orders):
+            return sum(int(order["record"]["cents"]) for order in orders if order["phase"] == "shipped")
+
+        def has_settled():
+            orders = self.entities("order")
+            bought = sum(int(customer["record"]["cents"]) for customer in self.entities("customer"))
+            return all(order["phase"] != "placed" for order in orders) and bought == shipped_cents(orders) > 0 and orders
+        orders = until(has_settled, settings.timeout(120), "all jobs, timers and messages are done", pause=0.5)
+        self.assertEqual(sorted(int(order["record"]["cents"]) for order in orders), list(range(1, count + 1)))
+        self.assertEqual({int(order["record"]["cents"]) for order in orders if order["phase"] == "cancelled"}, set(range(5, count + 1, 5)))
+        self.assertEqual(sorted(int(order["record"]["payment"]) for order in orders if order["phase"] != "cancelled"),
+                         sorted(int(link.readlink().name) for link in (shop / "ledger").iterdir()))
+        self.assertEqual(sum(cluster.leader().metric("commands_skipped_total") for cluster in self.clusters), self.poisons)
+        for cluster in self.clusters:
+            cluster.wait_hashes()
+            for node in cluster.nodes:
+                self.assertEqual(node.metric("state_diverged_total"), 0)
+        say(f"{count} orders, {self.poisons} skipped commands")
+
+
+class Samples(Case):
+    def check(self, made_by, read_by):
+        """Returns the hashes of the samples, after `read_by` has reached them from the backup and from the directory."""
+        hashes = {}
+        for name in sample.MACHINES:
+            folder = pathlib.Path(self.directory, made_by.facts["commit"], name)
+            hashes[name] = sample.make(made_by, folder, name)
+            for kind in ("backup", "stopped"):
+                shutil.rmtree(folder / "n1")
+                cluster = sample.cluster_in(folder, name)
+                self.addCleanup(cluster.close)
+                if kind == "backup":
+                    programs.run(read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1")
+                elif made_by.facts["format_level"] >= read_by.facts["format_level_min"]:
+                    shutil.copytree(folder / kind, folder / "n1")
+                else:
+                    continue
+                sample.serve(read_by, cluster)
+                self.assertEqual(sample.final_hashes(read_by, cluster, name), hashes[name], f"{name}, {kind}")
+                cluster.stop()
+        return hashes
+
+    def test_the_backups_and_directories_of_releases_reach_their_final_hashes(self):
+        for release in programs.sampled_releases():
+            self.assertEqual(sample.lasting(self.check(programs.of_commit(release["commit"]), programs.TODAY)), release["hashes"])
+        if not programs.releases():
+            say(sample.lasting(self.check(programs.TODAY, programs.next_level())))
 
 
 if __name__ == "__main__":

@@ -11,8 +11,9 @@ import time
 
 import yaml
 
-from harness import conda, network, privileges, process, settings
+from harness import conda, network, privileges, process, programs, settings
 from harness.case import Case, main, say
+from harness.guides import guide_blocks
 from harness.issuer import Issuer
 from harness.kubernetes import Kubernetes, image_derive
 from harness.prometheus import promtool
@@ -20,14 +21,10 @@ from harness.waiting import until
 from test_shard_operation import runners
 
 CHART = settings.SOURCE / "dist/chart"
-GUIDE = (settings.SOURCE / "docs/kubernetes.md").read_text()
 IMAGE = settings.BUILD / "package/lockstep-image.tar"
+TAG = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
+NEXT_IMAGE = programs.FOLDER / "next/build/package/lockstep-image.tar"
 SMALL = {"resources": {"requests": {"cpu": "10m", "memory": "64Mi"}}, "settings": "[limits]\nring = '8MiB'"}
-
-
-def guide_blocks(heading, language):
-    section = re.search(rf"^## {heading}\n(.*?)(?=^## |\Z)", GUIDE, re.MULTILINE | re.DOTALL)[1]
-    return re.findall(rf"^```{language}\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
 class Rendered(Case):
@@ -110,7 +107,11 @@ class Pods(Case):
         self.kubernetes = self.enterContext(Kubernetes(self.folder))
         self.run_ = self.kubernetes.run
         entities = image_derive(IMAGE, self.folder / "entities.tar", "entities:1", {"runners.so": runners(self.directory).read_bytes()})
-        self.kubernetes.start([f"host{number}" for number in range(5)], [IMAGE, entities])
+        # Today's build may be a development build, which mixes with the next release only in tests.
+        environment = ["PATH=/usr/bin:/bin", "STATE_DIRECTORY=/var/lib/lockstep/node", "LOCKSTEP_MIX_BUILDS=1"]
+        today = image_derive(IMAGE, self.folder / "today.tar", TAG, {}, Env=environment)
+        following = image_derive(NEXT_IMAGE, self.folder / "next.tar", "lockstep:next", {})
+        self.kubernetes.start([f"host{number}" for number in range(5)], [today, following, entities])
         self.addCleanup(self.tell_of_failure)
 
     def tell_of_failure(self):
@@ -118,8 +119,8 @@ class Pods(Case):
             say(self.run_("kubectl", "get", "pods,pvc,jobs", "--output", "wide"))
             say(self.run_("kubectl", "logs", "--selector", "app.kubernetes.io/name=lockstep", "--prefix", "--tail", "25", check=False))
 
-    def follow(self, heading, number=0):
-        for line in guide_blocks(heading, "sh")[number].splitlines():
+    def follow(self, heading, number=0, guide="kubernetes.md"):
+        for line in guide_blocks(guide, heading, "sh")[number].splitlines():
             self.run_(*shlex.split(line, comments=True))
 
     def lockstep(self, *words, release="demo"):
@@ -142,24 +143,29 @@ class Pods(Case):
         return self.counter.wait(1)
 
     def test_a_counter_loses_nothing_through_the_life_of_a_release(self):
-        values, client = map(yaml.safe_load, guide_blocks("Installing", "yaml"))
+        values, client = map(yaml.safe_load, guide_blocks("kubernetes.md", "Installing", "yaml"))
         del values["image"], values["backup"]["className"]
         (self.folder / "values.yaml").write_text(json.dumps({**values, **SMALL}))
         self.follow("Installing")
-        client["spec"]["containers"][0]["image"] = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
+        client["spec"]["containers"][0]["image"] = TAG
         self.kubernetes.apply(client)
         self.run_("kubectl", "wait", "--for", "condition=Ready", "pod/shop", "--timeout", "2m")
         self.start_counter()
         for step in (self.first_start_with_tls, self.deleted_pod, self.lost_volume, self.rollout_with_a_pod_that_is_not_ready,
                      self.from_three_to_five, self.from_five_to_three_and_a_drain):
-            began = time.monotonic()
-            step()
-            count = self.counter.wait()
-            say(f"{step.__name__.replace('_', ' '):40} longest pause {self.counter.longest_pause(began):5.2f} s "
-                f"in {time.monotonic() - began:3.0f} s; count {count}")
+            self.while_counting(step)
         self.loss_of_all_volumes_and_a_restore()
+        self.while_counting(self.next_release_forward_back_and_forward)
+        self.counter.close()
         self.uninstall()
         self.shards()
+
+    def while_counting(self, step):
+        began = time.monotonic()
+        step()
+        count = self.counter.wait()
+        say(f"{step.__name__.replace('_', ' '):40} longest pause {self.counter.longest_pause(began):5.2f} s "
+            f"in {time.monotonic() - began:3.0f} s; count {count}")
 
     def first_start_with_tls(self):
         self.wait_healthy()
@@ -228,7 +234,19 @@ class Pods(Case):
         self.assertTrue(saved < first <= last + 2, (saved, first, last))  # the last increment may have had no answer
         say(f"{'loss of all volumes, and a restore':40} longest pause {began - ended:5.0f} s; count {last}, restored {first - 1}")
         self.counter.wait()
-        self.counter.close()
+
+    def next_release_forward_back_and_forward(self):
+        def cluster():
+            status = json.loads(self.lockstep("status", "-o", "json"))
+            return {node["version"] for node in status["nodes"]}, status["cluster"]["format_level"]
+        values, (versions, level) = json.loads((self.folder / "values.yaml").read_text()), cluster()
+        for image in ("lockstep:next", TAG, "lockstep:next"):
+            (self.folder / "values.yaml").write_text(json.dumps({**values, "image": image}))
+            self.follow("With Helm", guide="upgrading.md")
+            self.assertEqual((cluster()[0] == versions, len(cluster()[0]), cluster()[1]), (image == TAG, 1, level))
+        self.follow("With Helm", 1, "upgrading.md")
+        self.wait_healthy()
+        self.assertGreater(cluster()[1], level)
 
     def uninstall(self):
         """No pod waits for its grace period of an hour."""
@@ -267,5 +285,6 @@ class Pods(Case):
 
 
 if __name__ == "__main__":
+    programs.next_level_packages()  # while Debian's servers can still be reached
     network.enter()
     main()

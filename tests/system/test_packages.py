@@ -7,11 +7,12 @@ import platform
 import re
 import shutil
 import signal
-import tempfile
+import tarfile
 import unittest
 
-from harness import process, settings
+from harness import process, programs, settings
 from harness.case import Case, main, say
+from harness.guides import guide_blocks
 from harness.waiting import until
 
 PACKAGES = settings.BUILD / "package"
@@ -25,22 +26,10 @@ def succeed(*command, code=0):
     return out + errors
 
 
-def package(name):
-    found = list(PACKAGES.glob(f"{name}_*.deb"))
+def package(name, folder=PACKAGES):
+    found = list(folder.glob(f"{name}_*.deb"))
     assert len(found) == 1, f"there is no package {name}; run ./dev package"
     return found[0]
-
-
-def make_older(path):
-    """Write the package lockstep with a lower version, and with another build of the machine kv."""
-    with tempfile.TemporaryDirectory() as folder:
-        tree = pathlib.Path(folder, "tree")
-        succeed("dpkg-deb", "--raw-extract", package("lockstep"), tree)
-        control = tree / "DEBIAN/control"
-        control.write_text(re.sub(r"(?m)^Version: .*", "Version: 0.0.1", control.read_text()))
-        with open(next(tree.rglob("kv.so")), "ab") as machine:
-            machine.write(b"older")
-        succeed("dpkg-deb", "--build", tree, path)
 
 
 def by_hand(command, node):
@@ -98,6 +87,29 @@ class Lintian(unittest.TestCase):
         succeed("lintian", "--fail-on", "error,warning", *PACKAGES.glob("*.changes"))
 
 
+class Release(Case):
+    """`./dev release`, in a clone of the newest commit. Each small package must work without the tree."""
+
+    def test_all_files_of_a_release_are_made_from_a_clean_checkout_and_work(self):
+        tree, folder = pathlib.Path(self.directory, "tree"), pathlib.Path(self.directory)
+        programs.git(folder, "clone", settings.SOURCE, tree)
+        (tree / "stray").touch()
+        self.assertIn("the checkout has changes", succeed(tree / "dev", "release", code=2))
+        (tree / "stray").unlink()
+        say(programs.run(tree / "dev", "release").rpartition("\n\n")[2])
+        made, version = tree / "build/release", programs.run(tree / "dist/version.py").strip()
+        self.assertEqual(programs.run("sha256sum", "--check", "SHA256SUMS", directory=made).count(": OK"), len(list(made.iterdir())) - 1)
+        programs.run("/usr/bin/python3", "-c", "import lockstep; lockstep.Client", env={"PYTHONPATH": str(next(made.glob("*.whl")))})
+        programs.run("npm", "install", "--offline", "--prefix", folder, made / f"lockstep-client-{version}.tgz")
+        programs.run("node", "-e", "require('lockstep-client').Client.name", directory=folder)
+        for archive in (f"lockstep-state-{version}.crate", f"lockstep-{version}.tgz"):
+            with tarfile.open(made / archive) as opened:
+                opened.extractall(folder)
+        programs.run("/usr/bin/cargo", "check", "--offline", directory=folder / f"lockstep-state-{version}",
+                     env={**ENVIRONMENT, "LOCKSTEP_LIBDIR": str(settings.BUILD / "sdk"), "CARGO_HOME": str(folder / "cargo")})
+        self.assertEqual(programs.run("diff", "--recursive", folder / "lockstep", tree / "dist/chart"), "")
+
+
 class Installed(Case):
     def setUp(self):
         super().setUp()
@@ -118,12 +130,12 @@ class Installed(Case):
         return re.search(r'lockstep_machine_info{.*sha256="(\w+)"', self.sh("curl --silent 127.0.0.1:7601/metrics"))[1]
 
     def test_a_cluster_lives_from_its_installation_to_the_purge(self):
-        make_older(self.debian.root / "packages/older.deb")
-        self.debian.install("/packages/older.deb")
+        shutil.copy(package("lockstep", programs.next_level_packages("debs")), self.debian.root / "packages/next.deb")
+        self.debian.install(f"/packages/{package('lockstep').name}")
         self.debian.boot()
         for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.back_up, self.survive_kills,
-                     self.upgrade, self.serve_libraries, self.serve_etcd_api, self.reboot, self.recover_alone, self.found_own_cluster,
-                     self.run_shards, self.purge):
+                     self.serve_libraries, self.serve_etcd_api, self.reboot, self.upgrade, self.recover_alone, self.go_back_too_late,
+                     self.found_own_cluster, self.run_shards, self.purge):
             say(step.__name__.replace("_", " "))
             step()
 
@@ -137,6 +149,7 @@ class Installed(Case):
 
     def start(self):
         self.sh("cp /usr/share/lockstep/lockstep.toml /etc/lockstep/")
+        self.sh("for node in n1 n2 n3; do echo LOCKSTEP_MIX_BUILDS=1 >/etc/lockstep/$node.env; done")  # this may be a development build
         self.sh(by_hand("config check", "n1"))
         self.sh("systemctl enable --now lockstep@n1")  # returns without a leader
         self.assertRegex(self.unit("lockstep@n1", "StatusText"), "^No cluster yet; waiting for n2 and n3")
@@ -186,19 +199,37 @@ class Installed(Case):
         self.wait_healthy()
 
     def upgrade(self):
-        pids, machine = self.pids(), self.active_machine()
-        self.assertIn("Restart one node", self.sh(f"dpkg --install /packages/{package('lockstep').name}"))
+        """With the commands of docs/upgrading.md, while a client counts."""
+        each_node, at_the_end = guide_blocks("upgrading.md", "With apt and systemd", "sh")
+        pids, machine, today = self.pids(), self.active_machine(), self.sh("lockstep version")
+        self.sh("systemd-run --unit counter sh -c 'while [ ! -e /run/enough ]; do echo incr count 1; sleep 0.02; done | "
+                "lockstep propose - --timeout 10m --to 127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403 >/run/counts'")
+        self.assertIn("Restart one node", self.sh("dpkg --install /packages/next.deb"))
         self.assertEqual(self.pids(), pids)
         self.sh(f"kill -9 $(cat /proc/{pids[0]}/task/*/children)")  # the next machine must be of the node's old build
         self.wait(f"readlink /proc/$(cat /proc/{pids[0]}/task/*/children | tr -d ' ')/exe | grep deleted")
-        for unit in UNITS:
-            self.wait_healthy()
-            self.sh(f"systemctl restart {unit} && lockstep propose incr restarts 1")
-        self.wait("lockstep status | grep 'machine upgrade --configured'")
+        for file in ("next.deb", package("lockstep").name, "next.deb"):
+            for number in (1, 2, 3):
+                self.sh(f"PACKAGE=/packages/{file} NODE=n{number} MONITOR_PORT=760{number}\n{each_node}")
+            self.assertEqual(self.sh("lockstep version") == today, file != "next.deb")
+            self.wait('lockstep status | grep -F "The cluster runs $(lockstep version)."')
+        self.wait("lockstep status | grep finalize-upgrade")
         self.assertEqual(self.active_machine(), machine)
-        self.sh("lockstep machine upgrade --configured")
+        self.sh(at_the_end)
         until(lambda: self.active_machine() != machine, settings.timeout(60), "the new kv is active", pause=0.5)
-        self.assertEqual(self.sh("lockstep query get restarts"), "3")
+        self.sh("touch /run/enough")
+        self.wait("! systemctl is-active counter")
+        counts = list(map(int, self.sh("cat /run/counts").split()))
+        self.assertEqual((self.unit("counter", "Result"), sorted(counts)), ("success", list(range(1, int(self.sh("lockstep query get count")) + 1))))
+        say(f"{len(counts)} commands, none lost or refused")
+        self.wait(f"lockstep backup verify --restore /var/lib/lockstep-backup | grep {self.active_machine()[:12]}")
+
+    def go_back_too_late(self):
+        self.sh(f"dpkg --install /packages/{package('lockstep').name}")
+        self.assertIn("use lockstep", self.sh(by_hand("config check", "n1"), code=2))
+        self.sh("systemctl restart lockstep@n1", code=1)
+        self.assertEqual([self.unit("lockstep@n1", field) for field in ("ExecMainStatus", "SubState")], ["2", "failed"])
+        self.wait("journalctl --unit lockstep@n1 | grep 'use lockstep'")
 
     def serve_libraries(self):
         names = ("liblockstep-client1", "liblockstep-dev", "python3-lockstep")

@@ -1,0 +1,161 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Other builds of lockstep: those of the recorded releases, and one with a format level that exists only in tests.
+Each is built once, in build/programs. `python3 -m harness.programs` builds those that the tests need."""
+import contextlib
+import dataclasses
+import fcntl
+import functools
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import tempfile
+
+from harness import settings
+
+RECORDS = settings.SOURCE / "tests/releases"
+FOLDER = settings.BUILD / "programs"
+MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
+
+
+def run(*command, directory=None, **options):
+    done = subprocess.run(list(map(str, command)), cwd=directory, capture_output=True, text=True, check=False, **options)
+    assert done.returncode == 0, f"{command}: exit {done.returncode}\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
+    return done.stdout
+
+
+def git(directory, *words, **options):
+    return run("git", "-c", "safe.directory=*", "-C", directory, *words, **options)
+
+
+@dataclasses.dataclass(frozen=True)
+class Program:
+    source: pathlib.Path
+    build: pathlib.Path
+
+    @property
+    def path(self):
+        return self.build / "lockstep"
+
+    @functools.cached_property
+    def facts(self):
+        """version, commit, format_level and format_level_min"""
+        return json.loads(run(self.path, "version", "-o", "json"))
+
+    def __str__(self):
+        return f"{self.facts['version']} ({self.facts['commit']})"
+
+    @property
+    def python(self):
+        """A command that can import this build's package for Python."""
+        return ["env", f"PYTHONPATH={self.source / 'clients/python'}", "/usr/bin/python3", "-B"]
+
+    def machine(self, source):
+        """Build a machine of entities with this build's runtime, and without the sandbox."""
+        run(self.path, "machine", "build", "--native", source.name, directory=source.parent)
+        return source.with_suffix(".so")
+
+
+TODAY = Program(settings.SOURCE, settings.BUILD)
+
+
+def releases():
+    return json.loads((RECORDS / "releases.json").read_text())
+
+
+@contextlib.contextmanager
+def alone():
+    FOLDER.mkdir(exist_ok=True)
+    with open(FOLDER / "lock", "w", encoding="utf-8") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def compiled(source):
+    program = Program(source, source / "build")
+    if not (program.build / "build.ninja").exists():
+        run("meson", "setup", "-Dtests=disabled", "-Doptimization=0", "-Ddebug=false", program.build, source)
+    run("ninja", "-C", program.build, "lockstep", "kv.so", "etcd-api.so", "lockstep-transcode.so")
+    return program
+
+
+@functools.cache
+def of_commit(commit):
+    source = FOLDER / commit
+    with alone():
+        if not source.exists():
+            with tempfile.TemporaryDirectory(dir=FOLDER) as work:
+                git(settings.SOURCE, "archive", f"--add-virtual-file=.commit:{commit}", "--output", f"{work}/source.tar", commit)
+                shutil.unpack_archive(f"{work}/source.tar", f"{work}/source")
+                os.rename(f"{work}/source", source)
+        return compiled(source)
+
+
+def raise_level(tree):
+    """Turn a copy of today's sources into a next release, as docs/releasing.md would have a developer do it."""
+    old = TODAY.facts["format_level"]
+    major, minor, _ = TODAY.facts["version"].split(".")
+    new = 10000 * int(major) + 100 * (int(minor) + 1)
+    run(tree / "dist/version.py", f"{major}.{int(minor) + 1}.0")
+    for name, before, after in (("base/formats.h", r"FORMAT_LEVEL_MIN = \d+, FORMAT_LEVEL = \d+", f"FORMAT_LEVEL_MIN = {old}, FORMAT_LEVEL = {new}"),
+                                ("base/formats.h", r"FORMAT\(SNAPSHOT_STATE, (\d+), \d+\)", rf"FORMAT(SNAPSHOT_STATE, {new}, \1)"),
+                                ("sdk/include/lockstep/machine.h", r"(LOCKSTEP_MACHINE_ABI +)\d+", rf"\g<1>{new}")):
+        text, count = re.subn(before, after, (tree / name).read_text())
+        assert count == 1, f"{name} lacks {before}"
+        (tree / name).write_text(text)
+    git(tree, "apply", RECORDS / "next-level.patch")
+
+
+@functools.cache
+def next_level_source():
+    """A checkout of its own, so that it can be packaged. Files that have not changed since the last call are not compiled again."""
+    source = FOLDER / "next"
+    with alone(), tempfile.TemporaryDirectory(dir=FOLDER) as work:
+        for name in git(settings.SOURCE, "ls-files", "--cached", "--others", "--exclude-standard").splitlines():
+            if os.path.lexists(settings.SOURCE / name):
+                pathlib.Path(work, name).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy(settings.SOURCE / name, pathlib.Path(work, name), follow_symlinks=False)
+        git(work, "init")
+        raise_level(pathlib.Path(work))
+        git(work, "add", "--all")
+        date = git(settings.SOURCE, "log", "-1", "--format=%cI").strip()  # so equal sources give an equal commit
+        git(work, "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "--no-gpg-sign", "--message", "the next level",
+            env={"PATH": os.environ["PATH"], "GIT_AUTHOR_DATE": date, "GIT_COMMITTER_DATE": date})
+        git(FOLDER, "init", source)
+        git(source, "fetch", work)
+        git(source, "reset", "--hard", "FETCH_HEAD")
+    return source
+
+
+def next_level():
+    source = next_level_source()
+    with alone():
+        return compiled(source)
+
+
+def next_level_packages(*what):
+    """The folder with the packages of the next level. what: as for dist/package.sh."""
+    source = next_level_source()
+    run(source / "dist/package.sh", source / "build/package", *what)
+    return source / "build/package"
+
+
+@functools.cache
+def upgrade():
+    """The old and the new program of an upgrade that raises the level: from the last release, or else from today's build; to today's
+    build, or to the next level if today's build adds none."""
+    old = of_commit(releases()[-1]["commit"]) if releases() else TODAY
+    return old, TODAY if TODAY.facts["format_level"] > old.facts["format_level"] else next_level()
+
+
+def sampled_releases():
+    """CI looks at the first and the last release."""
+    return [release for release in releases() if settings.FULL or release in (releases()[0], releases()[-1])]
+
+
+if __name__ == "__main__":
+    print("from {} to {}".format(*upgrade()))
+    for sampled in sampled_releases():
+        of_commit(sampled["commit"])
