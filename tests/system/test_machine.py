@@ -338,18 +338,32 @@ class FaultyCommands(SharedFaulty):
                 self.lockstep("propose", "leak", "--timeout", "60s")
         self.assertEqual(self.count(), 13)
 
-    def test_a_leak_of_several_times_the_memory_within_one_log_entry_halts_nothing(self):  # X14
+    def propose_entries(self, *entries):
+        """Returns the results, from a node that has a state of 24 MiB. Each entry is a list of commands."""
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
         node = self.nodes.settled()
         node.write(b"grow 24")
+
+        def requests():
+            for commands in entries:
+                index = node.status_now().last_index
+                yield pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=command) for command in commands])
+                self.wait(lambda index=index: node.status_now().last_index > index)
         with switched_on("copy", node):
-            batch = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"leak")] * 30)
-            answers = node.client.lockstep.ProposeStream(iter([batch]), timeout=settings.timeout(60))
-            results = [result for answer in answers for result in answer.results]
-        self.assertEqual([result.outcome for result in results], [pb.OUTCOME_APPLIED] * 30)
-        self.assertEqual(len({result.response.index for result in results}), 1)
-        self.assertEqual(self.count(), 31)
-        self.assertEqual(metric(node, "machine_faults_total"), 1)
+            answers = node.client.lockstep.ProposeStream(requests(), timeout=settings.timeout(60))
+            return [result for answer in answers for result in answer.results]
+
+    def test_a_leak_of_several_times_the_memory_within_one_log_entry_halts_nothing(self):  # X14
+        results = self.propose_entries([b"leak"] * 30, [b"leak"] * 30)
+        self.assertEqual([result.outcome for result in results], [pb.OUTCOME_APPLIED] * 60)
+        self.assertEqual(len({result.response.index for result in results}), 2)
+        self.assertEqual(self.count(), 61)
+        self.assertEqual(metric(self.nodes.nodes[0], "machine_faults_total"), 2)
+
+    def test_a_command_that_crashes_after_such_a_leak_is_skipped(self):  # X14
+        results = self.propose_entries([b"leak"] * 15 + [b"null", b"order"])
+        self.assertEqual([result.outcome == pb.OUTCOME_APPLIED for result in results], [True] * 15 + [False, True])
+        self.assertEqual(self.count(), 17)
 
     def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):  # X3, X8
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so",

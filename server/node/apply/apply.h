@@ -295,6 +295,7 @@ struct node_machine {
     raft_index replay_index;        /* the commit index at the node's start */
     raft_index change_index;        /* the newest machine change that this module has seen */
     bool snapshot_owed;             /* a snapshot would spare the next start a fault or an old version */
+    raft_index leaky_index;         /* X14: the last entry in which memory has run out; outlasts the faults below */
 
     /* The faults since the machine last made progress. */
     unsigned faults;

@@ -186,6 +186,8 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
         apply->machine->suspect_index = machine_fault_point(child).index;
         apply->machine->lacked_memory = child->memory_fault != MEMORY_FAULT_NONE;
     }
+    if (child->fault.call == CALL_APPLY && child->memory_fault != MEMORY_FAULT_NONE)
+        apply->machine->leaky_index = child->status.call.at.index;
     if (child->fault.call != CALL_QUERY || !node_queries_blame(apply, child->fault)) machine_count_fault(apply, child);
 }
 
@@ -206,17 +208,17 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
     /* A halted machine does not try again while a machine change is pending, or another state needs the memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
-    /* X14: the faults are forgotten before the entry has ended, so a successor learns of the leak from its parent. */
-    const raft_index leaky_index = parent != NULL ? parent->plan.leaky_index : m->lacked_memory ? m->suspect_index : 0;
-    return node_child_open(
-        apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
-                                    .parent = parent,
-                                    .suspects_first = m->suspects_first,
-                                    .suspects_last = m->suspects_last,
-                                    .suspect_index = m->suspect_index,
-                                    .lacked_memory = m->lacked_memory,
-                                    .leaky_index = parent == NULL || leaky_index == parent->end.index ? leaky_index : 0,
-                                    .follows_fault = m->faults > 0});
+    const raft_index leaky_index = m->leaky_index > node_snapshot_index(apply) ? m->leaky_index : 0;
+    /* X14: the next entry may leak, too. So a snapshot must put this one behind us before that entry begins. */
+    const bool is_in_leak = parent != NULL && parent->end.index == leaky_index;
+    return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
+                                                       .parent = parent,
+                                                       .suspects_first = m->suspects_first,
+                                                       .suspects_last = m->suspects_last,
+                                                       .suspect_index = is_in_leak ? leaky_index + 1 : m->suspect_index,
+                                                       .lacked_memory = is_in_leak || m->lacked_memory,
+                                                       .leaky_index = leaky_index,
+                                                       .follows_fault = m->faults > 0});
 }
 
 /* Whether the running machine has published events that the node has not taken yet. */
