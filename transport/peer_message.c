@@ -143,7 +143,7 @@ static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_by
     struct transport_handshake h = {0};
     if (bytes < PEER_HANDSHAKE_FIXED_BYTES) return LOCKSTEP_EPROTO;
     memcpy(&h, at, PEER_HANDSHAKE_FIXED_BYTES);
-    if (!format_levels_have((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, transport_handshake_level(&h))) {
+    if (!format_levels_have((struct format_levels){FORMAT_LEVEL_FIRST, FORMAT_LEVEL}, transport_handshake_level(&h))) {
         *ret = h;
         return LOCKSTEP_EVERSION;
     }

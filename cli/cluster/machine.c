@@ -8,6 +8,7 @@
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -369,12 +370,26 @@ static int action_perform(struct action *a)
     return code;
 }
 
+/* A shard whose members all run the old release has nothing to finalize, so its dry run passes. *level: of the shards before; 0 = none. */
+static int finalize_compare_shard(const struct action *a, uint32_t *level)
+{
+    uint32_t here = 0;
+    for (size_t i = 0; i < a->node->n_members; i++) here = MAX(here, a->node->members[i]->format_level);
+    if (*level == 0) *level = here;
+    if (here == *level) return EXIT_OK;
+    return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name,
+                    "restart the nodes of all shards with the newer release",
+                    "this shard runs lockstep %s, and the shards before it run %s", format_release(here).text,
+                    format_release(*level).text);
+}
+
 /* No shard switches before all shards have passed their dry runs. A shard that has the version already passes at once, so the command can be repeated. */
 static int upgrade_shards(struct action *a, const struct shard_map *map)
 {
     const struct cli *given = a->cli;
     struct cli cli = *given;
     int code = EXIT_OK;
+    uint32_t level = 0;
     a->cli = &cli;
     for (uint32_t step = 0; code == EXIT_OK && step < 2 * map->last; step++) {
         const struct shard *shard = &map->shards[a->shard = step % map->last + 1];
@@ -386,6 +401,7 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
         if (code == EXIT_OK && shard->cluster_id != 0 && shard->cluster_id != a->node->cluster_id)
             code = cli_fail(&cli, EXIT_REFUSED, cli.command->name, "see 'lockstep shard list'",
                             "another cluster is at %s", cli.to);
+        if (code == EXIT_OK && a->request.action == ACTION(FINALIZE_UPGRADE)) code = finalize_compare_shard(a, &level);
         if (code == EXIT_OK) code = action_perform(a);
     }
     if (code != EXIT_OK)

@@ -11,6 +11,9 @@
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
               "the formats are little-endian; a big-endian host would have to swap bytes");
 
+static_assert((int)PEER_HEADER_VERSION_BEFORE == (int)FORMAT_LEVEL_FIRST,
+              "every build must read a handshake and its reply, so seal these with the first version");
+
 enum { CRC_FROM = 8 }; /* crc does not cover magic and itself */
 
 void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_bytes, size_t body_bytes,

@@ -334,7 +334,7 @@ struct node_machine_request {
     bool follows;          /* TRY: go on with new commands for as long as the request is repeated */
     bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     bool is_dry_run;       /* UPGRADE, CONFIGURED: end after the dry run */
-    bool is_of_shard;      /* UPGRADE, CONFIGURED: the caller knows that the cluster is a shard */
+    bool is_of_shard;      /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position; /* SKIP */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
     /* STORE: the bytes from `offset` on, of a file of total_bytes. */

@@ -96,9 +96,9 @@ class Upgrade(Case):
     def while_mixed(self):
         pass
 
-    def roll(self, program):
+    def roll(self, program, clusters):
         """Restart one node of each cluster at a time."""
-        for number, nodes in enumerate(zip(*(self.random.sample(cluster.nodes, 3) for cluster in self.clusters))):
+        for number, nodes in enumerate(zip(*(self.random.sample(cluster.nodes, 3) for cluster in clusters))):
             for node in nodes:
                 self.assertEqual(node.terminate(), 0, node.tail())
             self.goes_on()
@@ -107,15 +107,19 @@ class Upgrade(Case):
                 node.start()
             for node in nodes:
                 until(lambda node=node: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(60), node.tail)
-                self.assertIn("its replica agrees with another member", node.output.read_text().rpartition("server: started")[2])
+                self.assertIn("its replica has passed the comparison", node.output.read_text().rpartition("server: started")[2])
             self.goes_on()
             if number == 1:
                 self.assertIn("cannot read format level", self.ask("cluster", "finalize-upgrade", code=5))
                 self.while_mixed()
 
     def forward_back_forward_and_finalize(self):
-        for program in [self.new, self.old] * ROUNDS + [self.new]:
-            self.roll(program)
+        for program in [self.new, self.old] * ROUNDS:
+            self.roll(program, self.clusters)
+        for number, cluster in enumerate(self.clusters):
+            if number > 0:
+                self.assertIn("the shards before it run", self.ask("cluster", "finalize-upgrade", code=5))
+            self.roll(self.new, [cluster])
         self.ask_for_backup(self.old, self.folder / "before")
         say(self.ask("cluster", "finalize-upgrade").strip())
         for node in (node for cluster in self.clusters for node in cluster.nodes):
@@ -297,7 +301,7 @@ class Shop(Upgrade):
         self.goes_on()
 
     def entities(self, kind):
-        return [json.loads(line) for line in self.ask("list", kind, "--limit", "1000000", "-o", "json").splitlines() if line.startswith("{")]
+        return [json.loads(line) for line in self.ask("list", kind, "-o", "json").splitlines() if line.startswith("{")]
 
     def start_workers(self, shop):
         (shop / "node_modules").mkdir()
@@ -319,16 +323,16 @@ class Shop(Upgrade):
         count = self.orders.finish()
 
         def shipped_cents(orders):
-            return sum(int(order["record"]["cents"]) for order in orders if order["phase"] == "shipped")
+            return sum(int(order["fields"]["cents"]) for order in orders if order["phase"] == "shipped")
 
         def has_settled():
             orders = self.entities("order")
-            bought = sum(int(customer["record"]["cents"]) for customer in self.entities("customer"))
+            bought = sum(int(customer["fields"]["cents"]) for customer in self.entities("customer"))
             return all(order["phase"] != "placed" for order in orders) and bought == shipped_cents(orders) > 0 and orders
         orders = until(has_settled, settings.timeout(120), "all jobs, timers and messages are done", pause=0.5)
-        self.assertEqual(sorted(int(order["record"]["cents"]) for order in orders), list(range(1, count + 1)))
-        self.assertEqual({int(order["record"]["cents"]) for order in orders if order["phase"] == "cancelled"}, set(range(5, count + 1, 5)))
-        self.assertEqual(sorted(int(order["record"]["payment"]) for order in orders if order["phase"] != "cancelled"),
+        self.assertEqual(sorted(int(order["fields"]["cents"]) for order in orders), list(range(1, count + 1)))
+        self.assertEqual({int(order["fields"]["cents"]) for order in orders if order["phase"] == "cancelled"}, set(range(5, count + 1, 5)))
+        self.assertEqual(sorted(int(order["fields"]["payment"]) for order in orders if order["phase"] != "cancelled"),
                          sorted(int(link.readlink().name) for link in (shop / "ledger").iterdir()))
         self.assertEqual(sum(cluster.leader().metric("commands_skipped_total") for cluster in self.clusters), self.poisons)
         for cluster in self.clusters:

@@ -39,7 +39,7 @@ class WithoutCluster(Case):
         self.assertIn("propose", [c["name"] for c in commands])
         for command in commands:
             self.assertIn("output", [f["name"] for f in command["flags"]])
-        self.assertEqual(lines(run("version", "-o", "json")[1])[0].keys(), {"version"})
+        self.assertEqual(lines(run("version", "-o", "json")[1])[0].keys(), {"version", "commit", "format_level_min", "format_level"})
         self.assertRegex(run("help", "machine", "upgrade")[1], r"--timeout .*default: no\s+limit")
         self.assertEqual(run("machine")[:2], (2, run("help", "machine")[1]))
 

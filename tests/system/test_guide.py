@@ -32,7 +32,7 @@ def steps(document, heading=None):
 
 def blurred(text):
     """Leave out what differs from run to run: numbers with their units, the node that leads, and the widths of columns."""
-    varying = r"[0-9a-f]{16}|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
+    varying = r"[0-9a-f]{16}|\([0-9a-f]{12}\)|[\d.]+-dev|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
     words = " ".join(re.sub(varying, "#", text.replace("\n* ", "\n")).split())
     return re.sub(r" The machine can read the node's files, because Landlock [^.]*\.", "", words)  # depends on the host's kernel
 

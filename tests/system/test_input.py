@@ -131,8 +131,8 @@ class BadDirectories(Case):
         self.refuses(node, 1, "n1.*n2")
         node.config.write_text(text)
         node.name = "n1"
-        self.rewrite_identity(node, 99)
-        self.refuses(node, 1, "newer.*format 99")
+        self.rewrite_identity(node, 10200)
+        self.refuses(node, 2, r"(?s)newer release.*use lockstep 1\.2")
 
     def test_an_address_that_is_in_use(self):
         cluster = self.cluster(nodes=1)

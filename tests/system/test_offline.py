@@ -329,7 +329,7 @@ class Epochs(Offline):
             self.assertIn(f"{version}.so is missing", errors)
         self.assertIn(version[:12], lockstep("backup", "create", three.data, "--to", backup)[1])
         held = as_json("backup", "verify", backup)[1][0]
-        self.assertEqual((held["format"], held["versions"]["skipped"], held["versions"]["versions_needed"][-1]["sha256"]), (3, 1, version))
+        self.assertEqual((held["format"], held["versions"]["skipped"], held["versions"]["versions_needed"][-1]["sha256"]), (200, 1, version))
 
         shutil.rmtree(one.data)
         for node, words in ((one, ("backup", "restore", backup)), (two, ("recover", "--confirm", "system"))):

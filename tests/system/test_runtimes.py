@@ -20,7 +20,7 @@ def with_other_runtime(file, sentence=b"", formats=(0, 0)):
     def other(found):
         kind, written, oldest = found[1], *struct.unpack("II", found[2])
         return (kind + b" 9.9.9").ljust(24, b"\0") + struct.pack("II", written + formats[0], oldest + formats[1])
-    data, count = re.subn(rb"(?=(managed|entities) \d+\.\d+\.\d+\0).{24}(.{8})", other, file.read_bytes(), flags=re.DOTALL)
+    data, count = re.subn(rb"(?=(managed|entities) \d+\.\d+\.\d+(?:-dev)?\0).{24}(.{8})", other, file.read_bytes(), flags=re.DOTALL)
     assert count == 1 and sentence in data
     copy = file.with_name(f"other-{formats[0]}{formats[1]}-{file.name}")
     copy.write_bytes(data.replace(sentence, sentence.upper()))

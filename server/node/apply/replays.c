@@ -66,7 +66,7 @@ void node_build_compared(struct apply *apply, bool agrees)
     if (!node_build_is_new(apply) || r->build_has_differed) return;
     r->build_has_differed = !agrees;
     if (agrees) r->is.build = r->build;
-    if (agrees) node_log(apply, NODE_LOG_INFO, "this build is new here, and its replica agrees with another member");
+    if (agrees) node_log(apply, NODE_LOG_INFO, "this build is new here, and its replica has passed the comparison");
     apply->changed = true;
 }
 

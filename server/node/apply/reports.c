@@ -310,7 +310,8 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     struct node_reports *r = apply->reports;
     uint32_t differing = 0, agreeing = 1;
     enum majority majority = MAJORITY_NOWHERE;
-    bool has_agreed = false; /* U14 */
+    const uint32_t members = node_configuration(&apply->replication)->configuration.member_count;
+    bool has_agreed = members == 1; /* U14 */
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(&apply->replication, number)->id) continue;
@@ -324,8 +325,7 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
         differing |= 1u << number;
         if (peer->majority > majority) majority = peer->majority;
     }
-    if (differing == 0 && agreeing >= node_configuration(&apply->replication)->configuration.member_count)
-        node_replay_settle(apply, true);
+    if (differing == 0 && agreeing >= members) node_replay_settle(apply, true);
     if (has_agreed && (differing == 0 || majority == MAJORITY_HERE)) node_build_compared(apply, true);
     if (differing == r->differing && majority == r->majority) return false;
     if (r->differing == 0) apply->counters.state_differs++;

@@ -73,12 +73,10 @@ int node_handshake_refuse(struct replication *replication, char *reason, int cod
 static int handshake_compare_levels(struct replication *replication, const struct transport_handshake *theirs,
                                     char *reason)
 {
-    const struct transport_handshake ours = {.format_level = node_format_level(replication),
-                                             .format_levels = replication->options.build.levels};
-    const struct format_levels *their = &theirs->format_levels, *our = &ours.format_levels;
-    const uint32_t level = MAX(theirs->format_level, ours.format_level);
-    if (format_levels_have(*our, transport_handshake_level(theirs)) &&
-        format_levels_have(*their, transport_handshake_level(&ours)) && (level != 0 || their->max == our->max))
+    const struct format_levels *their = &theirs->format_levels, *our = &replication->options.build.levels;
+    const uint32_t own_level = node_format_level(replication), level = MAX(theirs->format_level, own_level);
+    if ((theirs->format_level == 0 || format_levels_have(*our, theirs->format_level)) &&
+        (own_level == 0 || format_levels_have(*their, own_level)) && (level != 0 || their->max == our->max))
         return 0;
     return node_handshake_refuse(
         replication, reason, LOCKSTEP_EVERSION,

@@ -78,15 +78,20 @@ static uint32_t request_newest_level(const struct requests *requests, const stru
 }
 
 /* U10: every member must read the new level. */
-static void request_finalize_upgrade(struct requests *requests, bool is_dry_run, bool members_change,
-                                     struct node_machine_result *ret)
+static void request_finalize_upgrade(struct requests *requests, const struct node_machine_request *request,
+                                     bool members_change, struct node_machine_result *ret)
 {
     const struct configuration *c = &node_configuration(&requests->replication)->configuration;
     const uint32_t level = request_newest_level(requests, c);
     struct configuration next;
-    if (node_configuration_committed(&requests->replication)->configuration.format_level >= level)
+    if (requests->machine->is_shard && !request->is_of_shard)
+        request_end(
+            ret, LOCKSTEP_EINVAL,
+            "this cluster is a shard, but has not named the other shards; repeat the command when it serves, or "
+            "give --shard N to finalize it alone");
+    else if (node_configuration_committed(&requests->replication)->configuration.format_level >= level)
         request_end(ret, 0, "the cluster writes format level %u", level);
-    if (ret->done || !request_may_change_machine(requests, ret) || c->format_level >= level) return;
+    if (ret->error != 0 || ret->done || !request_may_change_machine(requests, ret) || c->format_level >= level) return;
     if (members_change) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
@@ -100,7 +105,7 @@ static void request_finalize_upgrade(struct requests *requests, bool is_dry_run,
                         "%s runs a build that cannot read format level %u; restart it with lockstep %s", name, level,
                         format_release(level).text);
     }
-    if (ret->error == 0 && is_dry_run) request_end(ret, 0, "all members read format level %u", level);
+    if (ret->error == 0 && request->is_dry_run) request_end(ret, 0, "all members read format level %u", level);
     if (ret->error != 0 || ret->done || node_configuration_prepare(requests, &next) != 0) return;
     next.format_level = level;
     (void)node_propose_configuration(requests, &next);
@@ -115,7 +120,7 @@ void requests_machine_request(struct requests *requests, const struct node_machi
     if (!node_is_operational(requests) || requests->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
-        request_finalize_upgrade(requests, request->is_dry_run, members_change, ret);
+        request_finalize_upgrade(requests, request, members_change, ret);
     else if (request->action == NODE_MACHINE_STORE)
         node_version_store_request(&requests->apply, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)

@@ -686,6 +686,20 @@ TEST(build_that_has_dropped_the_level_neither_starts_nor_joins) /* U9 */
     expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.2 on both");
 }
 
+TEST(empty_node_of_the_release_before_joins_during_an_upgrade) /* U9 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    expect_done(raise_level());
+    cluster_build_install(cluster, other, (struct node_build){.levels = {NEXT_LEVEL, NEXT_LEVEL + 1}});
+    restart_with(other, CLUSTER_V1, false);
+    cluster_kill(cluster, follower);
+    cluster_wipe(cluster, follower);
+    start_node(follower);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_ptr_null(strstr(status_of(cluster, other).members[follower].note, "format levels"));
+}
+
 TEST(build_between_releases_refuses_other_commits_and_a_release_does_not) /* U13 */
 {
     begin();
@@ -708,15 +722,16 @@ static void start_with_commit(unsigned i, const char *commit)
     start_node(i);
 }
 
-/* _i: the new build computes another result for a command that came while the node was down */
-TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 2) /* U14 */
+/* _i: at a command that came while the node was down, the new build 1 = computes another result; 2 = crashes */
+TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 3) /* U14 */
 {
     bool was_ready = false;
     begin();
     cluster_kill(cluster, follower);
-    propose_to(CLUSTER_CLOCK);
+    propose_to(_i == 2 ? CLUSTER_FAULTY : CLUSTER_CLOCK);
     cluster_run(cluster, SECOND);
-    cluster_clock_set(cluster, (uint32_t)_i, true);
+    cluster_clock_set(cluster, _i == 1, true);
+    if (_i == 2) cluster_machine_fault(cluster, follower, apply_crashes);
     start_with_commit(follower, "new");
     for (unsigned ms = 0; ms < 8000; ms += 5) { /* a busy cluster compares only its checkpoints */
         propose_to(0);
@@ -728,6 +743,16 @@ TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 2) /* U14 */
     cluster_kill(cluster, follower);
     start_with_commit(follower, "");
     run_until(status_of(cluster, follower).ready, 5 * SECOND);
+}
+
+TEST(only_member_has_nobody_to_be_compared_with) /* U14: otherwise it would stop being ready when a member joins */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    cluster_run(cluster, SECOND);
+    cluster_kill(cluster, 0);
+    start_with_commit(0, "new");
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(!node_build_is_new(&cluster_node(cluster, 0)->apply));
 }
 
 TEST(whole_cluster_starts_with_a_new_build_although_no_replica_agrees) /* U14 */
