@@ -7,7 +7,7 @@ import re
 import socket
 import struct
 
-from harness import process, settings
+from harness import peer, process, settings
 from harness.case import Case, main
 from harness.cluster import Office, until
 
@@ -36,7 +36,7 @@ class OfOneHost(SharedMemory):
         office = Office(leader)
         follower = cluster.followers(leader)[0]
         boots = {n.name: struct.unpack_from("<Q", (n.data / "boot").read_bytes(), 16)[0] for n in cluster.nodes}
-        handshake = struct.pack("<IIIIQQQQQQ", 0x4c48534c, 1, 1, 0, status.cluster_id, follower.status_now().member_id,
+        handshake = struct.pack("<IIIIQQQQQQ", 0x4c48534c, peer.LOCAL_VERSION, 1, 0, status.cluster_id, follower.status_now().member_id,
                             boots[follower.name], status.member_id, boots[leader.name], 0)
 
         def attack():

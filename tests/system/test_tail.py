@@ -17,7 +17,7 @@ import sys
 import time
 import urllib.request
 
-from harness import process, settings
+from harness import peer, process, settings
 from harness.api import APPLIED
 from harness.case import Case, main, say
 from harness.cluster import Office, until
@@ -269,7 +269,7 @@ class NoEffect(TailCase):
             """The node hangs up if this process stalls before its first packet."""
             s = self.dial(status)
             with contextlib.suppress(ConnectionError):
-                s.send(struct.pack("<4I6Q", 0x4c48534c, 1, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0))
+                s.send(struct.pack("<4I6Q", 0x4c48534c, peer.LOCAL_VERSION, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0))
                 reply, fds, _, _ = socket.recv_fds(s, 4096, 4)
                 return reply and (s, reply, fds)
         s, reply, fds = until(answered, settings.timeout(20), "the node answers the handshake")
@@ -302,7 +302,7 @@ class NoEffect(TailCase):
     def flood_of_questions(self, status):
         s, _, _ = self.greet(status)
         index = self.random.randrange(1, 1 << 40)
-        question = struct.pack("<2I3Q2I", 0x5141534c, 1, 7, 0, index, 0, 0)
+        question = struct.pack("<2I3Q2I", 0x5141534c, peer.LOCAL_VERSION, 7, 0, index, 0, 0)
         s.setblocking(False)
 
         def is_closed():
@@ -329,7 +329,7 @@ class NoEffect(TailCase):
             struct.pack_into("<Q", words, 48, 2 * number + 1)
             try:
                 if number % 20 == 0:
-                    s.send(struct.pack("<2I3Q2I", 0x5141534c, 1, number, 1, 0, 0, 0))
+                    s.send(struct.pack("<2I3Q2I", 0x5141534c, peer.LOCAL_VERSION, number, 1, 0, 0, 0))
             except (BrokenPipeError, ConnectionError):
                 break
             time.sleep(0.0005)

@@ -17,6 +17,7 @@ HEADER_BYTES, REASON_BYTES = 32, 256
 REASON_AT = HANDSHAKE_FORM.size + 40  # in a reply, after a handshake and {accepted, code, known start, index and term, the member that knows them}
 REPLY_BYTES = HEADER_BYTES + REASON_AT + REASON_BYTES
 HEADER_VERSION = 200
+LOCAL_VERSION = 200  # of the packets between processes of one host (proto/peer/local_packet.h)
 REPORT_BYTES, HEALTH_BYTES = 896, 528  # struct report, and the struct member_health that follows it
 HEALTH_HEAD = struct.pack("<II", HEALTH_BYTES, 0)  # no problems follow
 FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
