@@ -335,6 +335,13 @@ static int action_announce_format(struct action *a, uint32_t format)
     return a->request.action == ACTION(TRY) ? EXIT_OK : cli_confirm(a->cli, CONFIRM, a->node->cluster);
 }
 
+static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse *node)
+{
+    uint32_t level = 0;
+    for (size_t i = 0; i < node->n_members; i++) level = MAX(level, node->members[i]->format_level);
+    return level;
+}
+
 static int action_prepare(struct action *a, const char *word)
 {
     const struct cli *cli = a->cli;
@@ -355,6 +362,10 @@ static int action_prepare(struct action *a, const char *word)
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
     if (a->request.action == ACTION(UPGRADE) && path != NULL) lint_warn(&a->plugin);
     if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
+    if (a->request.action == ACTION(FINALIZE_UPGRADE) && a->node->format_level < FORMAT_LEVEL &&
+        members_newest_level(a->node) == a->node->format_level)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "restart them with this program, one at a time",
+                        "the nodes still run lockstep %s", format_release(a->node->format_level).text);
     if (a->request.action == ACTION(STORE)) return EXIT_OK;
     code = action_announce_format(a, a->plugin.runtime.format);
     if (code != EXIT_OK) return code;
@@ -373,8 +384,7 @@ static int action_perform(struct action *a)
 /* A shard whose members all run the old release has nothing to finalize, so its dry run passes. *level: of the shards before; 0 = none. */
 static int finalize_compare_shard(const struct action *a, uint32_t *level)
 {
-    uint32_t here = 0;
-    for (size_t i = 0; i < a->node->n_members; i++) here = MAX(here, a->node->members[i]->format_level);
+    const uint32_t here = members_newest_level(a->node);
     if (*level == 0) *level = here;
     if (here == *level) return EXIT_OK;
     return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name,

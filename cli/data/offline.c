@@ -61,7 +61,18 @@ int offline_open(const struct cli *cli, const char *directory, const char *journ
     (void)sigaction(SIGBUS, &action, NULL);
     (void)sigaction(SIGSEGV, &action, NULL);
     int rc = inspect_open(&options, ret, why, sizeof why);
-    return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
+    if (rc != 0) return offline_fail(cli, rc, why);
+    /* U9: this build cannot judge a directory of another release, and must not call it corrupt. */
+    size_t count;
+    const struct inspect_issue *issues = inspect_issues(*ret, &count);
+    for (const struct inspect_issue *f = issues; f < issues + count; f++) {
+        if (f->error != LOCKSTEP_EVERSION) continue;
+        snprintf(why, sizeof why, "%.1024s/%s: %s", directory, f->file, f->text);
+        inspect_close(*ret);
+        *ret = NULL;
+        return offline_fail(cli, LOCKSTEP_EVERSION, why);
+    }
+    return EXIT_OK;
 }
 
 int offline_issues(const struct cli *cli, const struct inspection *inspection, Output__Directory *output)

@@ -816,7 +816,7 @@ static bool queries_answer_some(struct runner *runner)
 static void runner_start(struct runner *runner)
 {
     if (runner->setup.abi_max != 0 && runner->table.abi > runner->setup.abi_max) {
-        runner_stop(runner, CAUSE_FILE, LOCKSTEP_EABI,
+        runner_stop(runner, CAUSE_FILE, LOCKSTEP_EVERSION,
                     "the previous release cannot load it, so run `lockstep cluster finalize-upgrade` first");
     } else if (!runner->opened) {
         runner_enter(runner, CALL_OPEN);

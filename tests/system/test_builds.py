@@ -114,6 +114,7 @@ class Upgrade(Case):
                 self.while_mixed()
 
     def forward_back_forward_and_finalize(self):
+        self.assertIn("the nodes still run", self.ask("cluster", "finalize-upgrade", code=5, program=self.new))
         for program in [self.new, self.old] * ROUNDS:
             self.roll(program, self.clusters)
         for number, cluster in enumerate(self.clusters):
@@ -141,7 +142,9 @@ class Upgrade(Case):
         self.assertIn(advice, self.lockstep("config", "check", *own, code=2))
         self.assertEqual(node.terminate(), 0, node.tail())
         before = contents(node.data)
-        self.assertIn(advice, self.lockstep("serve", *own, code=2))
+        for command in (("serve", *own), ("recover", *own, "--confirm", node.cluster.name), ("inspect", "--verify", node.data),
+                        ("backup", "create", node.data, "--to", self.folder / "offline")):
+            self.assertIn(advice, self.lockstep(*command, code=2))
         self.assertEqual(contents(node.data), before)
 
         kept = node.data.rename(self.folder / "kept")
@@ -154,7 +157,7 @@ class Upgrade(Case):
 
         node.program = self.old.path  # with an empty directory, only the handshake tells of the level
         node.start()
-        until(lambda: advice + " on both" in node.tail(), settings.timeout(30), node.tail)
+        until(lambda: advice + " on both" in node.tail() and advice in node.readyz()[1], settings.timeout(30), node.tail)
         node.kill()
         shutil.rmtree(node.data)
         kept.rename(node.data)

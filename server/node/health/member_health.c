@@ -228,6 +228,12 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
     const char *problem = health_stopped_by(status);
     const struct report_body *leader = health_leader_report(health);
     if (health->failed != 0) return health->failed_why;
+    for (unsigned peer = 0; health->leader == 0 && peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == health->options.self) continue;
+        const struct transport_peer_status link = node_peer_link(&health->replication, peer);
+        if (link.refused == LOCKSTEP_EVERSION) /* U9, U13 */
+            return memcpy(health->member_health->not_ready, link.reason, sizeof link.reason);
+    }
     if (problem != NULL) return memcpy(health->member_health->not_ready, problem, NODE_WARNING_BYTES);
     if (node_removal_is_known(&health->replication)) return "no longer a member of the cluster: it was removed";
     if (health->stopping) return "draining";

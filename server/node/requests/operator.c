@@ -96,8 +96,11 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
         const char *name = c->members[i].name;
+        const unsigned peer = node_peer_of(&requests->replication, c->members[i].id);
         if (node_report_is_awaited(&requests->apply, c->members[i].id)) return;
-        if (report == NULL)
+        /* A report outlives its process, which may have stopped in order to go back to the old release. */
+        if (report == NULL ||
+            (peer != requests->options.self && !node_peer_link(&requests->replication, peer).connected_in))
             request_end(ret, LOCKSTEP_EINVAL,
                         "%s does not answer; start it, or remove it with `lockstep member remove`", name);
         else if (report->format_level < level)

@@ -660,6 +660,15 @@ TEST(leader_with_the_old_build_does_not_call_the_upgrade_finalized) /* U10 */
     expect_refusal(raise_level(), "runs a build that cannot read format level 201");
 }
 
+TEST(member_that_has_just_stopped_keeps_its_way_back) /* U10 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    cluster_kill(cluster, (leader_of(cluster) + 1) % 3);
+    cluster_run(cluster, 200 * CLUSTER_MS);
+    expect_refusal(raise_level(), "does not answer");
+}
+
 TEST(file_boot_tells_of_a_raise_at_once) /* U9: `config check` reads only this file */
 {
     struct boot boot;
