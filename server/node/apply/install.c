@@ -185,8 +185,6 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
                  "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64, in->donor,
                  in->snapshot.base.index);
         apply->counters.state_transfers++;
-        /* U14: a replica that halts where another goes on has differed, unless it has only lacked memory. */
-        if (apply->machine->halt.memory_fault == MEMORY_FAULT_NONE) node_build_compared(apply, false);
     }
     apply->on_state_replaced(apply->listener, in->child->base.next_position, in->for_log);
     node_machine_adopt(apply, &in->child);
