@@ -43,7 +43,7 @@ image_tool() { BUILDAH_ISOLATION=chroot buildah --storage-driver vfs --root "$wo
 
 # The base is the smallest Debian, without manuals and translations, like Debian's slim images.
 build_image() {
-    local base
+    local base tag=docker.io/library/lockstep:$release # what Docker and Kubernetes mean by lockstep:VERSION
     # shellcheck disable=SC2016 # mmdebstrap sets $1 to the new root
     mmdebstrap --variant=minbase --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \
@@ -53,8 +53,8 @@ build_image() {
     image_tool commit --quiet --rm "$base" base >/dev/null
     mkdir "$work/context"
     cp "$out"/lockstep_*.deb "$work/context"
-    image_tool build --pull-never --build-arg BASE=localhost/base --file "$tree/dist/Containerfile" --tag lockstep "$work/context"
-    image_tool push --quiet lockstep "docker-archive:$work/image.tar:lockstep:$release"
+    image_tool build --pull-never --build-arg BASE=localhost/base --file "$tree/dist/Containerfile" --tag "$tag" "$work/context"
+    image_tool push --quiet "$tag" "docker-archive:$work/image.tar:$tag"
     mv "$work/image.tar" "$out/lockstep-image.tar"
 }
 

@@ -33,6 +33,7 @@ tree_git archive --format=tar.gz --prefix="lockstep-$version/" --add-virtual-fil
 tar -C "$work" -xf "$out/lockstep-$version-source.tar.gz"
 # A chart is an archive of a folder with the chart's name, as `helm package` makes it.
 tar -C "$source/dist" --dereference --sort=name --owner=0 --group=0 --transform 's|^chart|lockstep|' -czf "$out/lockstep-$version.tgz" chart
+for folder in clients/python clients/node sdk/rust; do cp "$source/LICENSE" "$source/$folder"; done
 for kind in sdist wheel; do
     (cd "$source/clients/python" && /usr/bin/python3 -c "import setuptools.build_meta as b; b.build_$kind('$out')" >/dev/null)
 done
