@@ -392,6 +392,8 @@ raft_index node_replay_abstains(const struct apply *apply);
 void node_replay_settle(struct apply *apply, bool all_agree);
 /* U14: whether the directory was last run by another build, and this build's replica has not agreed with a member yet. */
 bool node_build_is_new(const struct apply *apply);
+/* The end of a sentence about a difference, which the user's machine may not have caused; "" unless the build is new. */
+const char *node_build_suspicion(const struct apply *apply);
 void node_build_compared(struct apply *apply, bool agrees);
 
 /* --- verification.c: N5: a snapshot that this node has written comes into force only when it is known to be good. */

@@ -46,12 +46,12 @@ void node_divergence_check(struct apply *apply)
     }
     snprintf(
         d->why, sizeof d->why,
-        "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/",
+        "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/%s",
         apply->identity.name, found.names, found.index,
         d->stays
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
             : "; it refuses requests until a state transfer, and keeps the evidence in",
-        d->evidence_index);
+        d->evidence_index, node_build_suspicion(apply));
     node_log(apply, NODE_LOG_ERROR, "%s", d->why);
     node_reports_soon(apply);
 }

@@ -59,6 +59,11 @@ bool node_build_is_new(const struct apply *apply)
     return apply->replays->is.build != apply->replays->build;
 }
 
+const char *node_build_suspicion(const struct apply *apply)
+{
+    return node_build_is_new(apply) ? "; this build of lockstep is new here, so first try the previous build" : "";
+}
+
 /* A replica that has differed may get another member's state. It agrees then, but that proves nothing about the build. */
 void node_build_compared(struct apply *apply, bool agrees)
 {
@@ -132,8 +137,8 @@ static void replays_status(const struct apply *apply, struct node_status *ret)
     raft_index index = apply->replays->alarm != 0 ? apply->replays->alarm : node_replay_differs(apply);
     if (index != 0)
         node_warn(ret, PROBLEM_REPLAY_DIFFERS,
-                  "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state",
-                  index);
+                  "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state%s",
+                  index, node_build_suspicion(apply));
     if (apply->replays->build_has_differed)
         node_warn(ret, PROBLEM_BUILD_DIFFERS,
                   "this node has run lockstep %s (%s) since its start, and its replica has differed",

@@ -299,9 +299,10 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     }
     if (node_replay_differs(apply) != 0)
         r->named = replication_leader(&apply->replication) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
-    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s",
+    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s%s",
              ret->names, ret->index,
-             node_replay_differs(apply) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
+             node_replay_differs(apply) != 0 ? "this node's replay differs from its first run" : advice[r->majority],
+             node_build_suspicion(apply));
     node_log(apply, NODE_LOG_ERROR, "%s", r->why);
 }
 

@@ -746,6 +746,7 @@ TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 3) /* U14 */
         propose_to(0);
         cluster_run(cluster, 5 * CLUSTER_MS);
         was_ready |= status_of(cluster, follower).ready;
+        if (status_of(cluster, follower).state_differs) expect_words(warnings_of(follower), "try the previous build");
     }
     ck_assert(was_ready == !_i);
     ck_assert(!status_of(cluster, follower).state_differs); /* a state transfer has repaired the replica */
