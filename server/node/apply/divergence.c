@@ -37,6 +37,7 @@ void node_divergence_check(struct apply *apply)
     if (node_state_differs(apply) || !node_reports_judge(apply, &found)) return;
     struct node_divergence *d = apply->divergence;
     apply->diverged_at = found.index;
+    node_build_compared(apply, false);
     d->donor_ns = apply->now_ns;
     d->stays = d->repaired_ns != 0 && apply->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
     if (!d->stays) {

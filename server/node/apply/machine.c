@@ -78,10 +78,6 @@ static void machine_forget_faults(struct apply *apply)
 
 void node_machine_adopt(struct apply *apply, struct child **child)
 {
-    /* U14: a replica that has halted where another went on has differed, too, unless it has only lacked memory. */
-    const struct machine_halt *halt = &apply->machine->halt;
-    const bool has_failed = halt->at.index != 0 && halt->memory_fault == MEMORY_FAULT_NONE;
-    if (node_state_differs(apply) || has_failed) node_build_compared(apply, false);
     node_machine_changes_forget(apply, (*child)->base.index);
     machine_replace(apply, child);
     machine_forget_faults(apply);

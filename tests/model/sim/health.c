@@ -15,6 +15,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     case PROBLEM_CLOCK_SKEW:
     case PROBLEM_LOG_TIME_AHEAD:
     case PROBLEM_CLIENT_LIMIT_NEAR: return true;
+    case PROBLEM_BUILD_DIFFERS:
     case PROBLEM_REPLAY_DIFFERS:
     case PROBLEM_STATES_DISAGREE: return world->diverged != 0;
     default: return problem->level == LEVEL_INFO;
@@ -47,7 +48,10 @@ static const char *health_flaw(const struct member *m, bool works)
     static struct node_status status;
     const struct overview *o = node_overview(m->host.node);
     node_status_read(m->host.node, &status);
-    if (status.ready != works) return works ? status.not_ready : "ready";
+    /* U14: a node cannot tell a difference that the world has planted from one that its new build has caused. */
+    const bool is_held_back = m->world->diverged != 0 && status.counters.state_differs != 0 &&
+                              node_reports_await_agreement(&m->host.node->apply);
+    if (status.ready != (works && !is_held_back)) return works ? status.not_ready : "ready";
     if ((o->level != LEVEL_BAD) != works) return o->headline;
     for (const struct overview_node *n = o->nodes; n < o->nodes + o->node_count; n++) {
         bool serves = member_serves(m->world, n->id);

@@ -731,16 +731,15 @@ static void start_with_commit(unsigned i, const char *commit)
     start_node(i);
 }
 
-/* _i: at a command that came while the node was down, the new build 1 = computes another result; 2 = crashes */
-TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 3) /* U14 */
+/* _i: the new build computes another result for a command that came while the node was down */
+TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 2) /* U14 */
 {
     bool was_ready = false;
     begin();
     cluster_kill(cluster, follower);
-    propose_to(_i == 2 ? CLUSTER_FAULTY : CLUSTER_CLOCK);
+    propose_to(CLUSTER_CLOCK);
     cluster_run(cluster, SECOND);
     cluster_clock_set(cluster, _i == 1, true);
-    if (_i == 2) cluster_machine_fault(cluster, follower, apply_crashes);
     start_with_commit(follower, "new");
     for (unsigned ms = 0; ms < 8000; ms += 5) { /* a busy cluster compares only its checkpoints */
         propose_to(0);
