@@ -2,9 +2,11 @@
 """U9, U10, U13, U14: upgrades of lockstep itself, with two real programs (harness/programs.py), as docs/upgrading.md describes them.
 The old program's command line and packages make the load."""
 import contextlib
+import datetime
 import hashlib
 import json
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -96,6 +98,14 @@ class Upgrade(Case):
     def while_mixed(self):
         pass
 
+    def wait_compared_and_ready(self, node):
+        """Another thread writes the log, so a line may appear after /readyz has answered. Its time tells what came first."""
+        until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(60), node.tail)
+        ready = datetime.datetime.now(datetime.timezone.utc)
+        line = until(lambda: re.search(r"(\S+) .*passed the comparison", node.output.read_text().rpartition("server: started")[2]),
+                     settings.timeout(30), node.tail)
+        self.assertLessEqual(datetime.datetime.fromisoformat(line[1]), ready, node.tail())
+
     def roll(self, program, clusters):
         """Restart one node of each cluster at a time."""
         for number, nodes in enumerate(zip(*(self.random.sample(cluster.nodes, 3) for cluster in clusters))):
@@ -106,8 +116,7 @@ class Upgrade(Case):
                 node.program = program.path
                 node.start()
             for node in nodes:
-                until(lambda node=node: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(60), node.tail)
-                self.assertIn("its replica has passed the comparison", node.output.read_text().rpartition("server: started")[2])
+                self.wait_compared_and_ready(node)
             self.goes_on()
             if number == 1:
                 self.assertIn("cannot read format level", self.ask("cluster", "finalize-upgrade", code=5))
