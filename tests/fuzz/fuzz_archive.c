@@ -25,7 +25,7 @@ static void put_sealed_entry(const struct disk *disk, const uint8_t *bytes, size
 {
     static uint8_t entry[ENTRY_HEADER_BYTES + INPUT_BYTES_MAX], file[2 * sizeof entry];
     struct entry_header header = {.bytes = (uint32_t)(ENTRY_HEADER_BYTES + count / 8 * 8),
-                                  .type = (uint16_t)(count % 4),
+                                  .type = (uint8_t)(count % 4),
                                   .count = count % 8 / 4,
                                   .index = 2};
     const uint32_t head[] = {0x4c42534c, BACKUP_LOG_VERSION, header.bytes, 0};
