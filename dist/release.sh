@@ -52,8 +52,8 @@ field() { sed -n -E "s/^ *\"?$1\"?(:| =) *\"?([^\",]*).*/\2/p" | sed -n 1p; }
 expect() { [ "$2" = "${3:-$version}" ] || refuse "$1 has the version '$2', and not ${3:-$version}"; }
 
 for deb in *.deb; do expect "$deb" "$(dpkg-deb --field "$deb" Version | sed 's/+.*//; s/~/-/')"; done
-dpkg-deb --extract lockstep_*.deb "$work/root"
-expect "the program" "$("$work/root/usr/bin/lockstep" version)" "lockstep $version (${commit:0:12})"
+dpkg-deb --extract lockstep_*.deb "$work/unpacked"
+expect "the program" "$("$work/unpacked/usr/bin/lockstep" version)" "lockstep $version (${commit:0:12})"
 expect "the image" "$(tar -xOf lockstep-*-image.tar manifest.json | sed 's/.*lockstep:\([^"]*\)".*/\1/')"
 for key in version appVersion; do expect "the chart" "$(tar -xOf "lockstep-$version.tgz" lockstep/Chart.yaml | field "$key")"; done
 python_version=${version/-dev/.dev0}
