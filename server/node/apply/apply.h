@@ -394,6 +394,7 @@ void node_replay_settle(struct apply *apply, bool all_agree);
 bool node_build_is_new(const struct apply *apply);
 /* The end of a sentence about a difference, which the user's machine may not have caused; "" unless the build is new. */
 const char *node_build_suspicion(const struct apply *apply);
+/* The result of a comparison of this replica. Ignored unless the build is new, and after a first difference. */
 void node_build_compared(struct apply *apply, bool agrees);
 
 /* --- verification.c: N5: a snapshot that this node has written comes into force only when it is known to be good. */
