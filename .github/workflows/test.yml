@@ -65,7 +65,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, stalls, asan, fuzz, etcd, programs, large, packages, kubernetes, debian13]
+        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, packages, kubernetes, debian13]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
