@@ -228,6 +228,8 @@ static void taking_begin(struct apply *apply, struct node_taking *t, const struc
     bool is_evidence = t->begin.purpose == STATE_FOR_EVIDENCE;
     t->error = is_evidence ? node_evidence_open(apply, t->begin.base.index, &t->evidence)
                            : storage_snapshot_begin(apply->storage, &t->begin.base);
+    if (t->error == LOCKSTEP_EFULL)
+        t->error = LOCKSTEP_ECLOSED; /* superfluous: the last snapshot is still being stored */
     t->is_open = !is_evidence && t->error == 0;
     t->offset = 0;
     t->began_ns = t->since_ns;
