@@ -252,7 +252,7 @@ static int guard_request(struct lockstep_state *state, const char *function, boo
 {
     guard_begin(state, function, is_command);
     int returned = guard_end(state, handler(state, request));
-    if (!is_command && (returned < 0 || returned > MANAGED_CODE_MAX))
+    if (!is_command && !managed_is_result(returned))
         guard_complain(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function, returned);
     return returned;
 }

@@ -366,6 +366,23 @@ static bool probe_faults(struct rerun *r)
     return true;
 }
 
+static bool probe_exceptions(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        struct kit_message result = interaction_result(&r->interactions[at]);
+        struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("");
+        struct pb_dead_letter dead_letter;
+        char text[4 * WHY_BYTES];
+        for (struct kit_message event;
+             r->interactions[at].kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
+            if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
+                why = dead_letter.why;
+        snprintf(text, sizeof text, "a handler fails: %.*s", WORD_WHOLE(why));
+        if (why.bytes > 0) return rerun_report(r, at, text);
+    }
+    return true;
+}
+
 static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
@@ -538,6 +555,10 @@ const struct probe probes[] = {
      "In a cluster, a refused timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
      "the log busy. If that is intended, add --skip timers.",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
+    {"faults", "no handler fails with an exception",
+     "In a cluster, the command is refused with code 1002, and a timer becomes a dead letter. Refuse wrong input\n"
+     "instead. If the fault is intended, add --skip faults.",
+     NEEDS_MANAGED, .passes = probe_exceptions},
     {"responses", "each call ends with a valid message or a status",
      "A client gets an error instead. Reply with the encoded message that the .proto file names, and put only\n"
      "UTF-8 into its strings. Refuse with a status of 1 to 16. Only a stream may send twice, or resume.",

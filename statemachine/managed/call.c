@@ -458,7 +458,7 @@ static void managed_scratch_free(struct managed_call *call)
 
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events)
 {
-    if (returned > MANAGED_CODE_MAX || (returned < 0 && call->reply_bytes == 0))
+    if (!managed_is_result(returned) && (returned > 0 || call->reply_bytes == 0))
         managed_call_refuse(call, returned < 0 ? returned : LOCKSTEP_EINVAL,
                             "it returned %d; return 0, or a code of 1 to %d to refuse", returned, MANAGED_CODE_MAX);
     int result = call->failure != 0 ? call->failure : returned;

@@ -11,6 +11,13 @@ enum {
     MANAGED_LISTED_BYTES_MAX = 256, /* ListKeys shows so much of a value */
 };
 
+/* Whether an author's function may return this number. */
+static inline bool managed_is_result(int returned)
+{
+    return (returned >= 0 && returned <= MANAGED_CODE_MAX) || returned == LOCKSTEP_MALFORMED ||
+           returned == LOCKSTEP_FAULTED;
+}
+
 extern const struct lockstep_runtime managed_runtime;
 
 /* The machine for a definition without a mistake, which must outlive the machine. */

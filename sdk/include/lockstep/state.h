@@ -7,7 +7,8 @@
  *     lockstep machine build bank.c
  *
  * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes, timers, jobs and events take effect
- * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. Any other
+ * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. The same holds
+ * for LOCKSTEP_MALFORMED, and for LOCKSTEP_FAULTED, with which a call reports an exception that it has caught. Any other
  * number is a fault (see "Faults" in machine.h); a query with a fault is refused with LOCKSTEP_FAULTED.
  *
  * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read numbers

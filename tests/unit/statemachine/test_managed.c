@@ -258,6 +258,14 @@ TEST(a_call_reads_its_own_writes_and_its_events_come_in_order)
     ck_assert_str_eq(events, "");
 }
 
+TEST(a_call_may_refuse_a_wrong_request_or_report_an_exception_with_the_codes_of_lockstep)
+{
+    says("put a 1, reject 1001 wrong", LOCKSTEP_MALFORMED, "wrong");
+    says("put a 1, reject 1002 thrown", LOCKSTEP_FAULTED, "thrown");
+    ck_assert_int_eq(machine.outcome, LOCKSTEP_REJECT);
+    says("list", 0, "");
+}
+
 TEST(a_refusal_undoes_changes_and_events_and_replaces_the_reply)
 {
     says("put a 1, put b 2, put c 3", 0, "");
