@@ -154,9 +154,37 @@ export interface WorkerOptions {
   onError?: (error: Error) => void;
 }
 
+/** A machine in TypeScript, with the types of its source: `import type * as Rooms from './rooms.js'`, then `new Machine<typeof Rooms>(client)`.
+ * `bigint`, `Date` and `Uint8Array` arrive as they were sent. Each method throws as the client's own does. */
+export class Machine<M> {
+  constructor(client: Client);
+  /** Apply a command, once. */
+  command<N extends Names<M, 'command'>>(name: N, ...rest: Arguments<M[N], CommandOptions>): Promise<TypeOf<M[N], 'result'>>;
+  query<N extends Names<M, 'query'>>(name: N, ...rest: Arguments<M[N], QueryOptions>): Promise<TypeOf<M[N], 'result'>>;
+  /** Follow the changes of a table, or with `id` those of one row. Resolves once no later change can be missed, so query the present rows afterwards. */
+  watch<N extends Names<M, 'table'>>(table: N, options?: WatchOptions & { id?: IdOf<TypeOf<M[N], 'row'>> }): Promise<Watch<Change<TypeOf<M[N], 'row'>>>>;
+  /** A worker for the jobs of a queue. Call its `run()`. After an exception of the handler, the job is offered again later. */
+  worker<N extends Names<M, 'queue'>>(queue: N, handler: (request: TypeOf<M[N], 'request'>, job: Pick<Job, 'id' | 'attempt' | 'signal'>)
+    => TypeOf<M[N], 'answer'> | Promise<TypeOf<M[N], 'answer'>>, options?: WorkerOptions): Worker;
+}
+
+/** `row` is absent if the row was deleted. */
+export interface Change<Row> { id: IdOf<Row>; row?: Row }
+
+/** `path` leads to the wrong part of an argument, such as `['guests', 0]`. */
+export interface Issue { path: (string | number)[]; message: string }
+
+/** These types read the declarations of the package lockstep-machine. */
+export type Names<M, Kind> = { [N in keyof M]: M[N] extends { kind: Kind } ? N : never }[keyof M] & string;
+export type TypeOf<Export, Which extends string> = Export extends { '~types'?: Record<Which, infer T> } ? T : never;
+export type IdOf<Row> = Row extends { id: infer Id } ? Id : never;
+export type Arguments<Export, Options> = undefined extends TypeOf<Export, 'input'>
+  ? [argument?: TypeOf<Export, 'input'>, options?: Options] : [argument: TypeOf<Export, 'input'>, options?: Options];
+
 export class LockstepError extends Error {}
-/** The machine has refused. The codes 1 to 999 are a handler's own, and `Code` has the others. `reply` is the reason as bytes. */
-export class Refused extends LockstepError { constructor(code: number, reply: Buffer); code: number; reason: string; reply: Buffer }
+/** The machine has refused. The codes 1 to 999 are a handler's own, and `Code` has the others. `reply` is the reason as bytes.
+ * `issues`: what is wrong with the argument of a call through `Machine`. */
+export class Refused extends LockstepError { constructor(code: number, reply: Buffer); code: number; reason: string; reply: Buffer; issues: Issue[] | undefined }
 /** The command was surely not applied, or the query was not answered. */
 export class NotApplied extends LockstepError {}
 /** No leader took the request in time. Try again later. */

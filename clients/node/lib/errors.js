@@ -10,6 +10,8 @@ class Refused extends LockstepError {
     this.code = code;
     this.reason = String(reply);
     this.reply = reply;
+    /** @type {import('./api').Issue[] | undefined} */
+    this.issues = undefined;
   }
 }
 
