@@ -51,6 +51,12 @@ dep_zstd = dependency('libzstd', version: '>=1.5', include_type: 'system')
 dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
+# Machines in TypeScript get these static libraries into their files. The program only carries them.
+quickjs_archive = run_command(cc.cmd_array(), '-print-file-name=quickjs/libquickjs.a', check: false).stdout().strip()
+musl_archive = '/usr/lib' / host_machine.cpu_family() + '-linux-musl' / 'libc.a'
+has_typescript = get_option('typescript').require(
+  fs.is_absolute(quickjs_archive) and fs.exists(musl_archive) and cc.has_header_symbol('quickjs/quickjs.h', 'JS_SetStripInfo'),
+  error_message: 'install musl-dev, and libquickjs 2025.04.26 or later').allowed()
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
 protoc = find_program('protoc')

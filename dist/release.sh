@@ -33,11 +33,13 @@ tree_git archive --format=tar.gz --prefix="lockstep-$version/" --add-virtual-fil
 tar -C "$work" -xf "$out/lockstep-$version-source.tar.gz"
 # A chart is an archive of a folder with the chart's name, as `helm package` makes it.
 tar -C "$source/dist" --dereference --sort=name --owner=0 --group=0 --transform 's|^chart|lockstep|' -czf "$out/lockstep-$version.tgz" chart
-for folder in clients/python clients/node sdk/rust; do cp "$source/LICENSE" "$source/$folder"; done
+for folder in clients/python clients/node sdk/rust sdk/typescript/lockstep-machine; do cp "$source/LICENSE" "$source/$folder"; done
 for kind in sdist wheel; do
     (cd "$source/clients/python" && /usr/bin/python3 -c "import setuptools.build_meta as b; b.build_$kind('$out')" >/dev/null)
 done
-(cd "$source/clients/node" && npm pack --offline --silent --cache "$work/npm" --pack-destination "$out" >/dev/null)
+for folder in clients/node sdk/typescript/lockstep-machine; do
+    (cd "$source/$folder" && npm pack --offline --silent --cache "$work/npm" --pack-destination "$out" >/dev/null)
+done
 (cd "$source/sdk/rust" && CARGO_HOME=$work/cargo /usr/bin/cargo package --offline --quiet --no-verify --allow-dirty && mv target/package/*.crate "$out")
 "$tree/dist/package.sh" "$work/package"
 mv "$work"/package/*.deb "$out"
@@ -60,7 +62,7 @@ python_version=${version/-dev/.dev0}
 /usr/bin/python3 -m zipfile --extract ./*.whl "$work/wheel"
 expect "the wheel" "$(cat "$work"/wheel/*.dist-info/METADATA | field Version)" "$python_version"
 expect "the Python sources" "$(tar -xOf "lockstep-$python_version.tar.gz" "lockstep-$python_version/PKG-INFO" | field Version)" "$python_version"
-expect "the npm package" "$(tar -xOf lockstep-client-*.tgz package/package.json | field version)"
+for file in lockstep-{client,machine}-*.tgz; do expect "$file" "$(tar -xOf "$file" package/package.json | field version)"; done
 expect "the crate" "$(tar -xOf ./*.crate --wildcards '*/Cargo.toml' | field version)"
 
 sha256sum -- * >"$work/SHA256SUMS"

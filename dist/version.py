@@ -18,6 +18,7 @@ PLACES = {
     "clients/python/pyproject.toml": r'^version = "',
     "clients/node/package.json": r'^  "version": "',
     "clients/node/package-lock.json": r'"name": "lockstep-client",\s+"version": "',
+    "sdk/typescript/lockstep-machine/package.json": r'^  "version": "',
     "sdk/rust/Cargo.toml": r'^version = "',
 }
 VERSION = r"\d+\.\d\d?\.\d+(?:-dev)?"

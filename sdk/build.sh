@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # build.sh FOLDER auto|native FLAGS SOURCE... - the compilers' part of `lockstep machine build`.
-# FOLDER has the headers in lockstep/, the runtimes in sdk/, and sandbox/. The result is FOLDER/machine.so, or a sentence
+# FOLDER has the headers in lockstep/, the runtimes in sdk/, sandbox/ and typescript/. The result is FOLDER/machine.so, or a sentence
 # for the user in FOLDER/why. Neither FOLDER's name nor the current folder's name may get into the result.
 # shellcheck disable=SC2086 # lists of flags are split into words on purpose
 set -eu
@@ -26,7 +26,8 @@ language_of() {
     *.cpp | *.cc | *.cxx) echo cxx ;;
     *.rs) echo rust ;;
     *.proto) echo proto ;;
-    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc, .rs or .proto" ;;
+    *.ts | *.mts) echo typescript ;;
+    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc, .rs, .ts or .proto" ;;
     esac
 }
 
@@ -51,6 +52,7 @@ check_tools() {
     missing=
     need gcc cc --version
     if [ "$mode" = native ]; then
+        if uses typescript; then need nodejs node --version; fi
         if uses cxx; then need g++ c++ --version; fi
         if uses proto; then need protobuf-compiler protoc --version; fi
         if uses protobuf_c; then
@@ -207,6 +209,11 @@ compile_native_rust() {
     refuse "this command builds Rust only as entities in the sandbox; for a managed machine, run 'cargo build --release'" \
         "next to a Cargo.toml like that of examples/bank/rust, and use target/release/libNAME.so"
 }
+compile_native_typescript() {
+    node "$work/typescript/bundle.mjs" "$work" "$1"
+    (cd "$work" && cc $shared -I. -c script.c -o "$3")
+    mv "$work/typescript/engine.o" "$work/999.o"
+}
 compile_native_proto() { :; }
 compile_sandbox_proto() { refuse "entities have no service of their own; leave out $1"; }
 compile_sandbox_c() { compile_guest $strict_c "$@"; }
@@ -277,6 +284,13 @@ for source; do
     [ -f "$source" ] || refuse "there is no file $source"
     languages="$languages $(language_of "$source")"
 done
+if uses typescript; then
+    [ -f "$work/typescript/engine.o" ] || refuse "this lockstep was built without TypeScript; install musl-dev and" \
+        "libquickjs 2025.04.26 or later, and build lockstep again, as './dev build' does"
+    [ $# = 1 ] || refuse "name only the machine's main file; that file imports the others"
+    [ -z "$flags" ] || refuse "--flags are for C, C++ and Rust; TypeScript has its tsconfig.json"
+    wanted=native
+fi
 # Only entities can run in the sandbox.
 mode=native
 if [ "$wanted" = auto ] && grep -Eiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi

@@ -24,3 +24,4 @@ import('pkgconfig').generate(lib_machine,
 
 subdir('rust')
 subdir('sandbox')
+subdir('typescript')

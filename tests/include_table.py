@@ -52,6 +52,7 @@ FOLDERS = {
                             "storage/directory/version_file.h", "statemachine/runtime.h", "statemachine/entities/records/record.h"],
     "statemachine/managed": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/background/"],
     "sdk/sandbox": ["lockstep/"],
+    "sdk/typescript": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h", "storage/directory/version_file.h"],
     "server/watch": ["base/", "lockstep/", "proto/log/", "statemachine/runner/channel.h"],
     "server/node": BELOW_NODE,
@@ -85,6 +86,7 @@ HOMES = {
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],
     "zstd": ["storage/snapshot/compress.c"],
+    "quickjs/": ["sdk/typescript/"],
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": ["statemachine/runner/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
     "elf.h": ["statemachine/runner/plugin.c", "cli/kit/check.c"],
@@ -106,7 +108,7 @@ CORE_SYSTEM = {"assert.h", "inttypes.h", "limits.h", "stdalign.h", "stdarg.h", "
 NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 LINES_MAX = 1200
-SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
+SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
 
 # Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its words.

@@ -145,6 +145,7 @@ const struct command command_machine_build = {
     .details =
         "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
         "of this program. A managed or plain machine is built natively, and needs only cc or c++.\n"
+        "A machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n"
         "For a service, also name its .proto files: the sources can then include descriptors.inc, and NAME.pb-c.h\n"
         "for protobuf-c or NAME.pb.h for protobuf's C++ library. A -IFOLDER in --flags also counts for imports.\n"
         "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "

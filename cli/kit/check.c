@@ -69,7 +69,7 @@ static const struct {
     const char *name;
     const char *mark;                  /* a text that each file with the runtime contains, even if it is stripped */
     const char *functions, *variables; /* the runtime's own */
-    const char *text, *advice;         /* the uses that no symbol shows any more */
+    const char *text, *advice;         /* the uses that no symbol shows any more; NULL = the runtime allows none */
 } runtimes[] = {
     {"rust", "run with `RUST_BACKTRACE=1` environment variable", "clock_gettime getenv gettid open64 stat64 read write",
      "*3std* *4core* *6memchr* *10std_detect* _rust_*",
@@ -78,6 +78,7 @@ static const struct {
     {"go", "\xff Go buildinf:", "nanosleep pthread_create fprintf vfprintf fwrite", "*",
      "has Go's runtime, so no symbol shows what its Go code uses",
      "'lockstep machine test' finds the order of a map, but can miss a clock, goroutines, the environment and files"},
+    {"typescript", "globalThis.lockstep = ", "clock_gettime fwrite __fprintf_chk", "*", NULL, NULL},
 };
 enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
@@ -235,7 +236,7 @@ unsigned lint_print(const struct machine_under_test *machine, Output__Checked *o
         lint_print_diagnostic(output, hazards[i].name, level, lint.symbols[i], hazards[i].text, hazards[i].advice);
     }
     for (size_t i = 0; i < RUNTIMES; i++)
-        if (lint.has_runtime[i])
+        if (lint.has_runtime[i] && runtimes[i].text != NULL)
             lint_print_diagnostic(output, runtimes[i].name, "note", "", runtimes[i].text, runtimes[i].advice);
     return errors;
 }

@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 templates = '../../examples/templates'
 service = '../../examples/service'
+typescript = templates / 'typescript'
 kit_sources = [
   files('build.c', 'calls.c', 'check.c', 'debugger.c', 'delays.c', 'expectations.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c',
     'new.c', 'message.c', 'script_runner.c', 'probes.c', 'run.c', 'script.c', 'shrink.c', 'simulate.c', 'test.c'),
   custom_target(input: [templates / 'managed.c', templates / 'managed.txt', templates / 'entities.c', templates / 'plain.c',
-    templates / 'plain.txt', service / 'bank.proto', service / 'bank.c', service / 'bank.txt', service / 'Makefile'],
+    templates / 'plain.txt', service / 'bank.proto', service / 'bank.c', service / 'bank.txt', service / 'Makefile',
+    typescript / 'machine.ts', typescript / 'machine.test.ts', typescript / 'machine.txt', typescript / 'package.json',
+    typescript / 'tsconfig.json'],
     output: 'embedded_templates.c',
     command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
-  custom_target(input: [machine_headers, sandbox_files, lib_machine], output: 'embedded_build_files.c',
+  custom_target(input: typescript_package, output: 'embedded_package.c',
+    command: [find_program('embed.sh'), 'embedded_package', '@INPUT@'], capture: true),
+  custom_target(input: [machine_headers, sandbox_files, typescript_files, lib_machine], output: 'embedded_build_files.c',
     command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'], capture: true),
 ]

@@ -108,6 +108,7 @@ system_tests = {
   'replay': ['replay'],
   'replay_guide': ['guide', 'FindingABug'],
   'restart': ['restart'],
+  'rooms': ['rooms'],
   'runtimes': ['runtimes'],
   'sandbox': ['sandbox'],
   'service': ['service'],
@@ -129,6 +130,10 @@ system_tests = {
   'tickets': ['tickets'],
   'tls_clients': ['tls_clients', 'Refusals', 'Renewal', 'Commands'],
   'tls_library': ['tls_clients', 'Library'],
+  'typescript_cluster': ['typescript', 'InACluster'],
+  'typescript_engine': ['typescript', 'Engine'],
+  'typescript_guide': ['guide', 'TypeScript'],
+  'typescript_library': ['typescript', 'Library', 'Builds'],
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
@@ -142,7 +147,7 @@ sanitized_tests = {
   # Each parser of the program gets input, and each kind of machine runs until its node ends in order.
   'address,undefined': ['backups', 'calls', 'confinement', 'entities_commands', 'entities_http', 'entities_replies', 'entities_status',
     'etcd_compare', 'etcd_export', 'grpc', 'hostile', 'json', 'kit', 'machine_crash', 'managed', 'replay', 'restart', 'shards', 'shared_memory', 'status_output',
-    'support', 'tail_hostile', 'tls_library', 'watch'],
+    'support', 'tail_hostile', 'tls_library', 'typescript_engine', 'watch'],
   # Each thread of a node and of its machine has work, also while the node starts and ends.
   'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],
 }

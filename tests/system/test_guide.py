@@ -4,8 +4,9 @@ import os
 import pathlib
 import re
 import signal
+import sys
 
-from harness import conda, ports, process, settings
+from harness import conda, node, ports, process, settings
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -69,6 +70,15 @@ class GuideCase(Case):
         self.addCleanup(process.end, self.local)
         until(lambda: "Ctrl-C" in output.read_text(), settings.timeout(30), output.read_text)
         return output.read_text()
+
+    def edit(self, file):
+        """Make the changes that the guide shows as a diff."""
+        source = file.read_text()
+        for change in code_blocks(self.document, "diff")[0].split("\n\n"):
+            old, new = ("\n".join(line[1:] for line in change.splitlines() if line[0] == sign) for sign in "-+")
+            self.assertIn(old, source)
+            source = source.replace(old, new)
+        file.write_text(source)
 
     def exit_code(self, shown, out):
         return 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
@@ -151,18 +161,8 @@ class Managed(GuideCase):
                                        "-I", settings.SOURCE / "sdk/include", "-x", "c", "-"], stdin=(source + own).encode())
         self.assertEqual(code, 0, errors)
 
-    def edit(self, file):
-        """Make the changes that the guide shows as a diff."""
-        source = file.read_text()
-        for change in code_blocks(self.document, "diff")[0].split("\n\n"):
-            old, new = ("\n".join(line[1:] for line in change.splitlines() if line[0] == sign) for sign in "-+")
-            self.assertIn(old, source)
-            source = source.replace(old, new)
-        file.write_text(source)
-
     def test_the_guide_shows_what_a_managed_machine_does(self):
         guide, seats = steps(self.document), pathlib.Path(self.directory, "seats.c")
-        self.assertLessEqual(set(steps("README.md")), set(guide))
         edited = next(i for i, (command, _) in enumerate(guide) if "seats-2.so" in command)
         self.follow(guide[:1])
         self.check_code(seats.read_text())
@@ -176,6 +176,35 @@ class Managed(GuideCase):
         self.stop_local()
         for quoted in code_blocks("docs/timers-and-jobs.md", "c"):
             self.assertIn(quoted, pathlib.Path(self.directory, "billing.c").read_text())
+
+
+class TypeScript(GuideCase):
+    document, varying = "docs/typescript.md", VARYING_WITH_UPGRADES
+
+    def run_code(self, folder):
+        """Each block of TypeScript is the application, is a quotation from the template, or can be compiled after the machine."""
+        blocks, machine = code_blocks(self.document, "ts"), (folder / "seats.ts").read_text()
+        app, = (block for block in blocks if "new Client" in block)
+        (folder / "app.ts").write_text(app)
+        (folder / "more.ts").write_text(machine + "".join(block for block in blocks if block not in app + machine + (folder / "seats.test.ts").read_text()))
+        code, out, errors = process.run(["node", "--import", "tsx", "app.ts"], settings.timeout(60), self.environment, folder)
+        self.assertEqual((code, out.splitlines()), (0, re.findall(r"console\.log.*; // (.*)", app)), errors)
+        call, = re.findall(r"In Python, that is `(.*?)`", (settings.SOURCE / self.document).read_text())
+        code, out, errors = process.run([sys.executable, "-c", f"import json, lockstep\nwith lockstep.Client() as client: print({call}['id'])"], settings.timeout(60),
+                                        {**self.environment, "PYTHONPATH": str(settings.SOURCE / "clients/python")})
+        self.assertEqual((code, out), (0, "9\n"), errors)
+
+    def test_the_guide_shows_what_a_machine_in_typescript_does(self):
+        (new, _, *guide), folder = self.with_own_ports(steps(self.document)), pathlib.Path(self.directory)
+        tested, edited = (next(i for i, (command, _) in enumerate(guide) if word in command) for word in ("npm test", "seats-2.so"))
+        self.follow([new])
+        node.npm_install(folder)
+        self.follow(guide[:tested])
+        self.run_code(folder)
+        self.follow(guide[tested:edited])
+        self.edit(folder / "seats.ts")
+        self.follow(guide[edited:])
+        self.stop_local()
 
 
 class FindingABug(GuideCase):

@@ -10,7 +10,7 @@ import signal
 import tarfile
 import unittest
 
-from harness import process, programs, settings
+from harness import node, process, programs, settings
 from harness.case import Case, main, say
 from harness.guides import guide_blocks
 from harness.waiting import until
@@ -90,6 +90,17 @@ class Lintian(unittest.TestCase):
 class Release(Case):
     """`./dev release`, in a clone of the newest commit. Each small package must work without the tree."""
 
+    def build_typescript(self, made, project):
+        """With the packaged program, and with the library from its tarball."""
+        programs.run("dpkg-deb", "--extract", next(made.glob("lockstep_*.deb")), project)
+        lockstep = project / "usr/bin/lockstep"
+        programs.run(lockstep, "machine", "new", "seats", "--typescript", directory=project)
+        shutil.rmtree(project / "lockstep-machine")
+        programs.run("tar", "-xf", next(made.glob("lockstep-machine-*.tgz")), "--transform=s/^package/lockstep-machine/", directory=project)
+        node.npm_install(project)
+        for words in (["build", "seats.ts"], ["test", "seats.so", "seats.txt"]):
+            programs.run(lockstep, "machine", *words, directory=project)
+
     def test_all_files_of_a_release_are_made_from_a_clean_checkout_and_work(self):
         tree, folder = pathlib.Path(self.directory, "tree"), pathlib.Path(self.directory)
         programs.git(folder, "clone", settings.SOURCE, tree)
@@ -102,6 +113,7 @@ class Release(Case):
         programs.run("/usr/bin/python3", "-c", "import lockstep; lockstep.Client", env={"PYTHONPATH": str(next(made.glob("*.whl")))})
         programs.run("npm", "install", "--offline", "--prefix", folder, made / f"lockstep-client-{version}.tgz")
         programs.run("node", "-e", "require('lockstep-client').Client.name", directory=folder)
+        self.build_typescript(made, folder / "typescript")
         for archive in (f"lockstep-state-{version}.crate", f"lockstep-{version}.tgz"):
             with tarfile.open(made / archive) as opened:
                 opened.extractall(folder)

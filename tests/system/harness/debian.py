@@ -3,6 +3,7 @@
 import fcntl
 import pathlib
 import shutil
+import sys
 import tempfile
 import unittest
 
@@ -18,11 +19,15 @@ def unpacked(name, packages, release=None):
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run beside each other
         if not (root / "usr").exists():
             with tempfile.TemporaryDirectory(dir=root) as folder:
-                _unpack(pathlib.Path(folder), packages, release).rename(root / "usr")
+                for package in download(pathlib.Path(folder), packages, release):
+                    code, _, errors = process.run(["dpkg-deb", "--extract", package, folder], seconds=300)
+                    assert code == 0, errors
+                pathlib.Path(folder, "usr").rename(root / "usr")
     return root / "usr"
 
 
-def _unpack(folder, packages, release):
+def download(folder, packages, release):
+    """Return the files of the packages, in the empty folder."""
     if not shutil.which("apt-get"):
         raise unittest.SkipTest(f"this test fetches {packages} with apt-get, which this host does not have")
 
@@ -48,6 +53,11 @@ def _unpack(folder, packages, release):
             run("apt-get", "download", packages)
         except AssertionError:  # the host's lists of packages are missing or old
             download_by_private_lists()
-    for package in folder.glob("*.deb"):
-        run("dpkg-deb", "--extract", package, ".")
-    return folder / "usr"
+    return list(folder.glob("*.deb"))
+
+
+if __name__ == "__main__":  # PACKAGE RELEASE FOLDER, for ./dev
+    target = pathlib.Path(sys.argv[3])
+    shutil.rmtree(target, ignore_errors=True)
+    target.mkdir(parents=True)
+    print(*download(target, *sys.argv[1:3]))

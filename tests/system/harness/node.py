@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import filecmp
 import os
+import pathlib
 import shutil
 import unittest
 
@@ -50,6 +51,25 @@ def published():
     return installed("tests/system/published")
 
 
+def typescript():
+    """The tests' machines in TypeScript. Their node_modules has all that a project needs, with both packages of lockstep."""
+    machine = "sdk/typescript/lockstep-machine"
+    tree = installed("tests/system/typescript", "clients/node", machine)
+    for name, folder in (("lockstep-client", "clients/node"), ("lockstep-machine", machine)):
+        with contextlib.suppress(FileExistsError):
+            (tree / "node_modules" / name).symlink_to(f"../../../../{folder}")
+    return tree
+
+
+def npm_install(folder):
+    """Stands for `npm install` in a project of TypeScript, without a network. The project may have its own lockstep-machine."""
+    modules = pathlib.Path(folder, "node_modules")
+    modules.mkdir()
+    for module in (typescript() / "node_modules").iterdir():
+        own = pathlib.Path(folder, module.name)
+        (modules / module.name).symlink_to(own if own.exists() else module)
+
+
 def copy_if_changed(source, target):
     """Copying truncates the target first, and another test may be running that file."""
     if not (os.path.exists(target) and filecmp.cmp(source, target, shallow=False)):
@@ -84,3 +104,4 @@ if __name__ == "__main__":  # before the tests, so that none of them waits for t
     browser()
     etcd_client()
     openapi()
+    typescript()

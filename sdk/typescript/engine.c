@@ -1,0 +1,334 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* engine.c - a managed machine whose every call runs a function of the bundle in QuickJS.
+ * Rules, worded in README.md: TS1 no-call-leaves-a-trace; TS2 limits-count-steps; TS4 a-fault-costs-one-call.
+ * The heap is put back after each call. So this file frees no value, and may leave QuickJS by longjmp(). */
+#include "sdk/typescript/engine.h"
+
+#include <setjmp.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "sdk/typescript/script.h"
+
+#define BUNDLE         "bundle"
+#define TOO_MANY_STEPS "the call takes too many steps"
+
+enum {
+    STEPS_OF_A_CALL = 1000000,
+    STEPS_OF_THE_START = 10 * STEPS_OF_A_CALL,
+    STEPS_FOR_EACH_KEY = 1000, /* in addition, for a call that may visit the whole map */
+    STEPS_PER_POLL = 10000,    /* QuickJS polls after so many jumps and calls */
+    STACK_BYTES = 1 << 20,
+    GARBAGE_BYTES = 16 << 20, /* cycles are collected when the heap has grown so much */
+    FRAMES_MAX = 10,
+    ARGUMENTS_MAX = 4
+};
+
+struct lockstep_state *engine_state;
+
+static struct {
+    const struct script *script;
+    struct lockstep_managed definition;
+    char version[64];
+    JSContext *js;
+    JSValue call; /* Served.call of lockstep-machine/serve.ts */
+} engine;
+
+static struct {
+    uint64_t steps, steps_max;
+    bool visits_map, is_stopped, has_rejected_promise;
+    jmp_buf stop;
+    char fault[2048];
+} run;
+
+/* --- faults --- */
+
+__attribute__((format(printf, 1, 2))) static void fault_append(const char *format, ...)
+{
+    const size_t bytes = strlen(run.fault);
+    va_list arguments;
+    va_start(arguments, format);
+    (void)vsnprintf(run.fault + bytes, sizeof run.fault - bytes, format, arguments);
+    va_end(arguments);
+}
+
+static const struct script_place *script_find_place(uint32_t line, uint32_t column)
+{
+    const struct script_place *places = engine.script->places;
+    size_t low = 0, high = engine.script->place_count;
+    while (high - low > 1) {
+        const size_t middle = (low + high) / 2;
+        const struct script_place *place = &places[middle];
+        *(place->line < line || (place->line == line && place->column <= column) ? &low : &high) = middle;
+    }
+    return &places[low];
+}
+
+/* Add the frames that are in the author's sources. A line of QuickJS is "    at NAME (bundle:LINE:COLUMN)". */
+static void fault_append_stack(JSValue error)
+{
+    const char *stack =
+        JS_IsError(engine.js, error) ? JS_ToCString(engine.js, JS_GetPropertyStr(engine.js, error, "stack")) : NULL;
+    for (int frames = 0; stack != NULL && frames < FRAMES_MAX; stack = strchr(stack + 1, '\n')) {
+        char name[64];
+        uint32_t line, column;
+        if (*stack == 0) return;
+        if (sscanf(stack, " at %63[^(\n](" BUNDLE ":%u:%u)", name, &line, &column) != 3) continue;
+        const struct script_place *place = script_find_place(line, column);
+        const char *source = engine.script->sources[place->source];
+        if (source == NULL) continue;
+        fault_append(run.visits_map ? " at "
+                                    : "\n    at "); /* an upgrade and an invariant give one line as their reason */
+        if (name[0] == '<')
+            fault_append("%s:%u", source, place->source_line);
+        else
+            fault_append("%s(%s:%u)", name, source, place->source_line);
+        frames++;
+    }
+}
+
+static void fault_describe_exception(void)
+{
+    const JSValue error = JS_GetException(engine.js);
+    const char *text = run.steps > run.steps_max ? TOO_MANY_STEPS : JS_ToCString(engine.js, error);
+    fault_append("%.1000s", text != NULL ? text : "an exception without a text");
+    fault_append_stack(error);
+}
+
+/* In the middle of an instruction, QuickJS's line of the innermost frame is not reliable. So only the log gets this stack. */
+static void fault_log_stack(void)
+{
+    heap_open_reserve();
+    run.steps = 0;
+    const JSValue constructor = JS_GetPropertyStr(engine.js, JS_GetGlobalObject(engine.js), "Error");
+    fault_append_stack(JS_CallConstructor(engine.js, constructor, 0, NULL));
+}
+
+void engine_stop(const char *why)
+{
+    if (!run.is_stopped) {
+        run.is_stopped = true;
+        run.fault[0] = 0;
+        fault_append("%s", why);
+        if (engine_state != NULL) fault_log_stack();
+    }
+    longjmp(run.stop, 1);
+}
+
+/* --- limits --- */
+
+/* At the limit, the next poll throws an exception, which has the exact line. The work that comes before that poll is limited, too. */
+void engine_charge(uint64_t steps)
+{
+    run.steps += steps;
+    if (run.steps > run.steps_max + STEPS_OF_A_CALL / 4) engine_stop(TOO_MANY_STEPS);
+}
+
+static int engine_poll(JSRuntime *runtime, void *unused)
+{
+    (void)runtime, (void)unused;
+    if (run.visits_map) engine_state->host->progress(engine_state->host->context);
+    engine_charge(STEPS_PER_POLL);
+    return run.steps > run.steps_max;
+}
+
+/* A promise swallows a refusal or an exception, even the one for too many steps. Half of a transaction would then count. */
+static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueConst reason, JS_BOOL is_handled,
+                                void *unused)
+{
+    (void)js, (void)promise, (void)reason, (void)is_handled, (void)unused;
+    run.has_rejected_promise = true;
+}
+
+static void engine_begin(struct lockstep_state *state, uint64_t steps_max, bool visits_map)
+{
+    engine_state = state;
+    run.steps = 0;
+    run.steps_max = steps_max;
+    run.visits_map = visits_map;
+    run.is_stopped = run.has_rejected_promise = false;
+    run.fault[0] = 0;
+}
+
+/* --- calls --- */
+
+struct call {
+    const char *kind; /* a key of Calls in lockstep-machine/serve.ts */
+    bool visits_map;
+    struct lockstep_bytes texts[ARGUMENTS_MAX]; /* the first also chooses the random numbers */
+};
+
+static int engine_run(const struct call *call)
+{
+    JSContext *js = engine.js;
+    JSValue arguments[2 + ARGUMENTS_MAX] = {JS_NewString(js, call->kind),
+                                            JS_NewString(js, engine_state->command->client)};
+    for (int i = 0; i < ARGUMENTS_MAX; i++)
+        arguments[2 + i] = JS_NewStringLen(js, call->texts[i].count > 0 ? call->texts[i].at : "", call->texts[i].count);
+    JS_UpdateStackTop(JS_GetRuntime(js));
+    const JSValue result = JS_Call(js, engine.call, JS_UNDEFINED, 2 + ARGUMENTS_MAX, arguments);
+    if (JS_IsException(result))
+        fault_describe_exception();
+    else if (run.has_rejected_promise || JS_IsJobPending(JS_GetRuntime(js)))
+        fault_append("the call has used an async function or a promise, but a handler must finish at once; use a job "
+                     "or a timer");
+    if (run.fault[0] != 0) return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
+    struct lockstep_bytes reply = {0};
+    reply.at = JS_ToCStringLen(js, &reply.count, JS_GetPropertyUint32(js, result, 1));
+    (void)lockstep_reply(engine_state, reply);
+    return JS_VALUE_GET_INT(JS_GetPropertyUint32(js, result, 0));
+}
+
+static int engine_run_within_limits(const struct call *call)
+{
+    if (setjmp(run.stop) == 0) return engine_run(call);
+    engine_state->calls->reject(engine_state, (struct lockstep_bytes){run.fault, strcspn(run.fault, "\n")});
+    return LOCKSTEP_FAULTED;
+}
+
+static int engine_call(struct lockstep_state *state, const struct call *call)
+{
+    const uint64_t keys = call->visits_map ? lockstep_count(state, &(struct lockstep_range){0}) : 0;
+    engine_begin(state, STEPS_OF_A_CALL + keys * STEPS_FOR_EACH_KEY, call->visits_map);
+    random_begin(call->texts[0]);
+    const int code = engine_run_within_limits(call);
+    heap_restore();
+    for (char *rest = run.fault; rest != NULL && *rest != 0;)
+        state->host->log(state->host->context, strsep(&rest, "\n"));
+    return code;
+}
+
+static int engine_apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    return engine_call(state, &(struct call){"command", .texts = {command}});
+}
+
+static int engine_query(struct lockstep_state *state, struct lockstep_bytes query)
+{
+    return engine_call(state, &(struct call){"query", .texts = {query}});
+}
+
+static int engine_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes data)
+{
+    return engine_call(state, &(struct call){"timer", .texts = {name, data}});
+}
+
+static int engine_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
+{
+    return engine_call(state, &(struct call){"answer", .texts = {lockstep_text(job->id), lockstep_text(job->queue),
+                                                                 job->request, answer}});
+}
+
+static int engine_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
+{
+    return engine_call(state, &(struct call){"failure", .texts = {lockstep_text(job->id), lockstep_text(job->queue),
+                                                                  job->request, why}});
+}
+
+static int engine_init(struct lockstep_state *state)
+{
+    return engine_call(state, &(struct call){.kind = "init"});
+}
+
+static int engine_convert(struct lockstep_state *state, const char *from_version)
+{
+    return engine_call(state, &(struct call){"convert", .visits_map = true, .texts = {lockstep_text(from_version)}});
+}
+
+static int engine_invariant(struct lockstep_state *state)
+{
+    return engine_call(state, &(struct call){"invariant", .visits_map = true});
+}
+
+/* --- the start --- */
+
+static JSRuntime *engine_new_runtime(void)
+{
+    JSRuntime *runtime = heap_new_runtime();
+    JS_SetMaxStackSize(runtime, STACK_BYTES);
+    JS_SetInterruptHandler(runtime, engine_poll, NULL);
+    JS_SetHostPromiseRejectionTracker(runtime, engine_on_rejection, NULL);
+    JS_SetStripInfo(runtime, JS_STRIP_SOURCE);
+    return runtime;
+}
+
+/* The compiler has a runtime of its own, whose garbage then takes no space. Returns bytecode from malloc(), or NULL. */
+static uint8_t *engine_compile(size_t *ret_bytes)
+{
+    const char *text = engine.script->text;
+    engine.js = JS_NewContext(engine_new_runtime());
+    const JSValue code =
+        JS_Eval(engine.js, text, strlen(text), BUNDLE, JS_EVAL_FLAG_STRICT | JS_EVAL_FLAG_COMPILE_ONLY);
+    const uint8_t *bytecode =
+        JS_IsException(code) ? NULL : JS_WriteObject(engine.js, ret_bytes, code, JS_WRITE_OBJ_BYTECODE);
+    uint8_t *copy = bytecode != NULL ? malloc(*ret_bytes) : NULL;
+    if (bytecode == NULL) fault_describe_exception();
+    return copy != NULL ? memcpy(copy, bytecode, *ret_bytes) : NULL;
+}
+
+/* All of JavaScript but eval(): a library that compiles code at its first use would do so in every call. */
+static JSContext *engine_new_context(void)
+{
+    static void (*const parts[])(JSContext *) = {
+        JS_AddIntrinsicBaseObjects, JS_AddIntrinsicDate,   JS_AddIntrinsicStringNormalize, JS_AddIntrinsicRegExp,
+        JS_AddIntrinsicJSON,        JS_AddIntrinsicProxy,  JS_AddIntrinsicMapSet,          JS_AddIntrinsicTypedArrays,
+        JS_AddIntrinsicPromise,     JS_AddIntrinsicWeakRef};
+    JSContext *js = JS_NewContextRaw(engine_new_runtime());
+    for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) parts[i](js);
+    return js;
+}
+
+/* The bundle reads the global `lockstep` as its Host, and leaves its Served there. */
+static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
+{
+    JSContext *js = engine.js = engine_new_context(), *other;
+    const JSValue global = JS_GetGlobalObject(js);
+    (void)JS_SetPropertyStr(js, global, "lockstep", host_new_object(js));
+    if (JS_IsException(JS_EvalFunction(js, JS_ReadObject(js, bytecode, bytes, JS_READ_OBJ_BYTECODE)))) {
+        fault_describe_exception();
+        return;
+    }
+    while (JS_ExecutePendingJob(JS_GetRuntime(js), &other) != 0) continue;
+    const JSValue served = JS_GetPropertyStr(js, global, "lockstep");
+    engine.call = JS_GetPropertyStr(js, served, "call");
+    snprintf(engine.version, sizeof engine.version, "%s", JS_ToCString(js, JS_GetPropertyStr(js, served, "version")));
+    engine.definition = (struct lockstep_managed){
+        .size = sizeof engine.definition,
+        .name = engine.script->name,
+        .version = engine.version,
+        .apply = engine_apply,
+        .query = engine_query,
+        .on_timer = engine_on_timer,
+        .on_answer = engine_on_answer,
+        .on_failure = engine_on_failure,
+        .init = engine_init,
+        .convert = engine_convert,
+        .invariant = JS_ToBool(js, JS_GetPropertyStr(js, served, "hasInvariant")) ? engine_invariant : NULL,
+    };
+    JS_RunGC(JS_GetRuntime(js));
+    JS_SetGCThreshold(JS_GetRuntime(js), heap_used_bytes() + GARBAGE_BYTES);
+    if (!heap_save()) fault_append("out of memory");
+}
+
+/* Leaves the reason of a failure in run.fault. */
+static void engine_start(void)
+{
+    uint8_t *volatile bytecode = NULL;
+    engine_begin(NULL, STEPS_OF_THE_START, false);
+    if (setjmp(run.stop) == 0) {
+        size_t bytes;
+        bytecode = engine_compile(&bytes);
+        if (bytecode != NULL) engine_run_top_level(bytecode, bytes);
+        if (bytecode == NULL && run.fault[0] == 0) fault_append("out of memory");
+    }
+    free(bytecode);
+}
+
+int lockstep_typescript_load(const void *script, struct lockstep_machine *ret, char *why, size_t why_capacity)
+{
+    engine.script = script;
+    engine_start();
+    if (run.fault[0] == 0) return lockstep_managed_load(&engine.definition, ret, why, why_capacity);
+    snprintf(why, why_capacity, "its modules fail to load: %s", run.fault);
+    return LOCKSTEP_EINVAL;
+}

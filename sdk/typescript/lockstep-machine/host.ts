@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a handler stands on: the state of a managed machine, with strings for bytes. In a node that is ../host.c, and in a unit test testing.ts.
+
+/** A project has its own copy of this package, and is built with any later lockstep. So this interface only grows. */
+export interface Host {
+  get(key: string): string | undefined;
+  put(key: string, value: string): void;
+  delete(key: string): boolean;
+  /** The first pair in from <= key < to that comes after the key `after`, which may be empty. */
+  next(from: string, to: string, after: string, reverse: boolean): [key: string, value: string] | undefined;
+  /** How many pairs next() would still find. */
+  count(from: string, to: string, after: string, reverse: boolean): number;
+  emit(name: string, text: string): void;
+  setTimer(name: string, text: string, timeMs: number): void;
+  getTimer(name: string): number | undefined;
+  cancelTimer(name: string): boolean;
+  /** Returns the job's id. */
+  addJob(queue: string, request: string): string;
+}
+
+/** The call that is running. */
+export const present: { host: Host | undefined; isReadOnly: boolean } = { host: undefined, isReadOnly: true };
+
+/** A part of the state. Its name is that of its export. */
+export abstract class Part {
+  abstract readonly kind: 'table' | 'timer' | 'queue';
+  /** @internal */
+  name = '';
+
+  protected get reader(): Host {
+    if (!present.host) throw new TypeError(`only a handler can use a ${this.kind}`);
+    if (!this.name) throw new TypeError(`this ${this.kind} has no name; export it from the machine's main file`);
+    return present.host;
+  }
+
+  protected get writer(): Host {
+    const host = this.reader;
+    if (present.isReadOnly) throw new TypeError(`a query or an invariant cannot change the ${this.kind} ${this.name}`);
+    return host;
+  }
+}
+
+/** lockstep's code for a request that is wrong. */
+export const MALFORMED = 1001;
+
+/** Ends a call, and undoes it. The client gets the code and the reason. */
+export class Refused extends Error {
+  override name = 'Refused';
+  code: number;
+
+  constructor(code: number, reason: string) {
+    super(reason);
+    this.code = code;
+  }
+}
+
+/** Refuse the command, and undo all that it has done. `code` is 1 to 999, for clients that must tell refusals apart. */
+export function refuse(reason: string, code = 1): never {
+  if (!Number.isInteger(code) || code < 1 || code > 999) throw new RangeError(`the code of a refusal must be 1 to 999, but is ${code}`);
+  throw new Refused(code, reason);
+}

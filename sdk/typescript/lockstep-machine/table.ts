@@ -1,0 +1,172 @@
+// SPDX-License-Identifier: Apache-2.0
+// A table. Each row is a pair of the map, `TABLE ID` and the row's JSON. Each entry of an index is `TABLE:FIELDS VALUES... ID` and the row's key.
+import { Part, refuse } from './host.js';
+import type { Host } from './host.js';
+import { decode, encode } from './json.js';
+import { keyOf } from './keys.js';
+import type { Ordered } from './keys.js';
+
+export type Id = string | number | bigint;
+
+/** The fields that can be indexed. */
+export type Field<Row> = { [Name in keyof Row]-?: Row[Name] extends Ordered ? Name : never }[keyof Row] & string;
+
+/** Rows in the order of an index. The index must begin with the fields of `where`, and go on with `orderBy`. */
+export interface Range<Row, Order extends keyof Row> {
+  /** Fields that must have exactly these values. */
+  where?: Partial<Pick<Row, Field<Row>>> | undefined;
+  orderBy?: Order | undefined;
+  /** from <= row[orderBy] < to */
+  from?: Row[Order] | undefined;
+  to?: Row[Order] | undefined;
+  reverse?: boolean | undefined;
+  /** Go on after this row, the last of the previous page. */
+  after?: Row | undefined;
+  limit?: number | undefined;
+}
+
+/** @internal */
+export interface Index { fields: string[]; isUnique: boolean }
+
+const RANGE = new Set(['where', 'orderBy', 'from', 'to', 'reverse', 'after', 'limit']);
+
+type Fields = Record<string, unknown>;
+
+/** @internal The pairs whose keys begin with this name. */
+export function* pairsOf(host: Host, name: string): Generator<[key: string, value: string]> {
+  for (let pair; (pair = host.next(name, `${name}!`, pair?.[0] ?? '', false));) yield pair;
+}
+
+function valuesOf(row: object, fields: string[]): string {
+  let key = '';
+  for (let at = 0; at < fields.length; at++) key += keyOf((row as Fields)[fields[at]!], fields[at]);
+  return key;
+}
+
+export class Table<Row extends { id: Id }> extends Part {
+  readonly kind = 'table';
+  declare readonly '~types'?: { row: Row };
+  /** @internal */
+  readonly indexes: Index[] = [];
+
+  /** Declare an index. An upgrade builds new indexes, and drops those that are gone. */
+  index(...fields: [Field<Row>, ...Field<Row>[]]): this {
+    this.indexes.push({ fields, isUnique: false });
+    return this;
+  }
+
+  /** Declare an index in which no two rows may agree: put() refuses the second. A row that lacks one of the fields is exempt. */
+  unique(...fields: [Field<Row>, ...Field<Row>[]]): this {
+    this.indexes.push({ fields, isUnique: true });
+    return this;
+  }
+
+  /** A copy of the row. A change of that copy counts only after put(). */
+  get(id: Row['id']): Row | undefined {
+    return decode(this.reader.get(this.name + keyOf(id)) ?? '');
+  }
+
+  /** Insert the row, or replace the row with its id. Returns the row. */
+  put(row: Row): Row {
+    if (typeof row?.id !== 'string' && typeof row?.id !== 'number' && typeof row?.id !== 'bigint') {
+      throw new TypeError(`a row of ${this.name} needs an id, which is a string, a number or a bigint`);
+    }
+    this.#change(row.id, row);
+    return row;
+  }
+
+  /** Returns whether the row has existed. */
+  delete(id: Row['id']): boolean {
+    return this.#change(id, undefined);
+  }
+
+  /** 1, 2, 3 and so on: a number above all that it has given, and above every id. A number is used up only if its command succeeds. */
+  nextId(): number {
+    const host = this.writer, key = `${this.name}#id`;
+    let id = Number(host.get(key) ?? 0) + 1;
+    const [, highest] = host.next(this.name + keyOf(id), this.name + keyOf(Infinity), '', true) ?? [];
+    if (highest) id = Math.floor(decode(highest).id) + 1;
+    if (!Number.isSafeInteger(id)) throw new RangeError(`${this.name} has no id left`);
+    host.put(key, String(id));
+    return id;
+  }
+
+  list<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Row[] {
+    return [...this.scan(range)];
+  }
+
+  /** As list(), but reads one row at a time. The loop may change the table, and may end early. A row that the loop moves ahead in the order comes again. */
+  * scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
+    const host = this.reader, [from, to, after, isIndex] = this.#plan(range);
+    for (let left = range.limit ?? Infinity, pair; left > 0 && (pair = host.next(from, to, pair?.[0] ?? after, range.reverse ?? false)); left--) {
+      yield decode(isIndex ? host.get(pair[1])! : pair[1]);
+    }
+  }
+
+  /** The length of list(), without reading a row. */
+  count<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): number {
+    const host = this.reader, [from, to, after] = this.#plan(range);
+    return Math.min(host.count(from, to, after, range.reverse ?? false), range.limit ?? Infinity);
+  }
+
+  /** @internal */
+  nameOf({ fields }: Index): string {
+    return `${this.name}:${fields}`;
+  }
+
+  /** @internal Give every row its entry. checkUnique() must follow. */
+  build(index: Index): void {
+    for (const [key, text] of pairsOf(this.writer, this.name)) this.writer.put(this.#entryOf(index, decode(text)), key);
+  }
+
+  /** @internal */
+  checkUnique(index: Index): void {
+    for (const row of index.isUnique ? this.scan() : []) this.#checkUnique(index, row, 1);
+  }
+
+  #entryOf(index: Index, row: Row): string {
+    return this.nameOf(index) + valuesOf(row, index.fields) + keyOf(row.id);
+  }
+
+  #checkUnique(index: Index, row: Row, allowed: number): void {
+    const start = this.nameOf(index) + valuesOf(row, index.fields), values = index.fields.map((field) => (row as Fields)[field]);
+    if (this.reader.count(start, `${start}!`, '', false) <= allowed || values.some((value) => value === undefined || value === null)) return;
+    refuse(`another row of ${this.name} has the same ${index.fields.join(' and ')}: ${values.map(encode).join(', ')}`);
+  }
+
+  // All that can throw comes before the first change, because a handler may catch the error and go on.
+  #change(id: Id, row: Row | undefined): boolean {
+    const host = this.writer, key = this.name + keyOf(id), text = encode(row);
+    if (this.indexes.length > 0) this.#changeEntries(key, this.get(id), row);
+    if (row) host.put(key, text);
+    else if (!host.delete(key)) return false;
+    host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${row ? `,"row":${text}` : ''}}`);
+    return true;
+  }
+
+  #changeEntries(key: string, old: Row | undefined, row: Row | undefined): void {
+    const changes = this.indexes.map((index) => ({ index, before: old && this.#entryOf(index, old), after: row && this.#entryOf(index, row) }))
+      .filter(({ before, after }) => before !== after);
+    for (const { index } of changes) if (row && index.isUnique) this.#checkUnique(index, row, 0);
+    for (const { before, after } of changes) {
+      if (before) this.writer.delete(before);
+      if (after) this.writer.put(after, key);
+    }
+  }
+
+  // The table itself is an index without fields, and every index ends with the id.
+  #plan(range: Range<Row, any>): [from: string, to: string, after: string, isIndex: boolean] {
+    const { where = {}, from, to, after } = range, equal = Object.keys(where);
+    for (const part in range) if (!RANGE.has(part)) throw new TypeError(`a range has no '${part}'; it has ${[...RANGE].join(', ')}`);
+    if (after !== undefined && after?.id === undefined) throw new TypeError('`after` must be a row: the last of the previous page');
+    const order: string | undefined = range.orderBy ?? (from === undefined && to === undefined ? undefined : 'id');
+    for (const index of [undefined, ...this.indexes]) {
+      const fields = [...index?.fields ?? [], 'id'], first = fields.slice(0, equal.length);
+      if (!equal.every((field) => first.includes(field)) || (order !== undefined && fields[equal.length] !== order)) continue;
+      const name = index ? this.nameOf(index) : this.name, start = name + valuesOf(where, first);
+      return [from === undefined ? start : start + keyOf(from), to === undefined ? `${start}!` : start + keyOf(to), after ? name + valuesOf(after, fields) : '', !!index];
+    }
+    const wanted = order === undefined || order === 'id' ? equal : [...equal, order];
+    throw new TypeError(`${this.name} has no index for this range; declare .index(${wanted.map((field) => `'${field}'`).join(', ')})`);
+  }
+}

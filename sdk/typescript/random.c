@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* random.c - the random numbers of a call. Rule, worded in README.md: TS3 nothing-from-the-host.
+ * The cluster's secret is the key of ChaCha20. The key absorbs all that names the call, 16 bytes at a time, by becoming the
+ * output for these bytes. So the numbers of one call say nothing about the secret, or about the numbers of another call.
+ * Source: RFC 8439, 2.3; Bellare, Canetti and Krawczyk, "Pseudorandom functions revisited: the cascade construction". */
+#include <sys/param.h>
+
+#include "sdk/typescript/engine.h"
+
+enum { INPUT_BYTES = 16, OUTPUT_WORDS = 16 };
+
+static struct {
+    struct lockstep_bytes subject;
+    uint64_t words_taken;
+    uint32_t key[LOCKSTEP_SECRET_BYTES / 4], output[OUTPUT_WORDS];
+} generator;
+
+static void chacha_mix(uint32_t *sum, uint32_t addend, uint32_t *rotated, int bits)
+{
+    *sum += addend;
+    *rotated ^= *sum;
+    *rotated = *rotated << bits | *rotated >> (32 - bits);
+}
+
+static void chacha_run(const void *input)
+{
+    uint32_t start[OUTPUT_WORDS], *x = generator.output;
+    memcpy(start, "expand 32-byte k", 16);
+    memcpy(start + 4, generator.key, sizeof generator.key);
+    memcpy(start + 12, input, INPUT_BYTES);
+    memcpy(x, start, sizeof start);
+    for (int quarter = 0; quarter < 80; quarter++) {
+        const int a = quarter % 4, slant = quarter / 4 % 2; /* columns and diagonals take turns */
+        const int b = 4 + (a + slant) % 4, c = 8 + (a + 2 * slant) % 4, d = 12 + (a + 3 * slant) % 4;
+        chacha_mix(&x[a], x[b], &x[d], 16);
+        chacha_mix(&x[c], x[d], &x[b], 12);
+        chacha_mix(&x[a], x[b], &x[d], 8);
+        chacha_mix(&x[c], x[d], &x[b], 7);
+    }
+    for (int i = 0; i < OUTPUT_WORDS; i++) x[i] += start[i];
+}
+
+static void random_absorb(const void *bytes, size_t count)
+{
+    for (size_t at = 0; at < count; at += INPUT_BYTES) {
+        uint8_t input[INPUT_BYTES] = {0};
+        memcpy(input, (const uint8_t *)bytes + at, MIN(count - at, INPUT_BYTES));
+        chacha_run(input);
+        memcpy(generator.key, generator.output, sizeof generator.key);
+    }
+}
+
+static void random_make_key(void)
+{
+    memset(generator.key, 0, sizeof generator.key);
+    if (engine_state == NULL) return;
+    const uint64_t call[] = {engine_state->command->position, engine_state->command->time_ns, generator.subject.count};
+    memcpy(generator.key, engine_state->host->secret, sizeof generator.key);
+    random_absorb(call, sizeof call);
+    random_absorb(generator.subject.at, generator.subject.count);
+}
+
+void random_begin(struct lockstep_bytes subject)
+{
+    generator.subject = subject;
+    generator.words_taken = 0;
+}
+
+uint32_t random_next(void)
+{
+    if (generator.words_taken == 0) random_make_key();
+    if (generator.words_taken % OUTPUT_WORDS == 0) chacha_run((const uint64_t[]){generator.words_taken, 0});
+    return generator.output[generator.words_taken++ % OUTPUT_WORDS];
+}

@@ -1,0 +1,189 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Machines in TypeScript: the engine, the build's refusals, the library, and the clients. The machines are in typescript/."""
+import json
+import pathlib
+import re
+import shutil
+import urllib.request
+
+from harness import node, process, settings
+from harness.case import Case, main
+
+HEAD = "import { command, table, timer } from 'lockstep-machine';\n"
+COMMAND = "export const nothing = command(() => {});\n"
+
+
+class Project(Case):
+    """The test's folder is a project."""
+
+    def setUp(self):
+        super().setUp()
+        shutil.copytree(settings.SOURCE / "tests/system/typescript", self.directory, dirs_exist_ok=True)
+        node.npm_install(self.directory)
+
+    def run_here(self, *command, stdin="", **environment):
+        code, out, errors = process.run(command, settings.timeout(120), environment, self.directory, stdin=stdin.encode())
+        return code, out + errors
+
+    def succeed(self, *command, **options):
+        code, out = self.run_here(*command, **options)
+        self.assertEqual(code, 0, out)
+        return out
+
+    def machine(self, *words, **options):
+        return self.succeed(settings.PROGRAM, "machine", *words, **options)
+
+    def build(self, name, text=None, out=None):
+        if text is not None:
+            pathlib.Path(self.directory, f"{name}.ts").write_text(text)
+        self.machine("build", f"{name}.ts", "--out", out or f"{name}.so")
+        return pathlib.Path(self.directory, out or f"{name}.so")
+
+
+class Engine(Project):
+    def replies(self, file, *lines):
+        return re.findall(r"(?m)^> .*\n(.*)", self.machine("run", file, "--call-timeout", "60s", stdin="".join(f"{line}\n" for line in lines)))
+
+    def test_each_mistake_costs_one_command_and_nothing_comes_from_the_host(self):
+        file = self.build("vandal")
+        self.assertIn("log:     at vandal.ts:21", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
+        self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
+        self.assertNotRegex(self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|sqrt|gettimeofday|localtime_r)\b")
+
+    def test_the_limit_is_at_the_same_step_whatever_came_before(self):
+        file, numbers = self.build("vandal"), range(985_000, 1_015_000, 500)
+        lines = [f"spin {number}" for number in numbers]
+        alone = self.replies(file, *lines)
+        self.assertEqual(set(alone), {"ok", "refused (code 1002): the call takes too many steps"})
+        self.assertEqual(self.replies(file, *(line for spin in lines for line in (f"spin {self.random.randrange(9999)}", spin)))[1::2], alone)
+
+    def test_no_variable_outlives_a_call_in_any_round_of_protected_pages(self):
+        self.assertEqual(set(self.replies(self.build("vandal"), *["? peek"] * 1030, *["variable"] * 1030)), {"1", "[1,1]"})
+
+    def test_every_range_of_every_index_is_that_of_a_sorted_array(self):
+        lines = [f'compare {{"seed":{self.seed() >> 2}}}' for _ in range(settings.by_length(3, 10, 300))]
+        self.assertEqual(set(self.replies(self.build("model"), *lines)), {'"equal"'})
+
+    def test_a_bigint_is_the_same_as_in_node(self):
+        in_node = self.succeed("node", "--import", "tsx", "--input-type=module", "-e",
+                               "import { arithmetic } from './model.js'; console.log(JSON.stringify(arithmetic.handler()))")
+        for found, expected in zip(json.loads(self.replies(self.build("model"), "? arithmetic")[0]), json.loads(in_node), strict=True):
+            self.assertEqual(found, expected)
+
+    def test_machine_test_finds_an_exception_of_a_command_or_a_timer(self):
+        file = self.build("vandal")
+        for lines in ("variable\nexception\nrandom\n", 'roll ["bad"]\n+ 1s\n'):
+            pathlib.Path(self.directory, "lines.txt").write_text(lines)
+            code, out = self.run_here(settings.PROGRAM, "machine", "test", file, "lines.txt")
+            self.assertEqual(code, 1, out)
+            self.assertRegex(out, r"(?s)FAILED  faults.*a handler fails: TypeError.*vandal\.ts:14")
+
+
+class Builds(Project):
+    def test_what_cannot_run_in_a_node_is_refused_with_a_sentence(self):
+        for text, sentence in [
+            ("export const wait = command(async () => {});", r"a handler cannot be async.*\n.* at wrong\.ts:2"),
+            (f"{COMMAND}export const ring = timer(async () => {{}});", "a handler cannot be async"),
+            (f"{COMMAND}export const migrations = {{ async 2() {{}} }};", "a handler cannot be async"),
+            ("import { readFileSync } from 'node:fs';\nexport const read = command(() => readFileSync('x'));", r"wrong\.ts:2 imports Node's module node:fs"),
+            ("import pg from 'pg';\nexport const connect = command(() => pg);", r"node_modules/pg\S+ imports Node's module"),
+            (f"{COMMAND}await 1;", "Top-level await"),
+            (f"{COMMAND}export const rows = table();\nrows.get(1);", r"only a handler can use a table\n.* at wrong\.ts:4"),
+            (f"{COMMAND}for (;;);", "too many steps"),
+            ("const forgotten = command(() => {});", "the machine has no command"),
+            ("export const = 1;", r"wrong\.ts:2"),
+        ]:
+            pathlib.Path(self.directory, "wrong.ts").write_text(HEAD + text)
+            code, out = self.run_here(settings.PROGRAM, "machine", "build", "wrong.ts")
+            self.assertRegex(out, sentence)
+            self.assertNotEqual(code, 0)
+        self.assertEqual(list(pathlib.Path(self.directory).glob("*.so")), [])
+
+    def test_a_build_is_reproducible(self):
+        self.assertEqual(self.build("limiter").read_bytes(), self.build("limiter", out="again.so").read_bytes())
+
+    def test_a_build_without_the_engine_says_what_is_missing(self):
+        code, _ = self.run_here("sh", settings.SOURCE / "sdk/build.sh", self.directory, "auto", "", "limiter.ts")
+        self.assertEqual(code, 2)
+        self.assertIn("libquickjs", pathlib.Path(self.directory, "why").read_text())
+
+
+class Library(Project):
+    def test_the_types_fit_and_the_unit_tests_pass(self):
+        self.succeed("node", "node_modules/typescript/bin/tsc")
+        self.succeed("node", "--import", "tsx", "--test", "library.test.ts", LOCKSTEP_SEED=str(settings.SEED), TZ="Asia/Tokyo")
+
+    def test_projects_ask_for_the_versions_that_are_tested(self):
+        tested = json.loads(pathlib.Path(self.directory, "package.json").read_text())["dependencies"]
+        for folder in ("examples/rooms", "examples/templates/typescript"):
+            project = json.loads((settings.SOURCE / folder / "package.json").read_text())
+            for name, version in {**project["dependencies"], **project["devDependencies"]}.items():
+                self.assertTrue(version.startswith("file:") or version == tested[name], f"{folder}: {name}")
+
+
+class InACluster(Project):
+    def start(self, file, nodes=3):
+        cluster = self.cluster(directory=f"{self.directory}/{nodes}", nodes=nodes, machine=file)
+        cluster.start_steady()
+        self.to = ",".join(cluster.endpoints())
+        return cluster
+
+    def lockstep(self, *words, **options):
+        return self.succeed(settings.PROGRAM, *words, "--to", self.to, "--timeout", "120s", **options)
+
+    def test_clients_are_served_and_replicas_stay_equal_through_every_mistake(self):
+        file = self.build("vandal")
+        self.start(file, nodes=1)
+        other_random = self.lockstep("query", 'get "init"')
+        cluster = self.start(file)
+        self.assertNotEqual(self.lockstep("query", 'get "init"'), other_random, "only the secret tells the two clusters apart")
+        self.succeed("node", "--import", "tsx", "client.ts", LOCKSTEP_ENDPOINTS=self.to)
+
+        leader = cluster.ready()
+        with urllib.request.urlopen(f"http://{leader.client_endpoint}/v1/propose", json.dumps({"echo": {"a": [1]}}).encode()) as response:
+            self.assertEqual(json.load(response), {"a": [1]})
+        self.assertEqual(self.lockstep("propose", "echo", '{"a": "b"}'), '{"a":"b"}\n')
+        self.assertEqual(self.lockstep("propose", "echo", '"a"'), '"a"\n')
+
+        mistakes = re.findall(r"export const (\w+) = vandalise", pathlib.Path(self.directory, "vandal.ts").read_text())
+        randoms = set()
+        for mistake in mistakes:
+            leader.read(b"peek")
+            self.assertEqual(leader.write(mistake.encode()).code, 1002, mistake)
+            randoms.update(json.loads(leader.write(b"random").reply))
+            leader.write(b"math")
+        self.assertEqual(len(randoms), 4 * len(mistakes))
+        follower = cluster.followers(leader)[0]
+        follower.kill()
+        follower.start()
+        cluster.wait_equal()
+        cluster.wait_hashes()
+        self.assertIn(b"at inner (vandal.ts:14)", leader.output.read_bytes())
+        self.assertRegex(self.machine("replay", "--from", self.to, "--query", 'get "math"'), r" math\n.*\n  after +\[-0\.852")
+
+    def test_a_migration_may_take_more_steps_and_make_more_garbage_than_a_command(self):
+        first = HEAD + """import * as v from 'valibot';
+            import { query } from 'lockstep-machine';
+            export const rows = table<{ id: number; half?: number }>();
+            export const fill = command(() => { for (let at = 0; at < 1000; at++) rows.put({ id: rows.nextId() }); });
+            export const count = query(v.number(), (half) => rows.count({ where: { half } }));"""
+        second = first.replace("}>();", "}>().index('half');") + """
+            export const migrations = { 2() {
+              for (const row of rows.scan()) {
+                const cycle: unknown[] = [new ArrayBuffer(20_000)];
+                cycle.push(cycle, rows.put({ ...row, half: row.id % 2 }));
+              }
+            } };"""
+        cluster = self.start(self.build("rows", first))
+        self.lockstep("propose", "-", stdin="fill\n" * 5)
+        self.lockstep("machine", "upgrade", self.build("rows", second, "rows2.so"))
+        self.assertEqual(self.lockstep("query", "count 1"), "2500\n")
+        code, out = self.run_here(settings.PROGRAM, "machine", "upgrade", "rows.so", "--to", self.to, "--timeout", "120s")
+        self.assertEqual(code, 5, out)
+        self.assertIn("undo it in a new migration 3", out)
+        cluster.wait_equal()
+        cluster.wait_hashes()
+
+
+if __name__ == "__main__":
+    main()
