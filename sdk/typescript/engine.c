@@ -16,8 +16,8 @@
 enum {
     STEPS_OF_A_CALL = 1000000,
     STEPS_OF_THE_START = 10 * STEPS_OF_A_CALL,
-    STEPS_FOR_EACH_KEY = 1000, /* in addition, for a call that may visit the whole map */
-    STEPS_PER_POLL = 10000,    /* QuickJS polls after so many jumps and calls */
+    STEPS_FOR_EACH_KEY = 10000, /* in addition, for a call that may visit the whole map */
+    STEPS_PER_POLL = 10000,     /* QuickJS polls after so many jumps and calls */
     STACK_BYTES = 1 << 20,
     GARBAGE_BYTES = 16 << 20, /* cycles are collected when the heap has grown so much */
     FRAMES_MAX = 10,
