@@ -34,8 +34,10 @@ class Links(Case):
             load.wait_acknowledged(100)
         cluster.wait_equal(60)
         # As in containers, a node's local socket is visible only in its own network namespace.
-        paths = {path for node in cluster.nodes for path in node.paths().values()}
-        self.assertEqual(paths, {"tcp"})
+        # Two followers may connect again later than they have caught up.
+        def paths():
+            return {path for node in cluster.nodes for path in node.paths().values()}
+        until(lambda: paths() == {"tcp"}, settings.timeout(60), lambda: f"only TCP, but not {paths()}")
         self.judge(cluster, load)
 
 
