@@ -101,11 +101,11 @@ struct lockstep_service {
 /* The service with these two arrays: static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
  * Further members may follow, such as `.unserved = unserved`. */
 #define LOCKSTEP_SERVICE(its_methods, ...) LOCKSTEP_SERVICE_OF(its_methods, __VA_ARGS__, )
+/* clang-format off */
 #define LOCKSTEP_SERVICE_OF(its_methods, its_descriptors, ...)                                                         \
-    {                                                                                                                  \
-        .size = sizeof(struct lockstep_service), .method_count = sizeof(its_methods) / sizeof *(its_methods),          \
-        .methods = (its_methods), .descriptors = {(its_descriptors), sizeof(its_descriptors)}, __VA_ARGS__             \
-    }
+    {.size = sizeof(struct lockstep_service), .method_count = sizeof(its_methods) / sizeof *(its_methods),             \
+     .methods = (its_methods), .descriptors = {(its_descriptors), sizeof(its_descriptors)}, __VA_ARGS__}
+/* clang-format on */
 
 /* One step of a query. Valid until serve() or the handler returns. The bytes have no alignment, and the functions copy
  * their arguments. A step that breaks a limit or a rule of this header ends its call with INTERNAL. */

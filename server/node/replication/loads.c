@@ -9,17 +9,19 @@
 
 #include "server/node/replication/replication.h"
 
+struct load_memory {
+    struct storage_range range;
+    uint8_t copy[ENTRY_BYTES_MAX];
+};
+
 /* Old entries that the control thread reads from the disk for one peer. */
 struct node_load {
     /* enum node_load_state. The loop sets IDLE/DONE -> WANTED -> READING, control sets READING -> DONE (release). */
     _Atomic int state;
     struct raft_load wanted;
-    struct load_memory {
-        struct storage_range range;
-        uint8_t copy[ENTRY_BYTES_MAX];
-    } * memory;           /* allocated at the peer's first load */
-    uint64_t copy_due_ns; /* 0 = the reader holds no entries */
-    bool on_its_way;      /* the transport still sends from the range, until its entries_idle() returns true */
+    struct load_memory *memory; /* allocated at the peer's first load */
+    uint64_t copy_due_ns;       /* 0 = the reader holds no entries */
+    bool on_its_way;            /* the transport still sends from the range, until its entries_idle() returns true */
     /* The core asked for something else during this read. When the read is done, the core is told to ask again. */
     bool dropped;
 };

@@ -14,15 +14,17 @@
 
 enum { NOTE_KEY_BYTES = 64 };
 
+struct note {
+    char key[NOTE_KEY_BYTES]; /* without the prefix */
+    uint64_t time_ns;         /* of a timer */
+    bool is_listed;
+};
+
 /* The notes of one kind, in the order of their keys. */
 struct notes {
     const struct audit *audit;
     const char *rule, *prefix;
-    struct note {
-        char key[NOTE_KEY_BYTES]; /* without the prefix */
-        uint64_t time_ns;         /* of a timer */
-        bool is_listed;
-    } * list;
+    struct note *list;
     size_t count, listed_count;
 };
 

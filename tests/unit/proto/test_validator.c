@@ -11,10 +11,9 @@
 extern const uint8_t validator_descriptors[];
 extern const size_t validator_descriptors_bytes;
 
-#define BYTES(literal)                                                                                                 \
-    {                                                                                                                  \
-        literal, sizeof(literal) - 1                                                                                   \
-    }
+/* clang-format off */
+#define BYTES(literal) {literal, sizeof(literal) - 1}
+/* clang-format on */
 #define TREE   "test.v1.Tree"
 #define BROKEN "is not in protobuf's wire format"
 
