@@ -22,7 +22,9 @@ cp /etc/hosts "$root/etc"
 cp /etc/ssl/certs/ca-certificates.crt "$root/etc/host-ca.crt" # npm shall trust what this host trusts
 chroot "$root" useradd --create-home --home-dir /user user
 echo 'user ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/user"
-git -c "safe.directory=$PWD" ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read -T - -c |
+# The tests of upgrades need the history, to build earlier releases.
+(git -c "safe.directory=$PWD" ls-files -z --cached --others --exclude-standard && printf '.git\0') |
+    tar --null --ignore-failed-read -T - -c |
     chroot --userspec user:user "$root" tar -x --one-top-level=/user/lockstep
 
 # The kernel grants no user namespace after chroot(), so the root is changed by pivot_root(). All mounts and processes
