@@ -561,6 +561,11 @@ void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_
     cluster->members[i].warning = warning;
 }
 
+uint64_t cluster_warning_count(const struct cluster *cluster, unsigned i)
+{
+    return cluster->members[i].host.warning_count;
+}
+
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     cluster->members[i].flush_ns = ns;

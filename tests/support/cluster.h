@@ -158,6 +158,8 @@ void cluster_election_timeout(struct cluster *cluster, unsigned i, uint64_t ns);
 void cluster_machine_delay(struct cluster *cluster, unsigned i, uint64_t ns);
 /* Let the owner of node i report this warning; NULL = none. The warning must stay valid. */
 void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_owner_warning *warning);
+/* How many warnings node i has written to its log. */
+uint64_t cluster_warning_count(const struct cluster *cluster, unsigned i);
 /* Set how long the flushes of node i take. */
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns);
 

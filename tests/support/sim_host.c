@@ -92,8 +92,9 @@ void sim_host_log(const struct sim_host *host, const char *module, const char *t
 
 static void host_env_log(void *context, enum node_log_level level, const char *module, const char *text)
 {
-    (void)level;
-    sim_host_log(context, module, text);
+    struct sim_host *host = context;
+    host->warning_count += level == NODE_LOG_WARN;
+    sim_host_log(host, module, text);
 }
 
 struct node_env sim_host_env(struct sim_host *host)

@@ -29,7 +29,8 @@ struct sim_site {
 
 struct sim_host {
     const struct sim_site *site;
-    unsigned end; /* in the network. The node and its data directory are called n<end + 1>. */
+    unsigned end;           /* in the network. The node and its data directory are called n<end + 1>. */
+    uint64_t warning_count; /* in the log, over all starts */
     struct sim_disk *disk;
     struct sim_kv *kv;
     struct node *node; /* NULL: the node does not run */

@@ -99,6 +99,25 @@ TEST(a_snapshots_writer_rests_as_long_as_it_works)
     cluster_close(cluster);
 }
 
+TEST(a_snapshot_that_comes_while_the_last_one_is_stored_is_dropped_without_a_warning)
+{
+    struct cluster *cluster = start(3, 0x5d);
+    unsigned leader = leader_of(cluster), slow = (leader + 1) % 3;
+    cluster_disk_delay(cluster, slow, 20 * CLUSTER_MS);
+    propose_many(cluster, leader, 4, 4);
+    check_level(cluster);
+    uint64_t warning_count = cluster_warning_count(cluster, slow);
+    for (int round = 0; round < 200; round++) {
+        (void)cluster_propose(cluster, leader, false);
+        child_want_state(cluster_node(cluster, slow)->apply.machine->child, STATE_FOR_STORAGE);
+        cluster_run(cluster, CLUSTER_MS);
+    }
+    check_level(cluster);
+    ck_assert_uint_gt(status_of(cluster, slow).storage.snapshot, 0);
+    ck_assert_uint_eq(cluster_warning_count(cluster, slow), warning_count);
+    cluster_close(cluster);
+}
+
 TEST(a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_again)
 {
     struct cluster *cluster = start(3, 0x62);
