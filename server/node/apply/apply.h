@@ -474,7 +474,7 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
-/* U14: whether this node's build is new, and a member runs with which it can be compared. */
+/* U14: whether this node's build is new, and it has heard of a member with which it can be compared. */
 bool node_reports_await_agreement(const struct apply *apply);
 /* Send a report in this iteration or the next, because other members wait for the news. */
 void node_reports_soon(struct apply *apply);

@@ -340,12 +340,12 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     return majority == MAJORITY_ELSEWHERE;
 }
 
+/* An old report counts, too. After a stall of this node all reports are old, although the members run. */
 bool node_reports_await_agreement(const struct apply *apply)
 {
     for (unsigned peer = 0; node_build_is_new(apply) && peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct report *report = node_report_of(apply, node_peer_at(&apply->replication, peer)->id);
-        if (peer != apply->options.self && report != NULL &&
-            (report->flags & (REPORT_HEALTHY | REPORT_NEW_BUILD)) == REPORT_HEALTHY)
+        const struct report *report = report_of(apply, node_peer_at(&apply->replication, peer)->id);
+        if (peer != apply->options.self && (report->flags & (REPORT_HEALTHY | REPORT_NEW_BUILD)) == REPORT_HEALTHY)
             return true;
     }
     return false;

@@ -754,6 +754,25 @@ TEST_LOOP(new_build_is_ready_only_after_its_replica_has_agreed, 0, 2) /* U14 */
     run_until(status_of(cluster, follower).ready, 5 * SECOND);
 }
 
+TEST(stall_does_not_make_a_new_build_ready) /* U14 */
+{
+    begin();
+    cluster_kill(cluster, follower);
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, SECOND);
+    cluster_clock_set(cluster, 1, true);
+    start_with_commit(follower, "new");
+    cluster_run(cluster, 8 * SECOND);
+    for (unsigned i = 0; i < 3; i++) cluster_pause(cluster, i, true);
+    cluster_run(cluster, 4 * SECOND);
+    cluster_pause(cluster, follower, false);
+    for (unsigned us = 0; us < 10000; us += 10) {
+        cluster_run(cluster, 10000);
+        ck_assert(node_reports_await_agreement(&cluster_node(cluster, follower)->apply));
+        ck_assert(!status_of(cluster, follower).ready);
+    }
+}
+
 TEST(only_member_has_nobody_to_be_compared_with) /* U14: otherwise it would stop being ready when a member joins */
 {
     begin_with((struct cluster_options){.nodes = 1});
