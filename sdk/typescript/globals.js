@@ -15,6 +15,9 @@ const { asIntN } = BigInt, { toString } = BigInt.prototype;
 BigInt.asUintN = (bits, value) => { const signed = asIntN(bits, value); return signed < 0n ? signed + (1n << BigInt(Math.trunc(bits))) : signed; };
 BigInt.prototype.toString = function (radix) { return toString.call(this, radix).replace(/^(-?)0+(?=.)/, '$1'); };
 
+// QuickJS makes a built-in function at its first use. No call leaves a trace, so each call would be that first use.
+for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, String, DataView]) [type, type.prototype ?? {}].forEach(Object.getOwnPropertyDescriptors);
+
 Math.random = () => ((host.random() >>> 11) * 2 ** 32 + host.random()) / 2 ** 53;
 
 const bytesOf = (data) => (ArrayBuffer.isView(data) ? new Uint8Array(data.buffer, data.byteOffset, data.byteLength) : new Uint8Array(data));

@@ -38,9 +38,14 @@ function fromBase64(text: string): Uint8Array {
 function tagged(value: any, name: string): unknown {
   if (typeof value === 'string' || (typeof value === 'number' && value - value === 0) || typeof value === 'boolean' || value === null) return value;
   if (typeof value === 'bigint') return { $bigint: String(value) };
-  if (typeof value === 'object' && (Object.getPrototypeOf(value) ?? Object.prototype) === Object.prototype) return taggedFields(value);
-  if (Array.isArray(value)) return Array.from(value, (element) => tagged(element, name));
+  const prototype = typeof value === 'object' && Object.getPrototypeOf(value);
+  if (prototype === Object.prototype || prototype === null) return taggedFields(value);
   if (value instanceof Date && !Number.isNaN(value.getTime())) return { $date: value.toISOString() };
+  if (Array.isArray(value)) {
+    const elements = [];
+    for (let at = 0; at < value.length; at++) elements[at] = tagged(value[at], name);
+    return elements;
+  }
   if (value instanceof Uint8Array) return { $bytes: toBase64(value) };
   const what = value instanceof Date ? 'an invalid Date' : Object(value) === value ? `a ${value.constructor?.name || value[Symbol.toStringTag]}` : String(value);
   throw new TypeError(`${name ? `the field ${name}` : 'the value'} has ${what}, but only JSON, bigint, Date and Uint8Array can be stored or sent`);

@@ -37,14 +37,14 @@ function parse(text: string): any {
 }
 
 /** A request is {"NAME":ARGUMENT}, or for people NAME ARGUMENT. `lockstep propose NAME '{...}'` sends the second word in quotes. */
-function split(request: string): [name: string, argument: unknown] {
+function split(request: string): { name: string; argument: unknown } {
   const text = request.trim();
   if (text[0] === '{') {
-    const entries = Object.entries(parse(text));
-    return entries.length === 1 ? entries[0]! : malformed([{ message: 'a request is {"NAME":ARGUMENT}' }]);
+    const fields = parse(text), names = Object.keys(fields), name = names[0]!;
+    return names.length === 1 ? { name, argument: fields[name] } : malformed([{ message: 'a request is {"NAME":ARGUMENT}' }]);
   }
   const blank = text.indexOf(' '), argument = blank < 0 ? undefined : parse(text.slice(blank));
-  return [blank < 0 ? text : text.slice(0, blank), typeof argument === 'string' && /^[{["]/.test(argument) ? parse(argument) : argument];
+  return { name: blank < 0 ? text : text.slice(0, blank), argument: typeof argument === 'string' && /^[{["]/.test(argument) ? parse(argument) : argument };
 }
 
 function validate(schema: Schema | undefined, argument: unknown): unknown {
@@ -84,7 +84,7 @@ export function serve(exports: Record<string, any>, host: Host): Served {
   const upgrade = new Upgrade([...all<Table<any>>('table').values()], migrations);
 
   function run(kind: 'command' | 'query', context: Context, request: string): string {
-    const [name, argument] = split(request);
+    const { name, argument } = split(request);
     const { schema, handler } = methods[kind].get(name)
       ?? malformed([{ message: `there is no ${kind} '${name.slice(0, 100)}'; commands: ${[...methods.command.keys()].join(', ')}; queries: ${[...methods.query.keys()].join(', ')}` }]);
     return encode(handler(validate(schema, argument), context));

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // A table. Each row is a pair of the map, `TABLE ID` and the row's JSON. Each entry of an index is `TABLE:FIELDS VALUES... ID` and the row's key.
+// In QuickJS, an iterator or a callback costs several times as much as a counted loop. So each loop over indexes or fields has a counter.
 import { Part, refuse } from './host.js';
 import type { Host } from './host.js';
 import { decode, encode } from './json.js';
@@ -25,10 +26,13 @@ export interface Range<Row, Order extends keyof Row> {
   limit?: number | undefined;
 }
 
-/** @internal */
-export interface Index { fields: string[]; isUnique: boolean }
+/** @internal The name of an index is that of its table, and the suffix. `sortedBy` has the fields, and then the id. */
+export interface Index { suffix: string; fields: string[]; sortedBy: string[]; isUnique: boolean }
 
 const RANGE = new Set(['where', 'orderBy', 'from', 'to', 'reverse', 'after', 'limit']);
+const AFTER_ALL_NUMBERS = keyOf(Infinity);
+const indexOf = (fields: string[], isUnique: boolean): Index => ({ suffix: `:${fields}`, fields, sortedBy: [...fields, 'id'], isUnique });
+const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
 
@@ -37,9 +41,9 @@ export function* pairsOf(host: Host, name: string): Generator<[key: string, valu
   for (let pair; (pair = host.next(name, `${name}!`, pair?.[0] ?? '', false));) yield pair;
 }
 
-function valuesOf(row: object, fields: string[]): string {
+function valuesOf(row: object, fields: string[], count = fields.length): string {
   let key = '';
-  for (let at = 0; at < fields.length; at++) key += keyOf((row as Fields)[fields[at]!], fields[at]);
+  for (let at = 0; at < count; at++) key += keyOf((row as Fields)[fields[at]!], fields[at]);
   return key;
 }
 
@@ -51,13 +55,13 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** Declare an index. An upgrade builds new indexes, and drops those that are gone. */
   index(...fields: [Field<Row>, ...Field<Row>[]]): this {
-    this.indexes.push({ fields, isUnique: false });
+    this.indexes.push(indexOf(fields, false));
     return this;
   }
 
   /** Declare an index in which no two rows may agree: put() refuses the second. A row that lacks one of the fields is exempt. */
   unique(...fields: [Field<Row>, ...Field<Row>[]]): this {
-    this.indexes.push({ fields, isUnique: true });
+    this.indexes.push(indexOf(fields, true));
     return this;
   }
 
@@ -84,8 +88,8 @@ export class Table<Row extends { id: Id }> extends Part {
   nextId(): number {
     const host = this.writer, key = `${this.name}#id`;
     let id = Number(host.get(key) ?? 0) + 1;
-    const [, highest] = host.next(this.name + keyOf(id), this.name + keyOf(Infinity), '', true) ?? [];
-    if (highest) id = Math.floor(decode(highest).id) + 1;
+    const highest = host.next(this.name + keyOf(id), this.name + AFTER_ALL_NUMBERS, '', true);
+    if (highest) id = Math.floor(decode(highest[1]).id) + 1;
     if (!Number.isSafeInteger(id)) throw new RangeError(`${this.name} has no id left`);
     host.put(key, String(id));
     return id;
@@ -97,7 +101,7 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** As list(), but reads one row at a time. The loop may change the table, and may end early. A row that the loop moves ahead in the order comes again. */
   * scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
-    const host = this.reader, [from, to, after, isIndex] = this.#plan(range);
+    const host = this.reader, { from, to, after, isIndex } = this.#plan(range);
     for (let left = range.limit ?? Infinity, pair; left > 0 && (pair = host.next(from, to, pair?.[0] ?? after, range.reverse ?? false)); left--) {
       yield decode(isIndex ? host.get(pair[1])! : pair[1]);
     }
@@ -105,18 +109,18 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** The length of list(), without reading a row. */
   count<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): number {
-    const host = this.reader, [from, to, after] = this.#plan(range);
+    const host = this.reader, { from, to, after } = this.#plan(range);
     return Math.min(host.count(from, to, after, range.reverse ?? false), range.limit ?? Infinity);
   }
 
   /** @internal */
-  nameOf({ fields }: Index): string {
-    return `${this.name}:${fields}`;
+  nameOf(index: Index): string {
+    return this.name + index.suffix;
   }
 
   /** @internal Give every row its entry. checkUnique() must follow. */
   build(index: Index): void {
-    for (const [key, text] of pairsOf(this.writer, this.name)) this.writer.put(this.#entryOf(index, decode(text)), key);
+    for (const [key, text] of pairsOf(this.writer, this.name)) this.writer.put(this.#entryOf(index, decode(text), key), key);
   }
 
   /** @internal */
@@ -124,8 +128,8 @@ export class Table<Row extends { id: Id }> extends Part {
     for (const row of index.isUnique ? this.scan() : []) this.#checkUnique(index, row, 1);
   }
 
-  #entryOf(index: Index, row: Row): string {
-    return this.nameOf(index) + valuesOf(row, index.fields) + keyOf(row.id);
+  #entryOf(index: Index, row: Row, key: string): string {
+    return this.nameOf(index) + valuesOf(row, index.fields) + key.slice(this.name.length);
   }
 
   #checkUnique(index: Index, row: Row, allowed: number): void {
@@ -137,34 +141,40 @@ export class Table<Row extends { id: Id }> extends Part {
   // All that can throw comes before the first change, because a handler may catch the error and go on.
   #change(id: Id, row: Row | undefined): boolean {
     const host = this.writer, key = this.name + keyOf(id), text = encode(row);
-    if (this.indexes.length > 0) this.#changeEntries(key, this.get(id), row);
+    if (this.indexes.length > 0) this.#changeEntries(host, key, decode(host.get(key) ?? ''), row);
     if (row) host.put(key, text);
     else if (!host.delete(key)) return false;
     host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${row ? `,"row":${text}` : ''}}`);
     return true;
   }
 
-  #changeEntries(key: string, old: Row | undefined, row: Row | undefined): void {
-    const changes = this.indexes.map((index) => ({ index, before: old && this.#entryOf(index, old), after: row && this.#entryOf(index, row) }))
-      .filter(({ before, after }) => before !== after);
-    for (const { index } of changes) if (row && index.isUnique) this.#checkUnique(index, row, 0);
-    for (const { before, after } of changes) {
-      if (before) this.writer.delete(before);
-      if (after) this.writer.put(after, key);
+  #changeEntries(host: Host, key: string, old: Row | undefined, row: Row | undefined): void {
+    const stale = [], fresh = [];
+    for (let at = 0, index; (index = this.indexes[at]); at++) {
+      const before = old && this.#entryOf(index, old, key), after = row && this.#entryOf(index, row, key);
+      if (before === after) continue;
+      if (row && index.isUnique) this.#checkUnique(index, row, 0);
+      if (before) stale.push(before);
+      if (after) fresh.push(after);
     }
+    for (let at = 0; at < stale.length; at++) host.delete(stale[at]!);
+    for (let at = 0; at < fresh.length; at++) host.put(fresh[at]!, key);
   }
 
   // The table itself is an index without fields, and every index ends with the id.
-  #plan(range: Range<Row, any>): [from: string, to: string, after: string, isIndex: boolean] {
+  #plan(range: Range<Row, any>): { from: string; to: string; after: string; isIndex: boolean } {
     const { where = {}, from, to, after } = range, equal = Object.keys(where);
     for (const part in range) if (!RANGE.has(part)) throw new TypeError(`a range has no '${part}'; it has ${[...RANGE].join(', ')}`);
     if (after !== undefined && after?.id === undefined) throw new TypeError('`after` must be a row: the last of the previous page');
     const order: string | undefined = range.orderBy ?? (from === undefined && to === undefined ? undefined : 'id');
-    for (const index of [undefined, ...this.indexes]) {
-      const fields = [...index?.fields ?? [], 'id'], first = fields.slice(0, equal.length);
-      if (!equal.every((field) => first.includes(field)) || (order !== undefined && fields[equal.length] !== order)) continue;
-      const name = index ? this.nameOf(index) : this.name, start = name + valuesOf(where, first);
-      return [from === undefined ? start : start + keyOf(from), to === undefined ? `${start}!` : start + keyOf(to), after ? name + valuesOf(after, fields) : '', !!index];
+    for (let at = 0, index: Index | undefined = BY_ID; index; index = this.indexes[at++]) {
+      const { sortedBy } = index;
+      if ((order !== undefined && order !== sortedBy[equal.length]) || !equal.every((field) => sortedBy.lastIndexOf(field, equal.length - 1) >= 0)) continue;
+      const name = this.nameOf(index), start = name + valuesOf(where, sortedBy, equal.length);
+      return {
+        from: from === undefined ? start : start + keyOf(from), to: to === undefined ? `${start}!` : start + keyOf(to),
+        after: after ? name + valuesOf(after, sortedBy) : '', isIndex: index !== BY_ID,
+      };
     }
     const wanted = order === undefined || order === 'id' ? equal : [...equal, order];
     throw new TypeError(`${this.name} has no index for this range; declare .index(${wanted.map((field) => `'${field}'`).join(', ')})`);
