@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // A table. Each row is a pair of the map, `TABLE ID` and the row's JSON. Each entry of an index is `TABLE:FIELDS VALUES... ID` and the row's key.
-// In QuickJS, an iterator or a callback costs several times as much as a counted loop. So each loop over indexes or fields has a counter.
+// Every command runs this code in an interpreter. So the names of indexes are made once, and the busiest loops use no iterator.
 import { Part, refuse } from './host.js';
 import type { Host } from './host.js';
 import { decode, encode } from './json.js';
