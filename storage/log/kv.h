@@ -44,8 +44,9 @@ struct kv {
     int (*commit)(struct kv_txn *txn);
     void (*abort)(struct kv_txn *txn); /* takes NULL */
     /* J6: provide `bytes` of zero-filled, flushed file after the used part. Then a transaction finds its space, and no
-     * commit depends on a new file size. Writer's thread, without an open transaction. ENOSPC: nothing was changed;
-     * EIO.
+     * commit depends on a new file size. Call this before every write transaction: LMDB does not write a new page that
+     * the transaction has freed again, and open() refuses a file that ends before its last page.
+     * Writer's thread, without an open transaction. ENOSPC: nothing was changed; EIO.
      * left_bytes  keep this much of the disk free */
     int (*grow)(struct kv_map *map, uint64_t bytes, uint64_t left_bytes);
     uint64_t (*file_bytes)(struct kv_map *map);

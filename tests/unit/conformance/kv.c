@@ -166,7 +166,7 @@ TEST(growing_ahead_changes_nothing_that_is_read)
 /* Compares random operations with a plain array. Values span up to a few pages, which LMDB stores separately. */
 TEST(long_random_work_ends_as_it_should)
 {
-    enum { KEYS = 64, VALUE_MAX = 20000 };
+    enum { KEYS = 64, CHANGES_MAX = 20, VALUE_MAX = 20000 };
     static uint8_t bytes[VALUE_MAX];
     size_t sizes[KEYS] = {0}, sizes_before[KEYS];
     struct random random;
@@ -175,8 +175,9 @@ TEST(long_random_work_ends_as_it_should)
     for (uint64_t round = 0; round < unit_rounds(100); round++) {
         struct kv_txn *txn = NULL;
         memcpy(sizes_before, sizes, sizeof sizes);
+        ck_assert_int_eq(kv->grow(map, 2 * CHANGES_MAX * VALUE_MAX, 0), 0);
         ck_assert_int_eq(kv->begin_write(map, &txn), 0);
-        for (uint64_t i = random_below(&random, 20); i > 0; i--) {
+        for (uint64_t i = random_below(&random, CHANGES_MAX); i > 0; i--) {
             uint64_t key = random_below(&random, KEYS);
             if (random_chance(&random, 1, 4)) {
                 ck_assert_int_eq(kv->erase(txn, 0, key), sizes[key] != 0 ? 0 : LOCKSTEP_ENOTFOUND);
