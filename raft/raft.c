@@ -357,6 +357,7 @@ void raft_status_read(const struct raft *r, struct raft_status *ret)
         ret->peers[at].inflight_appends = p->window_count;
         ret->peers[at].inflight_bytes = p->window_bytes;
         ret->peers[at].recently_active = !raft_lead_is_silent(r, p);
+        ret->peers[at].heard = raft_lead_hears(r, ret->peers[at].id);
         ret->peers[at].state = raft_install_needed(r, p) ? RAFT_PROGRESS_SNAPSHOT : p->state;
     }
 }

@@ -316,8 +316,9 @@ struct raft_status {
         raft_index match, next;
         uint32_t inflight_appends;
         uint64_t inflight_bytes;
-        bool recently_active;
-        uint8_t state; /* enum raft_progress_state */
+        bool recently_active; /* not silent for an election timeout; a new leader assumes that of every member */
+        bool heard;           /* recently active, and has answered this leader */
+        uint8_t state;        /* enum raft_progress_state */
     } peers[RAFT_MEMBERS_MAX];
     bool installing; /* this node is between INSTALL and INSTALLED */
     uint32_t append_entries_inflight_max;

@@ -394,7 +394,7 @@ static bool voter_is_silent(const struct membership *membership, raft_member id)
     uint32_t at;
     return membership->change->request.kind == NODE_CHANGE_REMOVE && id != membership->identity.member_id &&
            change_peer_of(membership, id, &status, &at) && status.peers[at].role == RAFT_VOTER &&
-           !status.peers[at].recently_active;
+           !status.peers[at].heard;
 }
 
 static void vote_step(struct membership *membership)

@@ -291,12 +291,17 @@ TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /* found
     cluster_close(cluster);
 }
 
-TEST(silent_voter_is_removed_by_force_only)
+TEST_LOOP(silent_voter_is_removed_by_force_only, 0, 2)
 {
     struct cluster *cluster = start(3, 3, 10);
     unsigned leader = leader_of(cluster), victim = (leader + 1) % 3;
     cluster_crash(cluster, victim);
     cluster_run(cluster, 2 * SECOND);
+    if (_i == 1) { /* ask a leader that is too new to have missed the voter */
+        ck_assert_int_eq(cluster_transfer(cluster, leader, ""), 0);
+        while (cluster_transfer_result(cluster) == 1) cluster_run(cluster, CLUSTER_MS);
+        leader = (leader + 2) % 3;
+    }
     int number = cluster_change_kind(cluster, leader, NODE_CHANGE_REMOVE, victim, 5 * SECOND);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "is unreachable"));
