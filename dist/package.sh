@@ -53,7 +53,9 @@ build_image() {
     image_tool commit --quiet --rm "$base" base >/dev/null
     mkdir "$work/context"
     cp "$out"/lockstep_*.deb "$work/context"
-    image_tool build --pull-never --build-arg BASE=localhost/base --file "$tree/dist/Containerfile" --tag "$tag" "$work/context"
+    # Newer buildahs raise these limits unless they are given, and a container may not allow that.
+    image_tool build --ulimit nofile=1024 --ulimit nproc=1024 --pull-never \
+        --build-arg BASE=localhost/base --file "$tree/dist/Containerfile" --tag "$tag" "$work/context"
     image_tool push --quiet "$tag" "docker-archive:$work/image.tar:$tag"
     mv "$work/image.tar" "$out/lockstep-image.tar"
 }
