@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
@@ -31,8 +30,7 @@ struct end {
     struct transport_handshake handshake;
     struct packet *inbox; /* ordered */
     struct packet *handed;
-    uint64_t report_wait_ns[RAFT_MEMBERS_MAX]; /* by the sender's end; see sim_net_report_wait_ns() */
-    unsigned end_of[RAFT_MEMBERS_MAX];         /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
+    unsigned end_of[RAFT_MEMBERS_MAX]; /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
     uint32_t generation[RAFT_MEMBERS_MAX];
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX + TRANSPORT_ADDRESS_BYTES_MAX];
     int refused
@@ -300,8 +298,6 @@ static bool net_next(struct transport *t, struct transport_message *ret)
         free(packet);
     }
     end->handed = packet;
-    if (packet->type == MESSAGE_REPORT)
-        end->report_wait_ns[packet->from] = MIN(end->report_wait_ns[packet->from], *end->net->now_ns - packet->due_ns);
     *ret = (struct transport_message){.peer = packet->peer,
                                       .member_id = packet->from_id,
                                       .type = packet->type,
@@ -391,10 +387,7 @@ struct transport *sim_net_attach(struct sim_net *net, unsigned peer, const struc
     struct end *end = &net->ends[peer];
     lk_assert(!end->attached);
     *end = (struct end){.transport.ops = &net_ops, .net = net, .peer = peer, .attached = true};
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        end->end_of[i] = i;
-        end->report_wait_ns[i] = UINT64_MAX;
-    }
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) end->end_of[i] = i;
     end->owner = *owner;
     end->handshake = *handshake;
     return &end->transport;
@@ -408,11 +401,6 @@ void sim_net_detach(struct sim_net *net, unsigned number)
         for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
             if (net->ends[i].end_of[peer] == number) net->ends[i].accepted[peer] = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) sim_net_hang_up(net, number, i);
-}
-
-uint64_t sim_net_report_wait_ns(const struct sim_net *net, unsigned from, unsigned to)
-{
-    return net->ends[to].report_wait_ns[from];
 }
 
 uint64_t sim_net_first_ns(const struct sim_net *net, unsigned peer)

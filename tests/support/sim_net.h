@@ -53,9 +53,6 @@ void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch);
 /* Let a function change or shorten each report that `from` sends, as another build would; NULL = no more. */
 void sim_net_edit_reports(struct sim_net *net, unsigned from, void (*edit)(uint8_t *body, size_t *bytes));
 
-/* The shortest time from the arrival of a report until `to` read it, since `to` was attached; UINT64_MAX = no report. */
-uint64_t sim_net_report_wait_ns(const struct sim_net *net, unsigned from, unsigned to);
-
 /* When the next message of this node becomes due; UINT64_MAX = none is on its way. */
 uint64_t sim_net_first_ns(const struct sim_net *net, unsigned end);
 /* Whether the message that waits to be consumed came from this network. Another transport may deliver messages too. */

@@ -47,25 +47,11 @@ void clocks_move(struct member *m, int64_t by_ns)
     m->world->clock_steps_ns += by_ns < 0 ? -by_ns : by_ns;
 }
 
-/* The longest way of a message that can have made this leader's log time late. The way ends when the node reads the
- * message. So a node that has been slow since its start may know a clock only by reports that have waited for it. */
-static uint64_t clocks_way_ns(struct member *leader)
-{
-    const struct world *world = leader->world;
-    for (unsigned from = 0; from < RAFT_MEMBERS_MAX; from++) {
-        uint64_t wait_ns = sim_net_report_wait_ns(world->net, from, leader->i);
-        if (wait_ns <= world->plan.election_timeout_ns && wait_ns > leader->seen.report_wait_ns)
-            leader->seen.report_wait_ns = wait_ns;
-    }
-    return world->plan.delay_ns_max + SIM_MS + leader->seen.report_wait_ns;
-}
-
 void clocks_check_leader(struct member *m, bool has_appended)
 {
     struct world *world = m->world;
     int64_t ever_ns = clocks_offset_ns(m, true);
     if (ever_ns > world->majority_offset_ns_max) world->majority_offset_ns_max = ever_ns;
-    const int64_t way_ns = (int64_t)clocks_way_ns(m);
     if (!has_appended) return;
     const struct entry_base last = ring_last(m->host.node->ring);
     int64_t log_offset_ns = (int64_t)(last.time_ns - SIM_WALL_NS_AT_ZERO - world->now_ns);
@@ -73,7 +59,8 @@ void clocks_check_leader(struct member *m, bool has_appended)
     m->log_late_ns = now_ns != INT64_MIN ? now_ns - log_offset_ns : 0;
     /* While clocks are missing, only the leader's monotonic clock measures time. */
     int64_t drift_ns = (int64_t)((world->now_ns / 1000000 + 1) * world->plan.drift_ppm_max);
-    if (last.next_position > m->seen.next_position && -log_offset_ns > world->clock_steps_ns + drift_ns + way_ns)
+    if (last.next_position > m->seen.next_position &&
+        -log_offset_ns > world->clock_steps_ns + drift_ns + (int64_t)(world->plan.delay_ns_max + SIM_MS))
         world_violated(world, "A31: n%u gives a command a log time that is %lld ms before the true time", m->i + 1,
                        (long long)(-log_offset_ns / (int64_t)SIM_MS));
     if (log_offset_ns > world->majority_offset_ns_max + drift_ns)

@@ -61,7 +61,6 @@ struct workload_operation;
 
 /* The state that the checks have seen of a node's current process; zeroed at each start. */
 struct seen {
-    uint64_t report_wait_ns; /* A31: see clocks_way_ns() */
     log_position next_position;
     raft_term term, role_term; /* role_term: of the newest leadership noted */
     enum raft_role role;
