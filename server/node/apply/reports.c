@@ -66,12 +66,12 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
     struct report_peer *peer = &apply->reports->peers[message->peer];
     if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
     if (report.boot == peer->report.boot && report.number < peer->report.number) return false;
-    if (node_clock_take(&apply->replication, message, &report.clock)) node_reports_soon(apply);
-    if (report.boot != peer->report.boot) peer->known_since = raft_last_index(apply->raft);
-    if (report.boot != peer->report.boot) peer->first_applied = report.applied_index;
+    const bool is_new_process = report.boot != peer->report.boot;
+    if (node_clock_take(&apply->replication, message, &report.clock, is_new_process)) node_reports_soon(apply);
+    if (is_new_process) peer->known_since = raft_last_index(apply->raft);
+    if (is_new_process) peer->first_applied = report.applied_index;
     /* A new process has heard nothing yet, and a halted member needs to know how far this node is. */
-    if (report.boot != peer->report.boot || log_point_compare(report.halted_at, peer->report.halted_at) != 0)
-        node_reports_soon(apply);
+    if (is_new_process || log_point_compare(report.halted_at, peer->report.halted_at) != 0) node_reports_soon(apply);
     /* D2: this node's next hashes may decide a difference between two other members. */
     if ((report.flags & REPORT_ALARM) != 0 && apply->reports->due_ns > apply->now_ns + REPORT_URGENT_NS)
         apply->reports->due_ns = apply->now_ns + REPORT_URGENT_NS;

@@ -7,6 +7,8 @@
  *   - The bounds do not widen with age. So drift or a step can make a reading late or early, by at most one report's round trip.
  *   - A report may wait in a socket for as long as this process is paused. So a clock is known only while the echo is recent,
  *     and while the bounds are at most an election timeout apart.
+ *   - The first report has no earlier one to narrow it. So a new process and each peer answer each other at once for some round
+ *     trips, and until then only tight bounds count. Source: the initial burst of NTP, RFC 5905.
  * Rule, worded in README.md: M11 majority-time. */
 #include <sys/param.h>
 
@@ -16,6 +18,9 @@
 #define CLOCKS_SILENT_NS   (1500 * NODE_MS)              /* members report once a second */
 #define CLOCKS_ECHO_NS     (3000 * NODE_MS)              /* the age of an echo, without the time on the way */
 #define CLOCKS_WALL_NS_MAX UINT64_C(4000000000000000000) /* in 2096; a snapshot holds no log time after 2116 */
+#define CLOCKS_TIGHT_NS    NODE_MS
+
+enum { CLOCKS_BURST_ROUNDS = 4 };
 
 struct node_clocks {
     struct member_clock {
@@ -23,6 +28,7 @@ struct node_clocks {
         struct clock_report report;
         uint64_t heard_ns;
         uint64_t earliest_ns, latest_ns; /* what the member's wall clock can have shown at heard_ns */
+        uint64_t rounds;                 /* the round trips with the member's present process */
     } of[RAFT_MEMBERS_MAX];              /* by peer number */
 };
 
@@ -49,14 +55,16 @@ static void clocks_narrow(struct member_clock *clock, const struct member_clock 
 }
 
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
-                     const struct clock_report *report)
+                     const struct clock_report *report, bool is_new_process)
 {
     struct member_clock *clock = &replication->clocks->of[message->peer];
     const struct member_clock before = *clock;
     const uint64_t now_ns = node_clock_ns(replication), wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
     const uint64_t round_ns = now_ns - MIN(now_ns, report->echo_ns), way_ns = round_ns - MIN(round_ns, report->held_ns);
-    *clock = (struct member_clock){message->member_id, *report, now_ns, wall_ns, wall_ns + way_ns};
+    const uint64_t rounds = (is_new_process ? 0 : before.rounds) + (report->echo_ns != before.report.echo_ns);
+    *clock = (struct member_clock){message->member_id, *report, now_ns, wall_ns, wall_ns + way_ns, rounds};
     if (before.id == clock->id) clocks_narrow(clock, &before);
+    if (rounds != before.rounds && rounds <= CLOCKS_BURST_ROUNDS) return true;
     return report->sent_ns - before.report.sent_ns > CLOCKS_SILENT_NS;
 }
 
@@ -79,7 +87,8 @@ static bool clocks_read_member(const struct replication *replication, raft_membe
     const struct member_clock *clock = &replication->clocks->of[peer];
     if (clock->id != id || !node_clock_is_echoed(replication, peer)) return false;
     *ret_ns = clock->earliest_ns + (now_ns - clock->heard_ns);
-    return clock->latest_ns - clock->earliest_ns <= replication->options.election_timeout_ns;
+    return clock->latest_ns - clock->earliest_ns <=
+           (clock->rounds < CLOCKS_BURST_ROUNDS ? CLOCKS_TIGHT_NS : replication->options.election_timeout_ns);
 }
 
 /* The time by the voters before a change of members, or by the voters after it. */

@@ -117,9 +117,9 @@ struct majority_time {
 };
 
 struct clock_report node_clock_report(const struct replication *replication, unsigned peer);
-/* Returns whether the peer had been silent. That peer then needs a report soon, to have a recent echo. */
+/* Returns whether the peer needs a report soon: for a recent echo after a silence, or for the next round trip of a burst. */
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
-                     const struct clock_report *report);
+                     const struct clock_report *report, bool is_new_process);
 /* Whether the peer has lately answered a report of this node. Then messages pass in both directions. */
 bool node_clock_is_echoed(const struct replication *replication, unsigned peer);
 /* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be

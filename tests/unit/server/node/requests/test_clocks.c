@@ -138,6 +138,24 @@ TEST(reports_that_have_waited_through_an_outage_do_not_tell_the_time)
                       cluster_wall_ns(cluster) - SECOND);
 }
 
+/* _i: how many times the node stalls after its start */
+TEST_LOOP(node_that_stalls_after_its_start_does_not_know_a_late_time, 1, 3) /* M11 */
+{
+    begin();
+    delay_messages(5 * CLUSTER_MS);
+    cluster_kill(cluster, follower);
+    start_node(follower);
+    for (int stall = 0; stall < _i; stall++) {
+        cluster_run(cluster, CLUSTER_MS);
+        cluster_pause(cluster, follower, true);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        cluster_pause(cluster, follower, false);
+    }
+    const struct replication *replication = &cluster_node(cluster, follower)->replication;
+    run_until(node_majority_time(replication).is_known, 100 * CLUSTER_MS);
+    ck_assert_uint_ge(node_majority_time(replication).reached_ns + 6 * CLUSTER_MS, cluster_wall_ns(cluster));
+}
+
 TEST(monotonic_clock_that_runs_fast_does_not_take_log_time_along)
 {
     begin();
