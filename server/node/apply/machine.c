@@ -209,6 +209,8 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
     if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
     const raft_index leaky_index = m->leaky_index > node_snapshot_index(apply) ? m->leaky_index : 0;
+    /* X14: a replay from the snapshot before may repeat an earlier leak, so even a slow snapshot is worth the wait. */
+    if (parent == NULL && leaky_index != 0 && node_snapshots_busy(apply)) return NULL;
     /* X14: the next entry may leak, too. So a snapshot must cover this entry before the next one begins. */
     const bool is_in_leak = parent != NULL && parent->end.index == leaky_index;
     return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,

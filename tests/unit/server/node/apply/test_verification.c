@@ -391,6 +391,21 @@ TEST_LOOP(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 
     ck_assert_uint_eq(snapshot_of(follower), _i == 0 ? before + 1 : before);
 }
 
+/* _i: 0 = the machine crashes; 1 = an allocation fails. The verifier hangs, so the wait is as long as it can be. */
+TEST_LOOP(machine_waits_for_a_slow_verification_only_after_a_lack_of_memory, 0, 2) /* X14 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS});
+    fill_log();
+    fault_everywhere(
+        (struct cluster_fault){.call = CALL_APPLY, .how = _i == 0 ? CLUSTER_CRASHES : CLUSTER_NO_MEMORY, .times = 1});
+    uint32_t command = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_int_eq(status_of(cluster, leader).runner.started, _i == 0);
+    cluster_run(cluster, MINUTE);
+    ck_assert_int_eq(outcome_of(command).state, PROPOSAL_APPLIED);
+}
+
 TEST_LOOP(clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2)
 {
     begin_slowly();
