@@ -16,7 +16,7 @@
 #include "storage/log/table.h"
 #include "tests/support/cluster_internal.h"
 
-enum { BUSY_STEPS_MAX = 100000, WAKE_NS_MAX = 2000 };
+enum { BUSY_STEPS_MAX = 100000 };
 
 static _Noreturn void violated(const struct cluster *cluster, const char *what)
 {
@@ -220,7 +220,7 @@ struct cluster *cluster_open(const struct cluster_options *options)
     buffer_open(&cluster->backup_bytes, 4 << 20);
     cluster->net = sim_net_open(&cluster->random, &cluster->now_ns);
     sim_net_faults_set(cluster->net, &(struct sim_net_faults){.delay_ns_min = 20000, .delay_ns_max = 200000});
-    for (unsigned thread = 0; thread < NODE_THREADS; thread++) cluster->wake_ns_max[thread] = WAKE_NS_MAX;
+    for (unsigned thread = 0; thread < NODE_THREADS; thread++) cluster->wake_ns_max[thread] = CLUSTER_WAKE_NS_MAX;
     cluster->site = (struct sim_site){.now_ns = &cluster->now_ns,
                                       .random = &cluster->random,
                                       .net = cluster->net,
@@ -708,7 +708,7 @@ static bool cluster_step(struct cluster *cluster, uint64_t end_ns)
         }
     }
     if (first == NULL) return false;
-    cluster->busy_steps = first_ns <= cluster->now_ns + WAKE_NS_MAX ? cluster->busy_steps + 1 : 0;
+    cluster->busy_steps = first_ns <= cluster->now_ns + CLUSTER_WAKE_NS_MAX ? cluster->busy_steps + 1 : 0;
     if (cluster->busy_steps > BUSY_STEPS_MAX) violated(cluster, "nodes work without end and never sleep");
     if (first_ns > cluster->now_ns) cluster->now_ns = first_ns;
     member_work(first, first_thread);

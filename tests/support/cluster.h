@@ -12,7 +12,8 @@
 #include "tests/support/sim_net.h"
 
 enum { CLUSTER_NODES_MAX = 8 };
-#define CLUSTER_MS UINT64_C(1000000)
+#define CLUSTER_MS          UINT64_C(1000000)
+#define CLUSTER_WAKE_NS_MAX UINT64_C(2000) /* from a wake-up until the thread works */
 
 /* The versions of the machine. The first three follow rules of their own, and each hashes the state in its own way. */
 enum cluster_version {
