@@ -254,6 +254,9 @@ static void report_compare(const struct apply *apply, struct report_peer *peer)
 {
     const struct report *own = &apply->reports->own;
     const struct runner_hashes *ours = report_common(own, &peer->report);
+    /* A replica that differs stops, so its last comparison may come before the reports that make a majority. */
+    if (peer->majority == MAJORITY_NOWHERE && report_has_majority(apply, own, peer->ours.index))
+        peer->majority = MAJORITY_HERE;
     if (ours == NULL || ours->index < peer->ours.index) return;
     peer->ours = *ours;
     peer->theirs = *report_common(&peer->report, own);
