@@ -909,6 +909,7 @@ TEST_LOOP(member_whose_name_leads_to_its_old_address_is_dialled_where_it_listens
     UNIT_WAIT_UNTIL(end_status(&ends.end[0], 1).connected_in, ends_run_ms(&ends, 1));
     if (_i == 0) ck_assert(ends_run(&ends, ends_connected, NULL));
     const struct peer *dialled = &((struct tcp *)ends.end[0].transport)->peers[1];
+    ck_assert_int_eq(IN6_IS_ADDR_UNSPECIFIED(&dialled->in_host), _i != 0);
     for (unsigned i = 0; i < 25; i++) { /* the resolver's thread does not run on the test's clock */
         UNIT_WAIT_UNTIL(!dialled->is_resolving, ends_run_ms(&ends, 1));
         ends_run_ms(&ends, 100);
