@@ -136,6 +136,22 @@ TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
     expect_alarm_only(follower, "no majority agrees");
 }
 
+TEST(majority_counts_also_if_it_reports_after_the_replica_that_differs_has_stopped) /* D2 */
+{
+    begin();
+    sim_net_partition(cluster_net(cluster), other, leader, true);
+    cluster_files_full(cluster, follower, true); /* delays the repair */
+    make_differ(follower);
+    for (unsigned i = 0; i < REPORT_HASHES; i++) { /* then the reports have no checkpoint in common */
+        propose_to(0);
+        cluster_run(cluster, 2 * SECOND);
+    }
+    expect_alarm_only(leader, "no majority agrees");
+    sim_net_partition(cluster_net(cluster), other, leader, false);
+    cluster_run(cluster, 4 * SECOND);
+    expect_alarm_only(leader, "a majority agrees with this node");
+}
+
 TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
 {
     begin();
