@@ -408,9 +408,13 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
     if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
         if ((differing >> peer & 1) == 0) continue;
-        node_warn_about(ret, peer, PROBLEM_STATE_DIVERGED,
-                        "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node",
-                        apply->options.members[peer].name, r->peers[peer].ours.index);
+        /* D2: a replica stops only when it has the majority's reports itself. */
+        const struct report *report = node_report_of(apply, r->peers[peer].from);
+        const bool answers = report != NULL && (report->flags & REPORT_HEALTHY) != 0;
+        node_warn_about(ret, peer, answers ? PROBLEM_STATES_DISAGREE : PROBLEM_STATE_DIVERGED,
+                        "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node%s",
+                        apply->options.members[peer].name, r->peers[peer].ours.index,
+                        answers ? ", but that replica has not heard the majority, and still answers" : "");
     }
     /* U9: an older build refuses the handshake of a raised cluster, but it may have connected just before the raise. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {

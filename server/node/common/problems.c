@@ -305,7 +305,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The states of the members differ, and no majority agrees.",
             .advice = "Check that the machine and its hash() are deterministic.",
             .meaning = "After the same commands, members have different hashes, and no majority of the voters shares "
-                       "one hash. Clients may get different answers from different nodes.",
+                       "one hash, or the member that differs cannot hear that majority. Clients may get different "
+                       "answers from different nodes.",
             .by_itself = "All members continue, because none can tell which state is right.",
             .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
                      "deterministic. If the states still differ, replace the members whose state is wrong.",

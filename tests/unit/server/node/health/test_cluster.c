@@ -327,6 +327,23 @@ TEST(events_blame_only_the_replica_that_differs)
     }
 }
 
+TEST(replica_that_has_not_heard_the_majority_is_not_shown_as_stopped) /* D2 */
+{
+    begin();
+    sim_net_partition(cluster_net(cluster), other, follower, true);
+    cluster_files_full(cluster, follower, true); /* delays the repair */
+    cluster_machine_skew(cluster, follower, 1);
+    trickle(6);
+    ck_assert(status_of(cluster, follower).ready);
+    for (unsigned i = 0; i < node_count; i++)
+        ck_assert(shown(i, PROBLEM_STATES_DISAGREE) != NULL && shown(i, PROBLEM_STATE_DIVERGED) == NULL);
+    sim_net_partition(cluster_net(cluster), other, follower, false);
+    trickle(6);
+    ck_assert(!status_of(cluster, follower).ready);
+    for (unsigned i = 0; i < node_count; i++)
+        ck_assert(shown(i, PROBLEM_STATES_DISAGREE) == NULL && shown(i, PROBLEM_STATE_DIVERGED) != NULL);
+}
+
 TEST(history_has_a_row_for_each_of_the_last_600_seconds)
 {
     begin();
