@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # lockstep: every external dependency is found here, once; each folder below makes one library and one dep_<folder>.
 project('lockstep', 'c', 'cpp',
-  version: '0.3.0',
+  version: '0.4.0-dev',
   license: 'Apache-2.0',
   meson_version: '>=1.0.0',
   default_options: [
