@@ -571,6 +571,11 @@ void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].flush_ns = ns;
 }
 
+void cluster_thread_late(struct cluster *cluster, enum node_thread thread, uint64_t ns)
+{
+    cluster->wake_ns_min[thread] = cluster->wake_ns_max[thread] = ns;
+}
+
 void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     cluster->members[i].batch_ns = ns;

@@ -163,6 +163,8 @@ void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_
 uint64_t cluster_warning_count(const struct cluster *cluster, unsigned i);
 /* Set how long the flushes of node i take. */
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns);
+/* From now on, this thread of every node works only `ns` after it is woken. */
+void cluster_thread_late(struct cluster *cluster, enum node_thread thread, uint64_t ns);
 
 /* Make the snapshot writer of node i work for `ns` between two looks at the clock. With `ends`, each rest tells the
  * writer that the process is ending. */

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backups.c - gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is.
  * cli/README.md words the rules.
- * Thread: loop, except the functions that read. Owns: the waiting requests, and the buffer of the one that is read.
+ * Thread: loop, except the functions that use the disk.
+ * Owns: the waiting requests, and the buffer of the one that is read.
  *
  *   NEWEST   the leader's read index ──> committed here ──> answer
  *   others   queue ──> ring [loop], or disk [control] ──> answer
@@ -28,8 +29,6 @@ enum {
 #define BACKUP_SPARE_NS      (3600000 * NODE_MS) /* BK6: after a lack of space, no more log is kept for so long */
 #define BACKUP_MARK_NS       (60000 * NODE_MS)
 
-enum backup_mark { MARK_NONE, MARK_SINGLE, MARK_CONTINUOUS };
-
 struct backup_job {
     struct backup_request request;
     uint64_t tag, number, due_ns;
@@ -51,7 +50,6 @@ struct node_backups {
     struct backup_head head;
     uint8_t *buffer; /* allocated at the first request */
     uint64_t hold_until_ns, keep_until_ns, spare_until_ns, mark_again_ns;
-    _Atomic int mark_due; /* enum backup_mark */
     bool has_read_mark;
     struct backup_age own[2], known[2]; /* any backup; a continuous backup */
 };
@@ -95,15 +93,15 @@ static void backups_note(struct requests *requests, uint64_t age_ms, bool is_con
     node_backups_hear(requests, node_backups_own(requests));
 }
 
-static void backups_done(struct requests *requests, const struct backup_request *request)
+/* Returns whether the mark must be written. */
+static bool backups_done(struct requests *requests, const struct backup_request *request)
 {
     struct node_backups *b = requests->backups;
-    if (request->cluster_id != replication_cluster_id(&requests->replication)) return;
+    if (request->cluster_id != replication_cluster_id(&requests->replication)) return false;
     backups_note(requests, request->age_ms, request->is_continuous);
-    if (request->is_continuous && requests->now_ns < b->mark_again_ns) return;
+    if (request->is_continuous && requests->now_ns < b->mark_again_ns) return false;
     b->mark_again_ns = requests->now_ns + BACKUP_MARK_NS;
-    b->mark_due = request->is_continuous ? MARK_CONTINUOUS : MARK_SINGLE;
-    node_wake(requests, NODE_CONTROL);
+    return true;
 }
 
 static void backups_read_mark(struct requests *requests)
@@ -117,14 +115,14 @@ static void backups_read_mark(struct requests *requests)
 }
 
 /* Thread: control. The mark is only shown, so it needs no flush, and an error does not matter. */
-static void backups_write_mark(const struct requests *requests, enum backup_mark mark)
+static void backups_write_mark(const struct requests *requests, bool is_continuous)
 {
     const struct disk *disk = requests->options.disk;
     struct disk_file *file = NULL;
     char path[STORAGE_PATH_BYTES_MAX];
     if (storage_path(path, requests->options.data_directory, BACKUP_MARK) != 0) return;
     (void)disk->unlink(disk->context, path);
-    if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && mark == MARK_CONTINUOUS)
+    if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && is_continuous)
         (void)disk->pwritev(file, &(struct iovec){(char[]){'\n'}, 1}, 1, 0);
     disk->close(file);
 }
@@ -218,11 +216,13 @@ static void backups_control_work(struct requests *requests)
         [BACKUP_FILE] = backup_read_version,
     };
     struct node_backups *b = requests->backups;
-    int mark = atomic_exchange(&b->mark_due, MARK_NONE);
-    if (mark != MARK_NONE) backups_write_mark(requests, (enum backup_mark)mark);
     /* acquire and release: pair with those in node_backups_step() */
     if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    int rc = readers[b->job.request.part](requests, &b->job, b->buffer);
+    int rc = 0;
+    if (b->job.request.part == BACKUP_DONE)
+        backups_write_mark(requests, b->job.request.is_continuous);
+    else
+        rc = readers[b->job.request.part](requests, &b->job, b->buffer);
     b->job.error = rc == 0 || rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EINVAL ? rc : LOCKSTEP_EUNAVAILABLE;
     atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(requests, NODE_LOOP);
@@ -275,13 +275,13 @@ static void backup_copy_from_ring(struct requests *requests, struct backup_job *
     if (job->answer.count == 0 && job->error == 0) job->error = LOCKSTEP_EUNAVAILABLE;
 }
 
-/* Answer as far as that needs no disk. Returns whether the control thread must read the part. */
+/* Answer as far as that needs no disk. Returns whether the control thread must do the rest. */
 static bool backup_begin(struct requests *requests, struct backup_job *job)
 {
     struct node_backups *b = requests->backups;
     struct backup_request *request = &job->request;
-    if (request->part == BACKUP_DONE) backups_done(requests, request);
-    if (request->part == BACKUP_NEWEST || request->part == BACKUP_DONE) return false;
+    if (request->part == BACKUP_DONE) return backups_done(requests, request);
+    if (request->part == BACKUP_NEWEST) return false;
     /* D2: the log of a replica that differs is good, but its snapshot is not. */
     if (request->part == BACKUP_HEAD &&
         (node_state_differs(&requests->apply) || node_snapshot_index(&requests->apply) < request->index)) {

@@ -270,6 +270,17 @@ TEST(every_member_knows_the_age_of_the_newest_backup)
     run_until(node_overview(cluster_node(cluster, other))->backups.continuous_ms != 0, 3 * SECOND);
 }
 
+/* A node that stops does not wait for a thread that has only been woken. */
+TEST(a_backup_is_marked_in_the_data_directory_before_it_ends)
+{
+    uint64_t bytes = UINT64_MAX;
+    begin();
+    cluster_thread_late(cluster, NODE_CONTROL, 20 * CLUSTER_MS);
+    expect_ok(create("f/one", false));
+    (void)cluster_file(cluster, asked[0], BACKUP_MARK, &bytes);
+    ck_assert_uint_eq(bytes, 0);
+}
+
 /* --- going back --- */
 
 /* All in one log entry: three commands that break the machine, two of them equal, among good commands. */
