@@ -156,10 +156,30 @@ void plugin_redirect(const struct plugin *plugin, const char *name, void (*funct
     }
 }
 
+/* A callback of dl_iterate_phdr(). The range is recorded at load time, because a signal handler cannot take the dynamic
+ * linker's lock, and the lock-free _dl_find_object() needs glibc 2.35. */
+static int plugin_record_range(struct dl_phdr_info *object, size_t object_bytes, void *context)
+{
+    struct plugin *plugin = context;
+    (void)object_bytes;
+    if (strcmp(object->dlpi_name, plugin->map->l_name) != 0) return 0;
+
+    plugin->start = UINTPTR_MAX;
+    plugin->end = 0;
+    for (size_t i = 0; i < object->dlpi_phnum; i++) {
+        const ElfW(Phdr) *segment = &object->dlpi_phdr[i];
+        if (segment->p_type != PT_LOAD) continue;
+
+        uintptr_t start = object->dlpi_addr + segment->p_vaddr;
+        plugin->start = MIN(plugin->start, start);
+        plugin->end = MAX(plugin->end, start + segment->p_memsz);
+    }
+    return 1;
+}
+
 uintptr_t plugin_offset_of(const struct plugin *plugin, uintptr_t address)
 {
-    struct dl_find_object found;
-    bool is_inside = _dl_find_object((void *)address, &found) == 0 && found.dlfo_link_map == plugin->map;
+    bool is_inside = address >= plugin->start && address < plugin->end;
     return is_inside ? address - plugin->map->l_addr : 0;
 }
 
@@ -296,6 +316,7 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
             "both names the same",
             path, plugin->machine.name, plugin->machine.version, expected_name);
     (void)dlinfo(handle, RTLD_DI_LINKMAP, &plugin->map); /* fails only for an unknown request */
+    (void)dl_iterate_phdr(plugin_record_range, plugin);
     plugin->foreign_library = find_foreign_library(plugin->map);
     return 0;
 }

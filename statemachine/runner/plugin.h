@@ -17,6 +17,7 @@ struct plugin {
      * process ends. */
     const char *foreign_library;
     struct link_map *map; /* the loader's record of the file */
+    uintptr_t start, end; /* the address range of the loaded segments */
 };
 
 /* A machine's file, and the facts that a process may know without loading the file. */
