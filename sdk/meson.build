@@ -1,10 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # What a machine's author needs: the headers, the runtimes, and the flags to compile with.
-machine_headers = []
-foreach name : ['machine', 'entity', 'layout', 'state', 'service', 'wire', 'errors']
-  machine_headers += files('include/lockstep' / name + '.h')
-endforeach
-install_headers(machine_headers, subdir: 'lockstep')
+subdir('include')
 
 runtime_objects = []
 prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
@@ -13,14 +9,28 @@ foreach name : ['managed', 'entities']
     command: [find_program('prelink.sh'), '@OUTPUT@', 'lockstep_' + name + '_load', cc.cmd_array(), prelink_args, '@INPUT@'])
 endforeach
 lib_machine = static_library('lockstep-machine', runtime_objects, include_directories: 'include', install: true)
-dep_machine = declare_dependency(include_directories: inc, link_with: lib_machine, compile_args: '-ffp-contract=off')
 
+# The dynamic linker searches the server's libraries before the plugin, so a plugin must bind its own symbols at link
+# time (docs/toolchain.md). build.sh uses the same flags.
+machine_link_args = ['-Wl,-Bsymbolic', '-Wl,--exclude-libs,ALL']
+dep_machine = declare_dependency(include_directories: inc, link_with: lib_machine,
+  compile_args: '-ffp-contract=off', link_args: machine_link_args)
+
+# A forgotten library must fail the link, or the plugin would borrow the server's copy. An instrumented runtime is the
+# exception: it takes the sanitizer's functions from the server.
+if get_option('b_sanitize') == 'none'
+  machine_link_args += '-Wl,--no-undefined'
+endif
+
+# With -Dpkgconfig.relocatable=true, the installed .pc files find the prefix from their own location.
 import('pkgconfig').generate(lib_machine,
   name: 'lockstep-machine',
   filebase: 'lockstep-machine',
   description: 'The plugin ABI of lockstep: replicated state machines in C',
   extra_cflags: ['-ffp-contract=off'],
-  variables: ['machinesdir=${libdir}/lockstep/machines'])
+  libraries: machine_link_args,
+  variables: ['machinesdir=${libdir}/lockstep/machines'],
+  uninstalled_variables: ['machinesdir=${prefix}'])
 
 subdir('rust')
 subdir('sandbox')

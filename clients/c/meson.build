@@ -10,8 +10,7 @@ lib_client_shared = shared_library('lockstep-client', link_whole: lib_client, de
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'client.map', link_depends: 'client.map',
   soversion: '1', install: true)
 install_headers('../../sdk/include/lockstep/client.h', subdir: 'lockstep')
-import('pkgconfig').generate(
+import('pkgconfig').generate(lib_client_shared,
   name: 'lockstep-client',
   filebase: 'lockstep-client',
-  description: 'The C client of lockstep',
-  libraries: ['-L${libdir}', '-llockstep-client'])
+  description: 'The C client of lockstep')
