@@ -6,16 +6,22 @@ python = find_program('python3')
 api_protos = files('lockstep/v1/lockstep.proto', 'lockstep/v1/entities.proto', 'lockstep/v1/jobs.proto', 'lockstep/v1/shards.proto')
 subdir('api')
 
+# The generated headers share one directory, so protoc-c gets a copy of admin.proto whose import has no path.
+admin_proto = files('lockstep/v1/admin.proto')
+admin_flat = custom_target(input: admin_proto, output: 'admin.proto',
+  command: ['sed', 's|^import "lockstep/v1/|import "|', '@INPUT@'], capture: true)
 lockstep_pb = custom_target('lockstep_pb',
-  input: ['lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto'],
-  output: ['lockstep.pb-c.h', 'lockstep.pb-c.c', 'health.pb-c.h', 'health.pb-c.c'],
-  command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1',
+  input: ['lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto', admin_flat],
+  output: ['lockstep.pb-c.h', 'lockstep.pb-c.c', 'health.pb-c.h', 'health.pb-c.c', 'admin.pb-c.h', 'admin.pb-c.c'],
+  command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=admin.proto=@INPUT2@',
+    '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1',
     '--proto_path=@CURRENT_SOURCE_DIR@/grpc/health/v1', '--c_out=@OUTDIR@', '@INPUT@'])
 lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_protobuf_c, c_args: '-w')
 
 reflection_v1alpha = custom_target(input: 'grpc/reflection/v1/reflection.proto', output: 'reflection_v1alpha.proto',
   command: ['sed', 's/^package grpc.reflection.v1;/package grpc.reflection.v1alpha;/', '@INPUT@'], capture: true)
-served_protos = [reflection_v1alpha, api_protos, files('grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto')]
+served_protos = [reflection_v1alpha, admin_proto, api_protos,
+  files('grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto')]
 descriptor_set = custom_target('descriptor_set',
   input: served_protos,
   output: 'descriptors.pb',
@@ -58,7 +64,7 @@ transcode_directory = get_option('prefix') / get_option('libdir') / 'lockstep'
 lib_proto = static_library('proto', proto_sources, descriptor_source,
   c_args: '-DTRANSCODE_DIRECTORY="' + transcode_directory + '"',
   dependencies: [dep_base, dep_dl, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
-dep_proto = declare_dependency(include_directories: inc, sources: [lockstep_pb[0], lockstep_pb[2]],
+dep_proto = declare_dependency(include_directories: inc, sources: [lockstep_pb[0], lockstep_pb[2], lockstep_pb[4]],
   link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_pb, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])
 
 # This is a library of its own, so that the client library does not need llhttp.

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rpc.h - the table of RPCs, for the server and the client library. lockstep/v1/lockstep.proto has their messages.
+/* rpc.h - the table of RPCs, for the server and the client library. Their messages are in lockstep/v1/.
  * Any thread. */
 #ifndef LOCKSTEP_PROTO_RPC_H
 #define LOCKSTEP_PROTO_RPC_H

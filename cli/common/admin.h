@@ -5,7 +5,7 @@
 #define LOCKSTEP_CLI_COMMON_ADMIN_H
 
 #include "cli/common/cli.h"
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "proto/rpc.h"
 
 struct admin_failure {

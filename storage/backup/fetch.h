@@ -12,7 +12,7 @@
 /* An answer ends with the first chunk that reaches this size. */
 enum { BACKUP_ANSWER_BYTES = 1 << 20 };
 
-/* BackupPart, BackupRequest and BackupResponse in lockstep.proto describe these three types. */
+/* BackupPart, BackupRequest and BackupResponse in admin.proto describe these three types. */
 enum backup_part { BACKUP_NEWEST = 1, BACKUP_HEAD, BACKUP_SNAPSHOT, BACKUP_ENTRIES, BACKUP_FILE, BACKUP_DONE };
 
 struct backup_request {

@@ -8,7 +8,8 @@ import shutil
 import subprocess
 import sys
 
-NAMES = ("reflection/v1alpha/reflection.proto", *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "entities", "jobs", "shards")),
+NAMES = ("reflection/v1alpha/reflection.proto",
+         *(f"lockstep/v1/{name}.proto" for name in ("admin", "lockstep", "entities", "jobs", "shards")),
          "health/v1/health.proto", "reflection/v1/reflection.proto")
 protoc, plugin, stamp, *files = sys.argv[1:]
 out = pathlib.Path(stamp).with_name("stubs")

@@ -8,7 +8,7 @@ import time
 import grpc
 
 from harness import process, settings
-from harness.api import CALL_SECONDS, NOT_APPENDED, Client, fate, pb
+from harness.api import CALL_SECONDS, NOT_APPENDED, Client, admin_pb2, fate, pb
 from harness.case import Case, main
 from harness.tls import Authority
 from harness.waiting import until
@@ -34,7 +34,7 @@ class Access(Case):
 
     def grpc_error(self, identity):
         with Client(self.node.client_endpoint, identity=identity) as client, self.assertRaises(grpc.RpcError) as caught:
-            client.admin.Overview(pb.OverviewRequest(), timeout=CALL_SECONDS)
+            client.admin.Overview(admin_pb2.OverviewRequest(), timeout=CALL_SECONDS)
         return caught.exception
 
     def audited(self, name, pattern, count=1):

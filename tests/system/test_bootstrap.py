@@ -9,7 +9,7 @@ import time
 import grpc
 
 from harness import process, settings
-from harness.api import entities_pb2, jobs_pb2, pb, shards_pb2
+from harness.api import admin_pb2, entities_pb2, jobs_pb2, pb, shards_pb2
 from harness.case import Case, main, say
 from harness.cluster import until
 
@@ -113,7 +113,8 @@ class AfterBootstrap(Clusters):
         node, = self.cluster(nodes=1).nodes
         node.start(["--read-only"], bootstrap=False)
         self.assert_waits(node, "empty data directory")
-        services = [service for module in (pb, entities_pb2, jobs_pb2, shards_pb2) for service in module.DESCRIPTOR.services_by_name.values()]
+        modules = (pb, admin_pb2, entities_pb2, jobs_pb2, shards_pb2)
+        services = [service for module in modules for service in module.DESCRIPTOR.services_by_name.values()]
         paths = [f"/{service.full_name}/{method.name}" for service in services for method in service.methods if method.name != "InitCluster"]
         for call in [node.client.channel.unary_stream(path)(b"", timeout=1) for path in paths]:
             with contextlib.suppress(grpc.RpcError):

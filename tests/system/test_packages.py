@@ -246,7 +246,7 @@ class Installed(Case):
     def serve_libraries(self):
         names = ("liblockstep-client1", "liblockstep-dev", "python3-lockstep")
         self.debian.install("gcc", "libc6-dev", "pkg-config", *(f"/packages/{package(name).name}" for name in names))
-        self.assertIn("reply=b'1'", self.sh("""python3 -c 'import lockstep.v1.lockstep_pb2_grpc, lockstep.v1.jobs_pb2_grpc, lockstep.v1.shards_pb2_grpc; print(lockstep.Client().propose("incr visits 1"))'"""))
+        self.assertIn("reply=b'1'", self.sh("""python3 -c 'import lockstep.v1.lockstep_pb2_grpc, lockstep.v1.admin_pb2_grpc, lockstep.v1.jobs_pb2_grpc, lockstep.v1.shards_pb2_grpc; print(lockstep.Client().propose("incr visits 1"))'"""))
         (self.debian.root / "srv/ask.c").write_text(CLIENT)
         self.assertEqual(self.sh("cd /srv; cc ask.c -o ask $(pkg-config --cflags --libs lockstep-client); ./ask"), "")
         self.assertEqual(self.sh("lockstep query get from"), "C")

@@ -9,7 +9,7 @@ import socket
 import grpc
 
 from harness import http2, process, settings
-from harness.api import pb, rpc
+from harness.api import admin_pb2, admin_pb2_grpc
 from harness.case import Case, main
 from harness.cluster import until
 
@@ -63,7 +63,7 @@ class RealNodes(Case):
             self.wait_status(f"{stopped.client_endpoint},{node.client_endpoint}", 0, "If one more node fails, commands are refused.",
                              r"(?m)^ +n3 +\S+ +unreachable$")
             for status in wait(both_warnings, lambda: fetch(node)):
-                self.assertEqual(list(status), [field.name for field in pb.OverviewResponse.DESCRIPTOR.fields])
+                self.assertEqual(list(status), [field.name for field in admin_pb2.OverviewResponse.DESCRIPTOR.fields])
                 self.assertEqual((status["node"], status["cluster"]["durability"]), (node.name, "fsync"))
                 self.assertEqual(status["cluster"]["id"], f"{node.status_now().cluster_id:016x}")
                 self.assertLessEqual({"name", "client", "role", "term", "commit", "applied", "durable", "state_hash", "reply_hash",
@@ -120,18 +120,18 @@ class RealNodes(Case):
 class FakeNode(Case):
     def serve(self, **responses):
         """Return the address of a node that knows only these RPCs."""
-        admin = rpc.AdminServicer()
+        admin = admin_pb2_grpc.AdminServicer()
         for name, response in responses.items():
             setattr(admin, name, lambda request, context, response=response: response)
         server = grpc.server(concurrent.futures.ThreadPoolExecutor(1))
-        rpc.add_AdminServicer_to_server(admin, server)
+        admin_pb2_grpc.add_AdminServicer_to_server(admin, server)
         port = server.add_insecure_port("127.0.0.1:0")
         server.start()
         self.addCleanup(server.stop, 0)
         return f"127.0.0.1:{port}"
 
     def overview(self, name="demo", **fields):
-        return self.serve(Overview=pb.OverviewResponse(time_ms=10 ** 10, node="n1", health={"text": "Working normally"},
+        return self.serve(Overview=admin_pb2.OverviewResponse(time_ms=10 ** 10, node="n1", health={"text": "Working normally"},
                                                        cluster={"name": name, "leader": "n1"}, **fields))
 
     def test_long_names_fit_into_80_columns(self):
@@ -166,7 +166,7 @@ class FakeNode(Case):
         self.assertEqual([run(to, "status", "-o", form)[0] for form in ("table", "json")], [7, 7])
 
     def test_a_malformed_overview_is_an_error(self):
-        for to in (self.serve(Overview=pb.OverviewResponse()), self.overview(nodes=[{}] * 100)):
+        for to in (self.serve(Overview=admin_pb2.OverviewResponse()), self.overview(nodes=[{}] * 100)):
             self.assertEqual(run(to, "status")[0], 1)
 
 

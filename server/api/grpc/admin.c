@@ -2,7 +2,7 @@
 /* admin.c - the small RPCs of the service Admin, and Locate. Thread: loop.
  * They are called rarely, so protobuf-c encodes and decodes their messages. */
 
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "server/api/grpc/handlers.h"
 #include "server/node/health/overview.h"
 

@@ -2,7 +2,7 @@
 /* backup.c - Backup: a part of a backup for each call. Thread: loop. */
 #include <string.h>
 
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "server/api/grpc/handlers.h"
 
 static_assert(LOCKSTEP__V1__BACKUP_PART__BACKUP_PART_DONE == (int)BACKUP_DONE, "the same numbers");

@@ -5,7 +5,7 @@
 
 #include "base/dial.h"
 #include "base/text.h"
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "server/api/grpc/handlers.h"
 #include "transport/tcp/tcp.h"
 

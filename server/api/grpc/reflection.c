@@ -48,8 +48,15 @@ static bool reflection_find_file(const struct reflection *r, struct word name, s
 static bool reflection_find_symbol(const struct reflection *r, struct word symbol, struct word *ret)
 {
     struct descriptor found = descriptors_find_symbol(r->own, symbol);
-    if (found.kind == DESCRIBES_NOTHING || reflection_is_hidden(r, found.file))
-        found = descriptors_find_symbol(r->machine, symbol);
+    struct descriptor embedded = descriptors_find_symbol(r->machine, symbol);
+
+    /* A plugin may embed an older copy of one of our files, with a symbol that has since moved to another file.
+     * Prefer that copy: our newer file would import it, and so define the symbol twice. */
+    struct word original;
+    bool is_in_copy = embedded.kind != DESCRIBES_NOTHING &&
+                      descriptors_find_file(r->own, descriptor_field(embedded.file, DESCRIPTOR_NAME), &original);
+
+    if (is_in_copy || found.kind == DESCRIBES_NOTHING || reflection_is_hidden(r, found.file)) found = embedded;
     *ret = found.file;
     return found.kind != DESCRIBES_NOTHING;
 }

@@ -5,7 +5,7 @@
 
 #include "base/json.h"
 #include "proto/json.h"
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "server/api/calls/forward.h"
 #include "server/api/monitoring/monitoring.h"
 #include "statemachine/runtime.h"

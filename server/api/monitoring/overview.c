@@ -11,7 +11,7 @@
 #include "proto/api/shard_map.h"
 #include "base/text.h"
 #include "proto/json.h"
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "server/api/monitoring/monitoring.h"
 #include "server/node/health/overview.h"
 #include "transport/tcp/tcp.h"

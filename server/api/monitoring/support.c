@@ -3,7 +3,7 @@
  * Budget: one answer a second, made from memory alone, and smaller than the 4 MiB that clients accept. */
 #include <string.h>
 
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "server/api/monitoring/monitoring.h"
 
 enum { SUPPORT_PAUSE_MS = 1000, SUPPORT_STATUS = API_FILES, SUPPORT_METRICS, SUPPORT_FILES };

@@ -8,6 +8,7 @@ import grpc
 import grpc.aio
 
 from harness import settings  # it puts the stubs on the path
+from lockstep.v1 import admin_pb2, admin_pb2_grpc
 from lockstep.v1 import entities_pb2, entities_pb2_grpc, jobs_pb2, jobs_pb2_grpc, shards_pb2, shards_pb2_grpc
 from lockstep.v1 import lockstep_pb2 as pb
 from lockstep.v1 import lockstep_pb2_grpc as rpc
@@ -103,7 +104,7 @@ class Client:
         self.endpoint = endpoint
         self.channel = channel(grpc, endpoint, (*OPTIONS, *options), identity)
         self.lockstep = rpc.LockstepStub(self.channel)
-        self.admin = rpc.AdminStub(self.channel)
+        self.admin = admin_pb2_grpc.AdminStub(self.channel)
         self.entities = entities_pb2_grpc.EntitiesStub(self.channel)
         self.state = entities_pb2_grpc.StateStub(self.channel)
         self.jobs = jobs_pb2_grpc.JobsStub(self.channel)
@@ -135,5 +136,5 @@ class Client:
 
     def transfer(self, target="", timeout=CALL_SECONDS):
         """Retries on UNAVAILABLE: the leader is not established yet, or has not heard from the target lately."""
-        return again(lambda: self.admin.TransferLeader(pb.TransferLeaderRequest(target=target), timeout=timeout),
+        return again(lambda: self.admin.TransferLeader(admin_pb2.TransferLeaderRequest(target=target), timeout=timeout),
                      may_repeat=lambda error: error.code() == grpc.StatusCode.UNAVAILABLE)

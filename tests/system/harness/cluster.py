@@ -12,7 +12,7 @@ import uuid
 import grpc
 
 from harness import privileges, process, settings
-from harness.api import CALL_SECONDS, Client, again, entities_pb2, pb
+from harness.api import CALL_SECONDS, Client, admin_pb2, again, entities_pb2, pb
 from harness.history import parse_dump
 from harness.ports import free_port
 from harness.tls import ALL_PERMISSIONS, Authority
@@ -144,7 +144,7 @@ class Node:
         """Return the node's overview; retry until the node answers."""
         def ask():
             with contextlib.suppress(grpc.RpcError):
-                return self.client.admin.Overview(pb.OverviewRequest(), timeout=1.0, wait_for_ready=True)
+                return self.client.admin.Overview(admin_pb2.OverviewRequest(), timeout=1.0, wait_for_ready=True)
         return until(ask, settings.timeout(20), lambda: f"{self.name} gives its overview\n{self.tail()}")
 
     def view(self, name=None):

@@ -64,13 +64,15 @@ stubs = tempfile.TemporaryDirectory()
 subprocess.run(
     ["protoc", "-I", sys.argv[1], f"--python_out={stubs.name}", f"--grpc_out={stubs.name}",
      "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin",
-     *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "entities", "shards"))],
+     *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "admin", "entities", "shards"))],
     check=True)
 sys.path.insert(0, stubs.name)
 pb = importlib.import_module("lockstep.v1.lockstep_pb2")
 entities = importlib.import_module("lockstep.v1.entities_pb2")
 shards = importlib.import_module("lockstep.v1.shards_pb2")
 rpc = importlib.import_module("lockstep.v1.lockstep_pb2_grpc")
+admin_pb2 = importlib.import_module("lockstep.v1.admin_pb2")
+admin_pb2_grpc = importlib.import_module("lockstep.v1.admin_pb2_grpc")
 
 NOT_APPENDED = ("lockstep-outcome", "not-appended")
 BY_MACHINE = ("lockstep-cause", "machine")
@@ -151,7 +153,7 @@ class Cluster:
             self.sessions.clear()
 
 
-class Node(rpc.LockstepServicer, rpc.AdminServicer):
+class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
     def __init__(self, cluster, number):
         self.cluster = cluster
         self.number = number
@@ -167,7 +169,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         # grpcio's probes of the bandwidth are pings by the real clock, which would end a node's silence at any moment.
         self.server = grpc.server(futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1), ("grpc.http2.bdp_probe", 0)])
         rpc.add_LockstepServicer_to_server(self, self.server)
-        rpc.add_AdminServicer_to_server(self, self.server)
+        admin_pb2_grpc.add_AdminServicer_to_server(self, self.server)
         check = grpc.unary_stream_rpc_method_handler(self.health)  # a stream can answer and then fail
         self.server.add_generic_rpc_handlers(
             (grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": check}),))
@@ -396,7 +398,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         if request.target not in names:
             self.refuse(context, grpc.StatusCode.NOT_FOUND, f"no member is called '{request.target}'", NOT_APPENDED)
         self.cluster.leader = names.index(request.target)
-        return pb.TransferLeaderResponse(leader=request.target, term=4)
+        return admin_pb2.TransferLeaderResponse(leader=request.target, term=4)
 
     def health(self, request, context):
         if request.startswith(b"\x0a\x06halves"):

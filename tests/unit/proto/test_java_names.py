@@ -7,6 +7,7 @@ import tempfile
 
 protoc, folder = sys.argv[1:]
 with tempfile.TemporaryDirectory() as out:
-    done = subprocess.run([protoc, f"-I{folder}", f"--java_out={out}", "lockstep/v1/lockstep.proto"],
+    done = subprocess.run([protoc, f"-I{folder}", f"--java_out={out}",
+                           "lockstep/v1/lockstep.proto", "lockstep/v1/admin.proto"],
                           stderr=subprocess.PIPE, text=True, check=False)
 sys.exit(done.stderr or done.returncode)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_json.c - protobuf messages as JSON. */
 #include "proto/json.h"
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "tests/support/unit.h"
 
 /* Also checks that every smaller buffer is reported as full. */

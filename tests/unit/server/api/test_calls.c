@@ -664,6 +664,8 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
         "grpc.reflection.v1alpha.ServerReflection lockstep.v1.Lockstep lockstep.v1.Admin lockstep.v1.Entities "
         "lockstep.v1.State lockstep.v1.Jobs lockstep.v1.Shards grpc.health.v1.Health "
         "grpc.reflection.v1.ServerReflection test.v1.Counter ");
+    ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Lockstep"), "lockstep/v1/lockstep.proto ");
+    ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Admin"), "lockstep/v1/admin.proto lockstep/v1/lockstep.proto ");
     ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Jobs"), "lockstep/v1/jobs.proto lockstep/v1/entities.proto ");
     ck_assert_str_eq(reflected(SYMBOL, "test.v1.Counter.Add"), "service_machine.proto a b c ");
     ck_assert_str_eq(reflected(FILE_NAMED, "c"), "c a b ");
@@ -675,6 +677,19 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
     ck_assert_str_eq(reflected(FILE_NAMED, "grpc/health/v1/health.proto"), "grpc/health/v1/health.proto d ");
     ck_assert_str_eq(reflected(SYMBOL, "grpc.health.v1.Health"), "");
     ck_assert_ptr_null(strstr(reflected(SERVICES, ""), "Health"));
+}
+
+/* Until 0.3.0, Admin was in lockstep.proto, and a plugin may embed that file. */
+TEST(reflection_never_defines_a_moved_symbol_twice)
+{
+    enum { SYMBOL = 4 };
+    const struct word package_and_service = word_of("\022\013lockstep.v1\062\007\012\005Admin");
+    uint8_t set[256];
+
+    uint8_t *end = file_put(set, package_and_service, "lockstep/v1/lockstep.proto", "");
+    service->descriptors = (struct lockstep_bytes){set, (size_t)(end - set)};
+
+    ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Admin"), "lockstep/v1/lockstep.proto ");
 }
 
 TEST(health_follows_the_services_of_the_active_version) /* SV12 */

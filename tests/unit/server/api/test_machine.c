@@ -4,7 +4,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "proto/own_socket.h"
 #include "server/api/http/http.h"
 #include "tests/support/unit.h"

@@ -6,7 +6,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "proto/lockstep.pb-c.h"
+#include "proto/admin.pb-c.h"
 #include "proto/api/pb.h"
 #include "tests/support/unit.h"
 #include "server/api/http/http.h"
