@@ -36,8 +36,8 @@ endif
 dep_lmdb = dependency('lmdb', include_type: 'system')
 dep_nghttp2 = dependency('libnghttp2', version: '>=1.52', include_type: 'system')
 dep_llhttp = dependency('libllhttp', version: '>=9.1', include_type: 'system', required: false)
-if not dep_llhttp.found()     # Debian 12 has only the generated sources, in the package node-llhttp
-  assert(fs.exists('/usr/share/llhttp/llhttp.c'), 'llhttp is missing; install libllhttp-dev, or in Debian 12 node-llhttp')
+if not dep_llhttp.found()     # some distributions have only the generated sources, in the package node-llhttp
+  assert(fs.exists('/usr/share/llhttp/llhttp.c'), 'llhttp is missing; install libllhttp-dev, llhttp-devel or node-llhttp')
   llhttp_include = include_directories('/usr/share/include/llhttp', is_system: true)
   dep_llhttp = declare_dependency(include_directories: llhttp_include,
     link_with: static_library('llhttp', '/usr/share/llhttp/api.c', '/usr/share/llhttp/http.c', '/usr/share/llhttp/llhttp.c',

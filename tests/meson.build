@@ -4,19 +4,41 @@
 # A test is also in the suite slow if its short form takes a second or more, unless its subject is a parser.
 # `./dev test` and CI's sanitizers leave out that suite.
 
+# A plain `meson test` runs the same quick set as `./dev test`; `--setup all` reaches every test, at its normal length.
+add_test_setup('quick', is_default: true, exclude_suites: ['system', 'slow'], env: {'LOCKSTEP_SHORT': '1'},
+  timeout_multiplier: 3)
+add_test_setup('all', timeout_multiplier: 3)
+
+# A test whose tools are missing is replaced by this program, so that it is reported as skipped.
+skip_test = find_program('skip.sh')
+
 # TSan finds races, and there is none in one thread.
 threads_alone = get_option('b_sanitize') == 'thread'
 
 # The simulator is installed for the authors of machines, so it is built without check, too.
 subdir('support')
 if not dep_check.found()
+  test('all', skip_test, args: 'the tests need the library check, and -Dtests=enabled')
   subdir('model/sim')
   subdir_done()
 endif
 
 python3 = import('python').find_installation('/usr/bin/python3')
 # Allocations are filled with a pattern, which shows reads of unwritten memory. Huge pages make that cheaper.
-test_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '165', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
+test_env = {'CK_FORK': 'no', 'MALLOC_PERTURB_': '165', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'}
+
+# A test that only computes must not fail because other processes have the CPU. It adds one of these limits to its
+# environment, which tests/timed enforces. meson's wall-clock timeout then only ends such a test if it blocks.
+cpu_limit = {}
+foreach seconds : ['30', '60', '120', '240', '300', '600']
+  cpu_limit += {seconds + 's': {'LOCKSTEP_CPU_SECONDS': seconds}}
+endforeach
+blocked_timeout = 1500
+
+grpc_python_plugin = find_program('grpc_python_plugin', required: false)
+has_grpc = (grpc_python_plugin.found()
+  and run_command(python3, '-c', 'import grpc, google.protobuf', check: false).returncode() == 0)
+without_grpc = 'this test needs grpc_python_plugin, and the Python modules grpcio and protobuf'
 
 subdir('unit')
 if not threads_alone
@@ -28,7 +50,7 @@ subdir('model/powercut')
 subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
-  test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'])
+  test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'], timeout: 120)
   test('surface', python3, args: [files('releases/surface.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
   test('version', python3, args: files('../dist/version.py'), suite: 'unit')
   test('calls', python3, args: [files('calls.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')

@@ -1,60 +1,84 @@
 # SPDX-License-Identifier: Apache-2.0
-"""./dev on a distribution without apt, where meson, ninja and the other tools are fakes."""
+"""./dev on hosts with and without apt, where meson, ninja and the other tools are fakes; and tests/timed."""
+import contextlib
+import fcntl
 import json
 import os
 import pathlib
+import pty
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import unittest
 
 DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
-REAL_TOOLS = ("awk", "bash", "cat", "dirname", "find", "mkdir", "nproc", "xargs")
-MESON = """echo "meson $*"
+TIMED = DEV.parent / "tests/timed"
+REAL_TOOLS = ("awk", "bash", "cat", "cut", "dirname", "echo", "env", "find", "flock", "fold", "grep", "mkdir", "nproc",
+              "sed", "seq", "shuf", "sleep", "tail", "xargs")
+MESON = """echo "meson $*" >>calls
+seq 1000
 mkdir -p build/meson-logs
 [ "$1" != test ] || cat results >build/meson-logs/testlog-timed.json"""
 PASSED = {"name": "one", "result": "OK"}
 SKIPPED = {"name": "two", "result": "SKIP", "stdout": "seed 1\nskipped: this test needs root\n"}
 
 
-class Dev(unittest.TestCase):
+class FakeHost(unittest.TestCase):
     def setUp(self):
         self.tree = pathlib.Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.tree)
-        shutil.copy(DEV, self.tree)
+        self.environment = {"PATH": os.fspath(self.tree / "bin"), "TMPDIR": os.fspath(self.tree)}
+
+        # ./dev has two absolute paths, which must not lead to the real host.
+        script = DEV.read_text().replace("/usr/share/llhttp/", "").replace("/usr/bin/python3", "system-python")
+        (self.tree / "dev").write_text(script)
+        (self.tree / "dev").chmod(0o755)
+
         for folder in ("bin", "tests"):
             (self.tree / folder).mkdir()
         for lint in ("include_table.py", "links.py"):
             (self.tree / "tests" / lint).touch()
-        shutil.copy(DEV.parent / "tests/times.py", self.tree / "tests")
+        for helper in ("times.py", "results.py"):
+            shutil.copy(DEV.parent / "tests" / helper, self.tree / "tests")
         (self.tree / "tests/times.json").write_text("{}")
         for tool in REAL_TOOLS:
             (self.tree / "bin" / tool).symlink_to(shutil.which(tool))
         for tool in re.findall(r"(?m) command ([\w.+-]+)$", DEV.read_text()):
             self.fake_tool(tool, "")
         self.fake_tool("python3", f'exec {sys.executable} "$@"')
+        self.fake_tool("system-python", "")
         self.fake_tool("meson", MESON)
 
     def fake_tool(self, tool, script):
         path = self.tree / "bin" / tool
+        path.unlink(missing_ok=True)  # never write through a link to a real tool
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
 
     def dev(self, *words, results=(), **environment):
         (self.tree / "results").write_text("".join(json.dumps(result) + "\n" for result in results))
-        done = subprocess.run([self.tree / "dev", *words], env={"PATH": os.fspath(self.tree / "bin"), **environment},
+        (self.tree / "calls").write_text("")
+        done = subprocess.run([self.tree / "dev", *words], env=self.environment | environment, input="typed\n",
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
         return done.returncode, done.stdout
 
+    def calls(self):
+        """The commands that the fake tools have recorded in the last run."""
+        return (self.tree / "calls").read_text()
+
+
+class Dev(FakeHost):
     def test_a_missing_library_is_named_and_nothing_is_built(self):
         self.fake_tool("pkg-config", '[ "$2" != lmdb ]')
         code, output = self.dev("build")
         self.assertEqual((code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"]))
 
     def options(self, command, **environment):
-        return set(re.search(r"meson setup (.*) build\n", self.dev(command, results=[PASSED], **environment)[1])[1].split())
+        self.dev(command, results=[PASSED], **environment)
+        return set(re.search(r"meson setup (.*) build\n", self.calls())[1].split())
 
     def test_the_program_and_the_tests_share_their_flags_and_only_ci_turns_warnings_into_errors(self):
         for_users = self.options("test")
@@ -97,6 +121,170 @@ class Dev(unittest.TestCase):
         self.assertEqual(self.dev("test", results=[])[0], 1)
         self.fake_tool("ninja", "exit 1")
         self.assertEqual(self.dev("test", results=[PASSED])[0], 1)
+
+    def test_a_missing_linter_is_skipped_for_users_and_fails_in_ci(self):
+        (self.tree / "bin/shellcheck").unlink()
+
+        code, output = self.dev("test", results=[PASSED])
+        self.assertEqual(code, 0, output)
+        self.assertIn("skipped: shellcheck: shellcheck is not installed", output)
+        self.assertEqual(self.dev("test", results=[PASSED], CI="true")[0], 1)
+
+
+class Output(FakeHost):
+    def test_a_step_prints_one_line_and_logs_the_rest(self):
+        self.assertRegex(self.dev("build")[1], r"\Aok +\d+:\d\d  build\n\Z")
+        self.assertIn("\n500\n", (self.tree / "build/logs/build.log").read_text())
+        self.assertLess(self.dev("test", results=[PASSED] * 300)[1].count("\n"), 20)
+
+    def test_a_failed_step_shows_the_end_of_its_log(self):
+        self.fake_tool("ninja", "echo 'a.c:1: error'; exit 1")
+
+        code, output = self.dev("demo")
+        self.assertEqual(code, 1)
+        self.assertRegex(output, r"(?s)\AFAILED .*a.c:1: error\ndev: the full output is in build/logs/build.log")
+        self.assertLess(output.count("\n"), 60)
+
+    def test_a_failed_test_shows_its_seed_and_its_last_lines_and_the_load(self):
+        failed = {"name": "one", "result": "TIMEOUT", "stdout": "LOCKSTEP_SEED=0x2a\n" + "noise\n" * 99 + "last\n",
+                  "stderr": "host load: 9 8 7 on 2 CPUs\n"}
+
+        output = self.dev("test", results=[failed])[1]
+        self.assertRegex(output, r"(?s)LOCKSTEP_SEED=0x2a\n.* last\n.*failed: build: one: host load: 9 8 7")
+
+    def test_a_step_gets_no_input(self):
+        self.fake_tool("ninja", "! read line")
+        self.assertEqual(self.dev("build")[0], 0)
+
+    def test_a_terminal_shows_the_progress_of_a_step(self):
+        self.fake_tool("ninja", "echo '[7/42] Compiling'; until [ -e seen ]; do sleep 0.05; done")
+        screen, terminal = pty.openpty()
+        self.addCleanup(os.close, screen)
+        shown = b""
+
+        with subprocess.Popen([self.tree / "dev", "build"], env=self.environment | {"TERM": "xterm"}, stdout=terminal):
+            os.close(terminal)
+            with contextlib.suppress(OSError):  # EIO, once the last writer has exited
+                while chunk := os.read(screen, 4096):
+                    shown += chunk
+                    if b"\r7/42 " in shown:
+                        (self.tree / "seen").touch()
+
+        self.assertRegex(shown, rb"\A[^\n]*\r\x1b\[Kok +\S+  build\r\n\Z")
+
+
+class Apt(FakeHost):
+    def host(self, missing, offered):
+        """Make a host that lacks some packages, and whose apt knows only the offered ones."""
+        self.fake_tool("id", "echo 0")
+        self.fake_tool("dpkg", "")
+        self.fake_tool("dpkg-query", f'case " {missing} " in *" $4 "*) ;; *) echo installed 1 ;; esac')
+        self.fake_tool("apt-cache", f'case " {offered} " in *" $2 "*) v=1 ;; *) v="(none)" ;; esac\n'
+                                    'echo "  Candidate: $v"')
+        self.fake_tool("apt-get", """case $* in
+            indextargets*Debian) ;;
+            indextargets*) echo some-source ;;
+            *) echo "apt-get $*" >>calls; case $* in *llhttp*) : >llhttp.c ;; esac ;;
+            esac""")
+        if "llhttp" in missing:
+            self.fake_tool("pkg-config", "case $2 in libllhttp*) exit 1 ;; esac")
+
+    def test_the_first_alternative_that_apt_offers_is_named_and_then_installed(self):
+        for offered in ("node-llhttp", "libllhttp-dev node-llhttp"):
+            (self.tree / "llhttp.c").unlink(missing_ok=True)
+            self.host(missing="llhttp", offered=offered)
+            chosen = offered.split()[0]
+
+            code, output = self.dev("build")
+            self.assertEqual(code, 0, output)
+            self.assertRegex(output, rf"dev: installing {chosen}\nok .* install packages\n")
+            self.assertEqual(re.findall(r"\S*llhttp\S*", self.calls()), [chosen])
+
+    def test_a_required_package_that_apt_lacks_stops_the_build(self):
+        self.host(missing="llhttp", offered="")
+
+        code, output = self.dev("build")
+        self.assertEqual(code, 2)
+        self.assertRegex(output, "apt could not install .*libllhttp-dev")
+        self.assertNotIn("meson", self.calls())
+
+    def test_optional_packages_that_apt_lacks_stop_nothing_and_cost_no_update(self):
+        self.host(missing="libisal-dev libquickjs wasi-libc", offered="")
+
+        for command in ("build", "test"):
+            code, output = self.dev(command, results=[PASSED])
+            self.assertEqual(code, 0, output)
+            self.assertIn("continuing without libisal-dev", output)
+            self.assertNotIn("apt-get", self.calls())
+
+    def test_sudo_is_never_allowed_to_ask_for_a_password(self):
+        self.host(missing="llhttp", offered="node-llhttp")
+        self.fake_tool("id", "echo 1000")
+        self.fake_tool("sudo", 'echo "sudo $1" >>calls; exit 1')
+
+        code, output = self.dev("build")
+        self.assertEqual(code, 2)
+        self.assertIn("sudo -v", output)
+        self.assertEqual(set(self.calls().splitlines()), {"sudo -n"})
+
+
+class ExtendedSuites(FakeHost):
+    def test_a_second_run_on_the_host_waits_for_the_first(self):
+        with open(self.tree / "lockstep-long-tests.lock", "w", encoding="utf-8") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            second = subprocess.Popen([self.tree / "dev", "test", "long", "endurance"], env=self.environment,
+                                      stdout=subprocess.PIPE, text=True)
+            self.assertIn("waiting", second.stdout.readline())
+            self.assertFalse((self.tree / "build").exists())
+
+        self.assertIn("2 passed, 0 failed", second.communicate()[0])
+
+    def test_the_lock_is_held_while_a_suite_runs(self):
+        self.fake_tool("ninja", "! flock --nonblock lockstep-long-tests.lock env")
+        self.assertEqual(self.dev("test", "long", "endurance")[0], 0)
+
+    def test_the_simulations_share_the_time_budget(self):
+        (self.tree / "build/O2/tests/model/sim").mkdir(parents=True)
+        self.fake_tool("../build/O2/tests/model/sim/lockstep-sim", 'echo "$*" >>calls')
+
+        self.assertEqual(self.dev("test", "long", "seeds", "--minutes", "8")[0], 0)
+        self.assertEqual(re.findall(r"--minutes (\d+)", self.calls()), ["4", "2", "2"])
+
+    def test_no_batch_of_tests_starts_after_the_time_budget(self):
+        # Functions run inside ./dev's shell, so each test result can move its clock by a minute.
+        clock = {"BASH_FUNC_read%%": '() { [[ $* != *reason ]] || SECONDS=$((SECONDS + 60)); builtin read "$@"; }'}
+        self.fake_tool("nproc", "echo 1")
+        self.fake_tool("meson", MESON.replace("seq 1000", "seq -f 'lockstep:system / t%g' 50"))
+
+        code, output = self.dev("test", "long", "--minutes", "1", "soak", results=[PASSED], **clock)
+        self.assertEqual(code, 0, output)
+        self.assertIn("10 of 50 tests ran", output)
+        self.assertEqual(len(re.findall(r" t\d+", self.calls())), 10)
+
+    def test_a_time_budget_that_cannot_be_used_is_rejected(self):
+        for words in (["--minutes"], ["--minutes", "0"], ["--minutes", "seeds"], ["--minutes", "5", "packages"]):
+            self.assertEqual(self.dev("test", "long", *words)[0], 2, words)
+
+
+class Timed(unittest.TestCase):
+    def start(self, script):
+        return subprocess.Popen([TIMED, "sh", "-c", script], env={"PATH": os.defpath, "LOCKSTEP_CPU_SECONDS": "1"},
+                                stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True)
+
+    def test_computing_counts_against_the_cpu_limit_and_waiting_does_not(self):
+        computing = self.start("ulimit -c 0; while :; do :; done")
+        waiting = self.start("sleep 1.5")
+
+        self.assertRegex(computing.communicate()[0], r"timeout: .* 1 s of CPU time\nhost load: \d")
+        self.assertNotIn("timeout", waiting.communicate()[0])
+        self.assertEqual((computing.returncode, waiting.returncode), (99, 0))
+
+    def test_the_timeout_of_meson_prints_the_load(self):
+        test = self.start("echo started; exec sleep 600")
+        test.stdout.readline()
+
+        os.killpg(test.pid, signal.SIGTERM)
+        self.assertRegex(test.communicate()[0], r"timeout: .*\nhost load: \d")
 
 
 unittest.main()

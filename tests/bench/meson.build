@@ -15,7 +15,7 @@ endforeach
 foreach name : ['chores', 'meters', 'players']
   benchmarks += shared_module(name, name + '.c', name_prefix: '', dependencies: dep_machine)
 endforeach
-if not grpc_python_plugin.found()
+if not has_grpc
   subdir_done()
 endif
 

@@ -41,14 +41,14 @@ fuzz_link_args = {
 # These targets reserve so much, anew for each input, that filling it with a pattern would be most of the time.
 # An input of tail or observer costs many system calls, so these two run all their mutations only with LOCKSTEP_FULL.
 fuzz_env = {
-  'entity_text': environment({'MALLOC_PERTURB_': '0'}),
-  'entity_state': environment({'MALLOC_PERTURB_': '0'}),
-  'entity_methods': environment({'MALLOC_PERTURB_': '0'}),
-  'etcd_api': environment({'MALLOC_PERTURB_': '0'}),
-  'managed': environment({'MALLOC_PERTURB_': '0'}),
-  'managed_restore': environment({'MALLOC_PERTURB_': '0'}),
-  'tail': environment({'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'}),
-  'observer': environment({'MALLOC_PERTURB_': '165', 'LOCKSTEP_SHORT': '1'}),
+  'entity_text': {'MALLOC_PERTURB_': '0'},
+  'entity_state': {'MALLOC_PERTURB_': '0'},
+  'entity_methods': {'MALLOC_PERTURB_': '0'},
+  'etcd_api': {'MALLOC_PERTURB_': '0'},
+  'managed': {'MALLOC_PERTURB_': '0'},
+  'managed_restore': {'MALLOC_PERTURB_': '0'},
+  'tail': {'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'},
+  'observer': {'MALLOC_PERTURB_': '165', 'LOCKSTEP_SHORT': '1'},
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
@@ -69,6 +69,6 @@ foreach name, deps : fuzz_targets
     test('fuzz_' + name, executable('fuzz_' + name, source, dependencies: [dep_driver, one_thread] + deps,
         link_args: link_args),
       args: [meson.current_source_dir() / 'corpus' / name, fuzz_thinning.get(name, '1')],
-      suite: 'fuzz', env: fuzz_env.get(name, test_env), timeout: 120)
+      suite: 'fuzz', env: fuzz_env.get(name, test_env) + cpu_limit['120s'], timeout: blocked_timeout)
   endif
 endforeach

@@ -138,11 +138,13 @@ class Copy:
     def find(self, finder):
         """Build and run a test. Returns (the finding or None, the test's output)."""
         if finder not in self.tests:
-            raise RuntimeError(f"there is no test {finder}; `meson test -C build --list` has the names")
+            raise RuntimeError(f"there is no test {finder}; `meson test -C build --setup all --list` has the names")
         test = self.tests[finder]
         self.must("ninja", "-C", self.build, "build.ninja", *(self.files[target] for target in test["depends"]))
         stop_early = ["--failfast"] if finder.startswith("system_") else []
-        code, said = run(test["cmd"] + stop_early, test["timeout"], {"CK_FORK": "no", **test["env"]}, self.build)
+        # The wall-clock timeout of a test that only computes is far too long to wait for a mutant's endless loop.
+        seconds = int(test["env"].get("LOCKSTEP_CPU_SECONDS", test["timeout"]))
+        code, said = run(test["cmd"] + stop_early, seconds, {"CK_FORK": "no", **test["env"]}, self.build)
         if code == 77:
             raise RuntimeError(f"{finder} cannot run on this host:\n{said[-3000:]}")
         findings = (found[0] for pattern in FINDINGS if (found := re.search(pattern, said, re.M)))

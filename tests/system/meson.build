@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 # These tests use real processes, real disks and grpcio. Each test prints the seed. The tests run in parallel, so ports
 # are reserved, and measurements are printed, never asserted.
-grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('tests'))
 
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_cli)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 wrong_clock = shared_module('wrong_clock', 'wrong_clock.c', name_prefix: '')
 
-if not grpc_python_plugin.found()
+if not has_grpc
+  test('system', skip_test, args: without_grpc, suite: 'smoke')
   subdir_done()
 endif
 system_stubs = custom_target('system_stubs', output: 'stubs.stamp',

@@ -4,6 +4,7 @@ n-th increment must be n. Between the increments, writes keep a state of some me
 import collections
 import concurrent.futures
 import itertools
+import os
 import shutil
 import subprocess
 import threading
@@ -14,7 +15,7 @@ from harness.case import Case, main, say
 from harness.cluster import until
 from test_fault import set_rules
 
-MINUTES = settings.by_length(1, 1, 60)
+MINUTES = int(os.environ.get("LOCKSTEP_MINUTES") or settings.by_length(1, 1, 60))
 KEYS = 20000
 BATCH = 50  # pairs of a write and an increment; a batch is sent every 20 ms
 

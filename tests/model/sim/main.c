@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/time.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -21,7 +22,11 @@
 #include "tests/model/sim/workload.h"
 #include "tests/model/sim/world.h"
 
-enum { JOBS_MAX = 64, CANARY_SEEDS = 40, SEED_SECONDS_MAX = 300, SHARING_SEEDS_MIN = 10 };
+enum { JOBS_MAX = 64, CANARY_SEEDS = 40, SHARING_SEEDS_MIN = 10 };
+
+/* A seed only computes, so it is limited by CPU time, however busy the host is. The wall-clock limit is for a state
+ * machine that blocks. */
+enum { SEED_CPU_SECONDS_MAX = 300, SEED_WALL_SECONDS_MAX = 3600 };
 
 struct options {
     const char *machine, *second, *commands, *queries;
@@ -80,6 +85,17 @@ static uint64_t now_us(clockid_t clock)
 
 /* --- one seed, in a worker ------------------------------------------------------------------------------------ */
 
+static const char *death_reason(int signal_number)
+{
+    switch (signal_number) {
+    case SIGPROF:
+    case SIGXCPU: return "timeout: the simulation exceeded its limit of CPU time\n";
+    case SIGALRM: return "timeout: the simulation is blocked\n";
+    case SIGABRT: return ""; /* the failed check has printed its own reason */
+    default: return "a fault of memory\n";
+    }
+}
+
 /* On a fatal signal, print the last events and the seed. */
 static void died(int number)
 {
@@ -89,10 +105,7 @@ static void died(int number)
     int used = snprintf(text, sizeof text,
                         "%sseed 0x%" PRIx64
                         " failed. To replay it: lockstep-sim --machine %s%s%s%s%s%s%s --seed 0x%" PRIx64 " --trace\n",
-                        number == SIGALRM   ? "it hangs\n"
-                        : number == SIGABRT ? ""
-                                            : "a fault of memory\n",
-                        seed_now, options.machine, options.second != NULL ? " --second " : "",
+                        death_reason(number), seed_now, options.machine, options.second != NULL ? " --second " : "",
                         options.second != NULL ? options.second : "", options.commands != NULL ? " --commands " : "",
                         options.commands != NULL ? options.commands : "", options.queries != NULL ? " --queries " : "",
                         options.queries != NULL ? options.queries : "", seed_now);
@@ -103,8 +116,16 @@ static void died(int number)
 
 static void catch_death(void)
 {
-    static const int numbers[] = {SIGABRT, SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGALRM};
+    static const int numbers[] = {SIGABRT, SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGALRM, SIGPROF, SIGXCPU};
     for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) signal(numbers[i], died);
+}
+
+/* Zero removes a limit. */
+static void seed_limit_time(time_t cpu_seconds, unsigned wall_seconds)
+{
+    const struct itimerval timer = {.it_value.tv_sec = cpu_seconds};
+    (void)setitimer(ITIMER_PROF, &timer, NULL);
+    (void)alarm(wall_seconds);
 }
 
 static void seed_run(uint64_t seed)
@@ -117,11 +138,11 @@ static void seed_run(uint64_t seed)
         plan_print(&plan, stdout);
         fflush(stdout);
     }
-    alarm(SEED_SECONDS_MAX);
+    seed_limit_time(SEED_CPU_SECONDS_MAX, SEED_WALL_SECONDS_MAX);
     uint64_t begin_us = now_us(CLOCK_PROCESS_CPUTIME_ID);
     run_seed(&plan, copies, workload, options.trace, &result);
     uint64_t cpu_us = now_us(CLOCK_PROCESS_CPUTIME_ID) - begin_us;
-    alarm(0);
+    seed_limit_time(0, 0);
     if (options.one_seed || options.verbose)
         printf("seed 0x%" PRIx64 ": hash %016" PRIx64 " %" PRIu64 " s in %" PRIu64 " ms; %u nodes, %" PRIu64
                " starts, %" PRIu64 " steps, %" PRIu64 " entries committed, %" PRIu64 " operations, recovery %" PRIu64

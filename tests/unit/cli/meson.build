@@ -3,8 +3,6 @@ foreach name : ['entity_text', 'output']
   test('cli_' + name, executable('test_cli_' + name, 'test_' + name + '.c', dependencies: [dep_cli, dep_unit]), suite: 'unit', env: test_env)
 endforeach
 # Under TSan the default map of 1 TiB finds no place wherever the kernel puts the libraries low.
-program_env = test_env
-program_env.set('LOCKSTEP_TESTING_MAP', '16GiB')
-program_env.set('LOCKSTEP_BUILD', meson.project_build_root())
+program_env = test_env + {'LOCKSTEP_TESTING_MAP': '16GiB', 'LOCKSTEP_BUILD': meson.project_build_root()}
 test('cli_program', python3, args: [files('test_program.py'), lockstep_exe, lockstep_faults],
   suite: 'unit', env: program_env, timeout: 120)

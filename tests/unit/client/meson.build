@@ -3,10 +3,8 @@ dep_client_clock = declare_dependency(dependencies: [dep_client, dep_clock, dep_
   link_whole: static_library('client_clock', 'client_clock.c', dependencies: dep_client),
   link_args: ['-Wl,--wrap=epoll_wait', '-Wl,--wrap=lockstep_client_poll'])
 
-# The fake cluster needs grpcio and the stub generator; without the generator these tests are skipped.
-protoc = find_program('protoc', required: false)
-grpc_python_plugin = find_program('grpc_python_plugin', required: false)
-if protoc.found() and grpc_python_plugin.found()
+# The fake cluster is a gRPC server in Python.
+if has_grpc
   fake = static_library('fake', 'fake.c', dependencies: [dep_client, dep_unit_threads])
   foreach name : ['client', 'client_sessions', 'client_limits']
     test(name, executable('test_' + name, 'test_' + name + '.c', link_with: fake, dependencies: [dep_client_clock, dep_unit],
@@ -15,7 +13,7 @@ if protoc.found() and grpc_python_plugin.found()
       suite: 'unit', env: test_env, timeout: 120)
   endforeach
 else
-  test('client', python3, args: ['-c', 'print("skipped: protoc or grpc_python_plugin is missing"); exit(77)'], suite: 'unit')
+  test('client', skip_test, args: without_grpc, suite: 'unit')
 endif
 
 test('client_resolve', executable('test_client_resolve', 'test_resolve.c', dependencies: dep_client_clock,

@@ -5,5 +5,5 @@ dep_zoo = declare_dependency(dependencies: [dep_statemachine, dep_direct],
 foreach name : ['rows', 'indexes', 'report', 'requests', 'schema', 'transcripts', 'types']
   test('entities_' + name, executable('test_entities_' + name, 'test_' + name + '.c',
       c_args: '-DTRANSCRIPTS="' + meson.current_source_dir() + '"', dependencies: [dep_zoo, name == 'rows' ? dep_unit_threads : dep_unit]),
-    suite: 'unit', env: test_env, timeout: 120)
+    suite: 'unit', env: test_env + cpu_limit['120s'], timeout: blocked_timeout)
 endforeach

@@ -4,5 +4,6 @@ dep_raft_cores = declare_dependency(include_directories: inc, dependencies: dep_
 
 foreach name : ['parts', 'configuration', 'election', 'follower', 'replication', 'read_transfer', 'lease', 'membership', 'priority', 'random']
   test('raft_' + name, executable('test_raft_' + name, 'test_' + name + '.c',
-    dependencies: [dep_raft, dep_raft_cores, dep_unit]), suite: 'unit', env: test_env, timeout: 60)
+    dependencies: [dep_raft, dep_raft_cores, dep_unit]), suite: 'unit',
+    env: test_env + cpu_limit['60s'], timeout: blocked_timeout)
 endforeach

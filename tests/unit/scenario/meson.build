@@ -11,6 +11,8 @@ foreach name : ['election', 'prevote_lease', 'prevote_terms', 'figure_8', 'trunc
     'snapshot', 'snapshot_resume', 'snapshot_late', 'snapshot_members', 'prevote_answers', 'promoted_unaware',
     'leader_completeness', 'lease_read', 'pipelining', 'uncommitted', 'decline_leadership', 'far_terms', 'far_behind',
     'far_ahead', 'failover_rivals', 'failover_late', 'failover_split', 'failover_outvoted']
-  test('scenario_' + name, scenario_exe, args: files(name + '.txt'), suite: 'scenario', timeout: 30)
+  test('scenario_' + name, scenario_exe, args: files(name + '.txt'), suite: 'scenario',
+    env: cpu_limit['30s'], timeout: blocked_timeout)
 endforeach
-test('scenarios_table', python3, args: files('../../scenarios.py'), suite: 'scenario', timeout: 30)
+test('scenarios_table', python3, args: files('../../scenarios.py'), suite: 'scenario',
+  env: cpu_limit['30s'], timeout: blocked_timeout)

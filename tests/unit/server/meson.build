@@ -14,7 +14,7 @@ endforeach
 # Whole nodes on simulated I/O; dep_node does not link libuv. A node reserves large queues and tables, most of which
 # a test never touches: filling each with a pattern makes starts five times as slow. Simulated disks are large too, and
 # new for each cluster: in huge pages, where the kernel grants them, they cost half the time.
-node_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
+node_env = {'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'}
 # A hanging machine needs its own thread; the rest of a simulated cluster runs in one thread.
 test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_hang.c', dependencies: [dep_cluster, dep_unit_threads]),
   suite: 'unit', env: node_env, timeout: 600)
@@ -33,10 +33,11 @@ slow_node_tests = ['apply_faults', 'apply_reports', 'apply_snapshot', 'apply_ver
   'health_problems', 'replication_leases', 'requests_sessions']
 foreach name, source : node_tests
   test('server_' + name, executable('test_server_' + name, source, dependencies: [dep_cluster, dep_unit]),
-    suite: name in slow_node_tests ? ['unit', 'slow'] : 'unit', env: node_env, timeout: 600)
+    suite: name in slow_node_tests ? ['unit', 'slow'] : 'unit',
+    env: node_env + cpu_limit['600s'], timeout: blocked_timeout)
 endforeach
 # A node as a process, without clients.
-process_env = environment({'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()})
+process_env = {'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()}
 test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit_threads]),
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 api_rig = static_library('api_rig', 'api/rig.c', 'api/fake_node.c', '../../../server/node/common/problems.c',
