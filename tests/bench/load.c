@@ -9,10 +9,12 @@
  *   list      etcd only: one Range of all keys
  *   watch     etcd only: `width` streams watch the keys; one Put is in flight, and lasts until its last event has come
  * For the entities of meters.c, put is an Ask without an idempotency key, get is a Show, and the keys are the addresses.
+ * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
  * A failed call ends the program with an error. */
 #include <arpa/inet.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -26,6 +28,7 @@
 #include "base/histogram.h"
 #include "lockstep/wire.h"
 #include "proto/grpc/client.h"
+#include "proto/tls/socket.h"
 
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
 enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };
@@ -76,7 +79,7 @@ struct flight {
 };
 
 struct connection {
-    int fd;
+    struct tls_socket socket;
     bool is_blocked, is_listed;
     struct connection *next_listed;
     struct grpc_client *codec;
@@ -97,6 +100,7 @@ static uint64_t began_ns, started, finished, prepared, key_number;
 static uint8_t *values; /* random characters, twice as many as a value can have */
 static size_t key_bytes;
 static struct histogram latency;
+static struct tls_context *tls_context; /* NULL = plain text */
 static int epoll_fd;
 static volatile sig_atomic_t is_stopped;
 
@@ -324,25 +328,30 @@ static void call_ended(void *owner, struct grpc_client_call *call, const struct 
 static void connection_poll_for(struct connection *connection, int operation, bool is_blocked)
 {
     struct epoll_event event = {.events = EPOLLIN | (is_blocked ? EPOLLOUT : 0u), .data.ptr = connection};
-    need(epoll_ctl(epoll_fd, operation, connection->fd, &event) == 0, "epoll_ctl has failed");
+    need(epoll_ctl(epoll_fd, operation, connection->socket.fd, &event) == 0, "epoll_ctl has failed");
     connection->is_blocked = is_blocked;
 }
 
 static void connection_write(struct connection *connection)
 {
+    need(tls_socket_flush(&connection->socket) == 0, "a connection is broken");
+
     while (connection->out_at < connection->out_end || grpc_client_wants_write(connection->codec)) {
         if (connection->out_at == connection->out_end) {
             connection->out_at = 0;
             connection->out_end = grpc_client_send(connection->codec, connection->out, IO_BYTES);
             if (connection->out_end == 0) break;
         }
-        ssize_t sent = send(connection->fd, connection->out + connection->out_at,
-                            connection->out_end - connection->out_at, MSG_DONTWAIT | MSG_NOSIGNAL);
+        const struct iovec unsent = {connection->out + connection->out_at, connection->out_end - connection->out_at};
+        ssize_t sent = tls_socket_send(&connection->socket, &unsent, 1);
         need(sent > 0 || errno == EAGAIN, "a connection is broken");
         if (sent < 0) break;
         connection->out_at += (size_t)sent;
     }
-    bool is_blocked = connection->out_at < connection->out_end;
+
+    /* During the TLS handshake, unsent requests wait for input, not for space in the socket. */
+    bool has_unsent = connection->out_at < connection->out_end && tls_socket_is_ready(&connection->socket);
+    bool is_blocked = has_unsent || tls_socket_has_output(&connection->socket);
     if (is_blocked != connection->is_blocked) connection_poll_for(connection, EPOLL_CTL_MOD, is_blocked);
 }
 
@@ -365,7 +374,7 @@ static void connections_step(void)
     for (int i = 0; i < count; i++) {
         struct connection *connection = events[i].data.ptr;
         connection_list(connection);
-        ssize_t received = recv(connection->fd, in, sizeof in, MSG_DONTWAIT);
+        ssize_t received = tls_socket_receive(&connection->socket, in, sizeof in);
         if (received < 0 && errno == EAGAIN) continue;
         need(received > 0 && grpc_client_receive(connection->codec, in, (size_t)received) == 0,
              "a connection is broken");
@@ -381,9 +390,13 @@ static void connection_open(struct connection *connection, struct pool *pool, ui
                                                      .messages_bytes_max = 1 << 30};
     const struct sockaddr_in address = {AF_INET, htons(port), {htonl(INADDR_LOOPBACK)}, {0}};
     const int on = 1;
-    connection->fd = socket(AF_INET, SOCK_STREAM, 0);
-    need(connect(connection->fd, (const struct sockaddr *)&address, sizeof address) == 0, "a port cannot be reached");
-    (void)setsockopt(connection->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+    need(connect(fd, (const struct sockaddr *)&address, sizeof address) == 0, "a port cannot be reached");
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    need(fcntl(fd, F_SETFL, O_NONBLOCK) == 0, "fcntl has failed");
+    need_success(tls_socket_dial(&connection->socket, fd, tls_context, TLS_CLIENT_DIALS, "127.0.0.1"));
+
     need_success(grpc_client_open(pool, &limits, &ops, connection, "127.0.0.1", &connection->codec));
     connection_poll_for(connection, EPOLL_CTL_ADD, false);
     connection_list(connection);
@@ -449,6 +462,17 @@ static void setting_read(char *text)
         prefix = text;
 }
 
+static void certificates_read(void)
+{
+    const struct tls_files files = {
+        .ca = getenv("LOCKSTEP_CA"),
+        .certificate = getenv("LOCKSTEP_CERTIFICATE"),
+        .key = getenv("LOCKSTEP_KEY"),
+    };
+    char why[TLS_WHY_BYTES_MAX] = "";
+    if (files.ca != NULL) need(tls_context_open(&files, &tls_context, why) == 0, why);
+}
+
 static void stop(int signal_number)
 {
     (void)signal_number;
@@ -477,6 +501,7 @@ int main(int argc, char **argv)
     signal(SIGTERM, stop);
     (void)prctl(PR_SET_TIMERSLACK, 1);
     setlinebuf(stdout);
+    certificates_read();
     connections_open(argv[3]);
 
     puts("begun");

@@ -6,6 +6,7 @@ foreach name, dependencies : {
     'load': [dep_base, dep_proto],
     'log': [dep_storage, dep_entries, dep_workers],
     'ring': dep_storage,
+    'slow_flush': dep_threads,
     'storage': [dep_storage, dep_entries, dep_workers],
     'turns': dep_statemachine,
     'watchers': [dep_base, dep_client]}

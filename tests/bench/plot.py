@@ -28,7 +28,7 @@ def draw(names, rows, footer):
             y += ROW_HEIGHT
         bottom = max(bottom, y)
     for number, name in enumerate(names):
-        bar(number * 100, bottom - 34, BAR_HEIGHT, COLOURS[number], name)
-    text(0, bottom + 4, footer, ' font-size="12"')
-    return (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 10}" '
+        bar(number * 100, bottom - 8, BAR_HEIGHT, COLOURS[number], name)
+    text(0, bottom + 26, footer, ' font-size="12"')
+    return (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 32}" '
             f'font-family="system-ui, sans-serif" font-size="13" fill="{TEXT_COLOUR}">\n' + "\n".join(shapes) + "\n</svg>\n")

@@ -15,6 +15,7 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "system"))
 from harness import etcd, process, settings  # noqa: E402
 from harness.cluster import Cluster, until  # noqa: E402
+from harness.tls import Authority  # noqa: E402
 
 # Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
 ELECTION_MS = 10_000
@@ -26,9 +27,15 @@ def replace_bytes(path, first, end, old, new):
             os.pwrite(file.fileno(), new, first + found.start())
 
 
+def slow_flush(ms):
+    """Return the command that runs a server with this much added to each flush (slow_flush.c)."""
+    return (settings.BUILD / "tests/bench/bench_slow_flush", round(1000 * ms)) if ms else ()
+
+
 class Servers(contextlib.ExitStack):
     """A running cluster in a folder of its own. members: the processes of each member, by its client endpoint."""
     api, members = "etcd", {}
+    identity = None  # the client certificate, if the cluster requires TLS
 
     def __init__(self, parent, *arguments, **more):
         super().__init__()
@@ -36,7 +43,8 @@ class Servers(contextlib.ExitStack):
         try:
             self.start(*arguments, **more)
             endpoints = self.members if self.api == "etcd" else ()
-            self.clients = [self.enter_context(contextlib.closing(etcd.Client(endpoint))) for endpoint in endpoints]
+            self.clients = [self.enter_context(contextlib.closing(etcd.Client(endpoint, self.identity)))
+                            for endpoint in endpoints]
             self.leader = until(self.find_leader, settings.timeout(30), "a leader")
         except BaseException:
             self.close()
@@ -48,7 +56,7 @@ class Servers(contextlib.ExitStack):
 
     def delay(self, ports, ms):
         """Return the host through which these ports are reached with this delay each way (delay.c)."""
-        command = process.dies_with_us([settings.BUILD / "tests/bench/bench_delay", 1000 * ms, *ports])
+        command = process.dies_with_us([settings.BUILD / "tests/bench/bench_delay", round(1000 * ms), *ports])
         relay = self.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
         self.callback(relay.kill)
         assert relay.stdout.readline()
@@ -74,20 +82,27 @@ class Servers(contextlib.ExitStack):
 
 
 class Lockstep(Servers):
-    def start(self, machine="kv", nodes=3, program=settings.PROGRAM, delay_ms=None, election_ms=ELECTION_MS, raft=(), **sections):
-        self.api = "kv" if machine == "kv" else "etcd"
+    def start(self, machine="kv", nodes=3, program=settings.PROGRAM, delay_ms=None, flush_ms=0, tls=False,
+              election_ms=ELECTION_MS, raft=(), **sections):
+        """delay_ms: None = the nodes replicate through shared memory; 0 = by TCP, without a delay."""
+        self.api = "etcd" if machine == "etcd-api" else "kv"
         self.cluster = self.enter_context(contextlib.closing(Cluster(self.directory, nodes, machine)))
         self.cluster.sections = {"raft": {"election_timeout": f"{election_ms}ms", **dict(raft)}, **sections}
         if delay_ms is not None:
             self.cluster.sections["transport"] = {"shared_memory": "off"}
+        if tls:
+            self.identity = self.cluster.identity = self.cluster.secure()
         self.cluster.write_config()
         if delay_ms:
             host, file = self.delay([node.peer_port for node in self.cluster.nodes], delay_ms), self.cluster.config
             file.write_text(re.sub(r'(?m)^peer = ".*(:\d+)"', rf'peer = "{host}\1"\nlisten_\g<0>', file.read_text()))
         for node in self.cluster.nodes:
             node.program = program
+            node.wrapper = slow_flush(flush_ms)
         self.cluster.start().ready()
         self.members = self.cluster.members()
+        if delay_ms is not None:
+            self.cluster.wait_paths(lambda leader, peer: "tcp")
 
     def find_leader(self):
         return self.cluster.settled().client_endpoint
@@ -109,9 +124,17 @@ class Lockstep(Servers):
 
 
 class Etcd(Servers):
-    def start(self, version, flags=(), delay_ms=None):
+    def start(self, version, flags=(), delay_ms=None, flush_ms=0, tls=False):
+        certificate = None
+        if tls:
+            authority = Authority(self.directory / "tls", "bench")
+            certificate = authority.node("etcd", host="127.0.0.1,127.0.0.2")
+            self.identity = authority.client("load")
+
         relay = (lambda ports: self.delay(ports, delay_ms)) if delay_ms else None
-        cluster = self.enter_context(contextlib.closing(etcd.Etcd(self.directory, version, members=3, flags=flags, relay=relay)))
+        cluster = etcd.Etcd(self.directory, version, members=3, flags=flags, relay=relay, identity=certificate,
+                            wrapper=slow_flush(flush_ms))
+        self.callback(cluster.close)
         self.members = cluster.members()
 
     def corrupt(self, endpoint, old, new):
@@ -134,7 +157,8 @@ class Load:
         ports = ",".join(endpoint.rpartition(":")[2] for endpoint in to or [servers.leader])
         command = [settings.BUILD / "tests/bench/bench_load", servers.api, mode, ports, *(f"{k}={v}" for k, v in words.items())]
         self.servers, self.before = servers, servers.cpu_ns()
-        self.popen = subprocess.Popen(process.dies_with_us(command), stdout=subprocess.PIPE)
+        environment = process.clean_environment(servers.identity and servers.identity.environment())
+        self.popen = subprocess.Popen(process.dies_with_us(command), stdout=subprocess.PIPE, env=environment)
         self.popen.stdout.readline()
         if "victim" not in words:
             self.before = servers.cpu_ns()

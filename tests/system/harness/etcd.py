@@ -36,13 +36,21 @@ def restore_command(version=None):
 class Etcd:
     """A running etcd cluster that has a leader, and the data of `snapshot` if that is given. The caller must call close()."""
 
-    def __init__(self, directory, version=None, members=1, flags=(), snapshot=None, relay=None):
-        """relay: a function that gets the peer ports, and returns the host through which the members reach them."""
+    def __init__(self, directory, version=None, members=1, flags=(), snapshot=None, relay=None, identity=None, wrapper=()):
+        """relay: a function that gets the peer ports, and returns the host through which the members reach them.
+        identity: the certificate of all members, with which both ports require mutual TLS.
+        wrapper: a command that runs each member."""
+        scheme = "https" if identity else "http"
+        if identity:
+            tls = (f"cert-file={identity.certificate}", f"key-file={identity.key}", f"trusted-ca-file={identity.ca}",
+                   "client-cert-auth")
+            flags = [*flags, *(prefix + flag for prefix in ("--", "--peer-") for flag in tls)]
+
         directory = pathlib.Path(directory)
         directory.mkdir(parents=True, exist_ok=True)
         ports = [free_port() for _ in range(members)]
         host = relay(ports) if relay else "127.0.0.1"
-        peers = {f"e{i + 1}": f"http://{host}:{port}" for i, port in enumerate(ports)}
+        peers = {f"e{i + 1}": f"{scheme}://{host}:{port}" for i, port in enumerate(ports)}
         self.endpoints = [f"127.0.0.1:{free_port()}" for _ in peers]
         self.endpoint, self.output, self.commands = self.endpoints[0], directory / "etcd.log", []
         for (name, peer), endpoint in zip(peers.items(), self.endpoints):
@@ -51,8 +59,8 @@ class Etcd:
             if snapshot:
                 code, _, errors = process.run([*restore_command(version), snapshot, *member], settings.timeout(300))
                 assert code == 0, errors
-            self.commands.append([program(version), *member, f"--listen-client-urls=http://{endpoint}",
-                                  f"--advertise-client-urls=http://{endpoint}", f"--listen-peer-urls={peer.replace(host, '127.0.0.1')}", *flags])
+            self.commands.append([*wrapper, program(version), *member, f"--listen-client-urls={scheme}://{endpoint}",
+                                  f"--advertise-client-urls={scheme}://{endpoint}", f"--listen-peer-urls={peer.replace(host, '127.0.0.1')}", *flags])
         self.start()
 
     def start(self):
