@@ -172,8 +172,9 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
     }
     printf("writable after %s: %s leads\n\n", show_duration(took_ns), cluster->nodes[leader].name);
     printf("Watch the cluster in a browser:\n  %s\n\nTry, in another terminal:\n", page.url);
-    if (strcmp(cluster->nodes[0].client, "127.0.0.1:7401") != 0)
-        printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
+
+    /* Needed with the default ports, too: the default endpoint is only the first node, which the user may kill. */
+    printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
     if (cluster->tls) print_tls_export();
     printf("  %s %s\n", cli->program, cluster->shard != 0 ? "shard list" : "status");
     print_first_commands(cli, cluster);
