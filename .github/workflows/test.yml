@@ -47,6 +47,20 @@ jobs:
           fetch-depth: 0 # the tests look at the commits of releases
       - run: ./dev test
 
+  # A newcomer's first commands: on the runner itself, as an ordinary user with sudo.
+  ubuntu:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - *checkout
+      - run: ./dev demo
+      - run: ./dev test
+      - run: meson setup build/plain && meson test -C build/plain --print-errorlogs
+
   all:
     runs-on: ubuntu-latest
     timeout-minutes: 45
