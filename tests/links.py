@@ -17,7 +17,7 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 INDEX = "docs/README.md"
-EXAMPLE = "examples/bank/bank.c"
+EXAMPLE = "examples/seats/seats.c"
 README_LINES_MAX = 130
 
 FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)

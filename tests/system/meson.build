@@ -122,6 +122,7 @@ system_tests = {
   'shared_memory': ['shared_memory'],
   'shell': ['shell'],
   'snapshot': ['snapshot'],
+  'start_guide': ['guide', 'GettingStarted'],
   'status': ['status', 'RealNodes'],
   'status_output': ['status', 'FakeNode'],
   'support': ['support'],

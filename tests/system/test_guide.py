@@ -25,7 +25,7 @@ REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
 
 def steps(document, heading=None):
     """Return (command, output) for each command of the document, or of one section."""
-    text = (settings.SOURCE / document).read_text()
+    text = (settings.SOURCE / document).read_text().replace("\\\n", "")  # joins continued lines
     found = STEP.findall(text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0] if heading else text)
     assert found, f"{document} shows no commands under {heading}"
     return found
@@ -54,7 +54,7 @@ class GuideCase(Case):
 
     def with_own_ports(self, shown_steps):
         """Replace the default client ports by those of the next cluster."""
-        return [[re.sub(r":740([123])", lambda port: f":{self.port + int(port[1]) - 1}", text) for text in step] for step in shown_steps]
+        return [[re.sub(r"(?<=[: ])740([1-5])\b", lambda port: str(self.port + int(port[1]) - 1), text) for text in step] for step in shown_steps]
 
     def stop_local(self):
         if self.local is not None:
@@ -102,6 +102,79 @@ class GuideCase(Case):
         return out
 
 
+class GettingStarted(GuideCase):
+    document = "docs/start.md"
+    varying = re.compile(VARYING.pattern + r"| +pid \d+ +")
+
+    def setUp(self):
+        super().setUp()
+        self.checkout = pathlib.Path(self.directory)
+        (self.checkout / "build").symlink_to(settings.BUILD)
+        for name in ("examples", "proto"):
+            (self.checkout / name).symlink_to(settings.SOURCE / name)
+
+    def source(self, script):
+        """Run shell commands, and keep their variables and their working directory."""
+        code, out, errors = process.run(["bash", "-ec", f"{script}\nenv -0"], environment=self.environment,
+                                        directory=self.directory)
+        self.assertEqual(code, 0, errors)
+        self.environment = dict(pair.split("=", 1) for pair in out.split("\0") if pair)
+        self.directory = self.environment["PWD"]
+
+    def save(self, language, name):
+        """Copy a program out of the guide. It must be the same as the example."""
+        shown, = code_blocks(self.document, language)
+        self.assertIn(shown, (settings.SOURCE / "examples/seats" / name).read_text())
+        pathlib.Path(self.directory, name).write_text(shown)
+
+    def status(self):
+        return process.run(["lockstep", "status"], environment=self.environment)[1]
+
+    def exit_code(self, shown, out):
+        return 5 if "the machine refused" in shown else 0
+
+    def test_the_readme_builds_starts_and_calls_its_state_machine(self):
+        self.follow([(command, shown or "...") for command, shown in steps("README.md")])
+        self.stop_local()
+
+    def test_the_code_is_at_most_90_columns_wide(self):
+        for document in ("README.md", self.document):
+            for line in "".join(code_blocks(document, r"\w+")).splitlines():
+                self.assertLessEqual(len(line), 90, line)
+
+    def test_the_guide_leads_to_an_upgraded_cluster_that_has_lost_two_nodes(self):
+        headings = re.findall(r"(?m)^## (\d.*)", (settings.SOURCE / self.document).read_text())
+        build, start, call, kill, upgrade = (self.with_own_ports(steps(self.document, title)) for title in headings)
+        first_port = self.port
+
+        self.environment.update(HOME=self.directory, PATH=os.environ["PATH"], no_proxy="*")
+        self.source(code_blocks(self.document, "sh")[0])
+        self.save("c", "seats.c")
+        self.follow(build)
+
+        local, (export, _), *proposals = start
+        started = self.follow([local])
+        self.source(export)
+        self.assertIn(f"export LOCKSTEP_ENDPOINTS={self.environment['LOCKSTEP_ENDPOINTS']}\n", started)
+        self.follow(proposals)
+
+        self.save("python", "book.py")
+        self.follow(call)
+
+        pids = re.findall(r"pid (\d+)", started)
+        self.follow([(f"kill -9 {pids[0]} {pids[1]}", ""), *kill[1:]])
+
+        self.edit(pathlib.Path(self.directory, "seats.c"))
+        self.follow(upgrade)
+
+        self.port = first_port
+        del self.environment["LOCKSTEP_RAFT_ELECTION_TIMEOUT"]  # a restarted cluster would first wait that long
+        self.follow([local])
+        until(lambda: re.search(r"(?s)machine seats 2.*(up to date +same.*){5}", self.status()), settings.timeout(60),
+              self.status, pause=0.5)
+        self.stop_local()
+
+
 class Guide(GuideCase):
     def wait_for_output(self, command, shown):
         """For an output that needs time to become true, such as the status of all members."""
@@ -110,7 +183,7 @@ class Guide(GuideCase):
         until(lambda: blurred(output()) == blurred(shown), settings.timeout(60), lambda: f"{shown}\n{output()}", pause=0.5)
 
     def test_the_guides_show_what_a_cluster_of_kv_does(self):
-        (local, shown), *first_steps = steps("docs/start.md")
+        (local, shown), *first_steps = steps("docs/local.md")
         started = self.start_local(local)
         self.assertIn(blurred(shown.removesuffix("...\n")), blurred(started))
         for step in first_steps:

@@ -36,8 +36,9 @@ def free_port(others=()):
 
 
 def free_base():
-    """For `lockstep local`: three client ports from here on, three peer ports 100 above, monitor ports 200 above."""
-    return free_port((1, 2, 100, 101, 102, 200, 201, 202))
+    """For `lockstep local`: five client ports from here on, peer ports 100 above, monitor ports 200 above."""
+    offsets = [kind + node for kind in (0, 100, 200) for node in range(5)]
+    return free_port(offsets[1:])
 
 
 def accepted(port):
