@@ -97,7 +97,7 @@ HOMES = {
     "sanitizer/": ["base/", "tests/"],
 }
 
-C_LIBRARY = set("""assert ctype errno float inttypes limits locale math signal stdalign stdarg stdatomic stdbool stddef
+C_LIBRARY = set("""assert ctype err errno float inttypes limits locale math signal stdalign stdarg stdatomic stdbool stddef
     stdint stdio stdlib stdnoreturn string time""".split())
 SYSTEM = C_LIBRARY | set("""dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search semaphore
     setjmp spawn strings syslog termios ucontext unistd execinfo""".split())
