@@ -349,6 +349,15 @@ class Conformance(SharedCase):
             [health] = answers[5].file_descriptor_response.file_descriptor_proto
             self.assertEqual(descriptor_pb2.FileDescriptorProto.FromString(health).package, "grpc.health.v1")
 
+    def test_reflection_gives_admin_in_its_own_file_with_its_import(self):
+        ask = self.reflection(reflection_v1, reflection_v1_grpc.ServerReflectionStub(self.leader.client.channel))
+
+        [answer] = ask({"file_containing_symbol": "lockstep.v1.Admin"})
+
+        files = answer.file_descriptor_response.file_descriptor_proto
+        self.assertEqual([descriptor_pb2.FileDescriptorProto.FromString(file).name for file in files],
+                         ["lockstep/v1/admin.proto", "lockstep/v1/lockstep.proto"])
+
     # ---- HTTP/1.1 ----
 
     def curl(self, node, path, *arguments):

@@ -12,7 +12,7 @@
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/fake_node.h"
 
-enum { CLIENT_CALLS_MAX = 64, CLIENT_LAST_BYTES = 32768, CLIENT_TAIL_BYTES = 192 };
+enum { CLIENT_CALLS_MAX = 64, CLIENT_LAST_BYTES = 8192, CLIENT_TAIL_BYTES = 192 };
 
 struct client_call {
     struct grpc_client_call *call; /* NULL when over */

@@ -665,7 +665,6 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
         "lockstep.v1.State lockstep.v1.Jobs lockstep.v1.Shards grpc.health.v1.Health "
         "grpc.reflection.v1.ServerReflection test.v1.Counter ");
     ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Lockstep"), "lockstep/v1/lockstep.proto ");
-    ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Admin"), "lockstep/v1/admin.proto lockstep/v1/lockstep.proto ");
     ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Jobs"), "lockstep/v1/jobs.proto lockstep/v1/entities.proto ");
     ck_assert_str_eq(reflected(SYMBOL, "test.v1.Counter.Add"), "service_machine.proto a b c ");
     ck_assert_str_eq(reflected(FILE_NAMED, "c"), "c a b ");
