@@ -2,14 +2,20 @@
 templates = '../../examples/templates'
 service = '../../examples/service'
 typescript = templates / 'typescript'
+template_files = files(
+  templates / 'managed.c', templates / 'managed.cpp', templates / 'managed.txt',
+  templates / 'plain.c', templates / 'plain.cpp', templates / 'plain.txt',
+  templates / 'plain-service.c', templates / 'plain-service.cpp', templates / 'plain-service.txt',
+  templates / 'plain-service.proto',
+  templates / 'entities.c', templates / 'entities.cpp',
+  service / 'bank.c', service / 'bank.cpp', service / 'bank.txt', service / 'bank.proto', service / 'Makefile',
+  typescript / 'machine.ts', typescript / 'machine.test.ts', typescript / 'machine.txt',
+  typescript / 'package.json', typescript / 'tsconfig.json',
+)
 kit_sources = [
   files('build.c', 'calls.c', 'check.c', 'debugger.c', 'delays.c', 'expectations.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c',
     'new.c', 'message.c', 'script_runner.c', 'probes.c', 'run.c', 'script.c', 'shrink.c', 'simulate.c', 'test.c'),
-  custom_target(input: [templates / 'managed.c', templates / 'managed.txt', templates / 'entities.c', templates / 'plain.c',
-    templates / 'plain.txt', service / 'bank.proto', service / 'bank.c', service / 'bank.txt', service / 'Makefile',
-    typescript / 'machine.ts', typescript / 'machine.test.ts', typescript / 'machine.txt', typescript / 'package.json',
-    typescript / 'tsconfig.json'],
-    output: 'embedded_templates.c',
+  custom_target(input: template_files, output: 'embedded_templates.c',
     command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
   custom_target(input: typescript_package, output: 'embedded_package.c',
     command: [find_program('embed.sh'), 'embedded_package', '@INPUT@'], capture: true),

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* new.c - `machine new`: writes the files of examples/templates or examples/service under the author's name, and says
- * how to go on.
+/* new.c - `machine new`: creates a project from the embedded templates, and prints the commands to try next.
+ * examples/templates/README.md lists the placeholders. Existing files are never overwritten.
  * Thread: main. */
 #include <ctype.h>
 #include <errno.h>
@@ -12,102 +12,168 @@
 #include "cli/kit/message.h"
 #include "cli/local/local_cluster.h"
 
-#define PACKAGE_FOLDER "lockstep-machine"
+#define PACKAGE_DIRECTORY "lockstep-machine"
 
-enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE, FLAG_TYPESCRIPT, FLAGS };
+/* The flags before FLAG_CPP select a starter. */
+enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE, FLAG_TYPESCRIPT, FLAG_CPP };
 enum { STARTER_FILES_MAX = 5, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
 
-struct starter {
-    const char *templates[STARTER_FILES_MAX + 1]; /* ends with NULL */
-    struct {
-        const char *command, *comment;
-    } steps[STARTER_STEPS];
-    bool has_package;
+struct starter_step {
+    const char *command, *comment;
 };
 
-static const struct starter starter_managed = {
-    .templates = {"managed.c", "managed.txt"},
-    .steps = {
-        {"machine build NAME.c", "makes NAME.so"},
-        {"machine run NAME.so", "a prompt: try `hold 7 for ada`, `? list`, `+ 10s`"},
-        {"machine test NAME.so NAME.txt", "searches for mistakes"},
-        {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
-        {"propose hold 7 for ada", "sends a command"},
-        {"query list", "the seat is free again after ten seconds"},
-    }};
+/* A kind of project. Every template that ends in .c has a counterpart that ends in .cpp. */
+struct starter {
+    bool flags[FLAG_CPP];
+    const char *templates[STARTER_FILES_MAX + 1]; /* ends with NULL */
+    struct starter_step steps[STARTER_STEPS];
+};
 
-static const struct starter starter_entities = {
-    .templates = {"entities.c"},
-    .steps = {
-        {"machine build NAME.c", "makes NAME.so"},
-        {"machine run NAME.so", "a prompt: try `NAME/1 add amount=5`, then `+ 10s`"},
-        {"machine test NAME.so", "searches for mistakes"},
-        {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
-        {"ask NAME/1 add amount=5", "sends a message"},
-        {"show NAME/1", "closed after ten seconds"},
-    }};
+struct project {
+    const struct starter *starter;
+    const char *name;
+    bool is_cpp;
 
-static const struct starter starter_plain = {
-    .templates = {"plain.c", "plain.txt"},
-    .steps = {
-        {"machine build NAME.c", "makes NAME.so"},
-        {"machine run NAME.so", "a prompt: try `add 5`, `+ 10s`, `? get`"},
-        {"machine test NAME.so NAME.txt", "searches for mistakes"},
-        {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
-        {"propose add 5", "sends a command"},
-        {"query get", "0 again after ten seconds"},
-    }};
+    /* The files that have been written so far. */
+    char paths[STARTER_FILES_MAX][FILE_NAME_BYTES];
+    size_t path_count;
 
-static const struct starter starter_service = {
-    .templates = {"bank.proto", "bank.c", "bank.txt", "Makefile"},
-    .steps = {
-        {"machine build NAME.c NAME.proto", "makes NAME.so; so does `make`"},
-        {"machine run NAME.so", "a prompt: try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
-        {"machine test NAME.so NAME.txt", "searches for mistakes"},
-        {"machine check NAME.so", "lists the methods"},
-        {"local --dir NAME-data --machine ./NAME.so", "three nodes; prints a first call for curl"},
-        {"state list", "in a second terminal: shows the accounts"},
-    }};
+    struct buffer scratch; /* for project_expand() */
+};
 
-static const struct starter starter_typescript = {
-    .templates = {"machine.ts", "machine.test.ts", "machine.txt", "package.json", "tsconfig.json"},
-    .steps =
-        {
-            {"machine build NAME.ts", "makes NAME.so"},
-            {"machine run NAME.so", "a prompt: try `hold {\"seat\":7,\"buyer\":\"ada\"}`, `+ 10s`"},
-            {"machine test NAME.so NAME.txt", "searches for mistakes; so does `npm test`"},
-            {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
-            {"propose hold '{\"seat\":7,\"buyer\":\"ada\"}'", "sends a command"},
-            {"query seatsOf '{\"buyer\":\"ada\"}'", "the seat is free again after ten seconds"},
+/* clang-format off */
+#define STEP_TEST  {"machine test NAME.so NAME.txt", "check for crashes and nondeterminism"}
+#define STEP_LOCAL {"local --dir NAME-data --machine ./NAME.so", "start three nodes; continue in a second terminal"}
+
+static const struct starter starters[] = {
+    {
+        .templates = {"managed.c", "managed.txt"},
+        .steps = {
+            {"machine build NAME.c", "build NAME.so"},
+            {"machine run NAME.so", "open a prompt; try `hold 7 for ada`, `? list`, `+ 10s`"},
+            STEP_TEST,
+            STEP_LOCAL,
+            {"propose hold 7 for ada", "send a command"},
+            {"query list", "list the seats; a hold expires after ten seconds"},
         },
-    .has_package = true};
+    },
+    {
+        .flags = {[FLAG_SERVICE] = true},
+        .templates = {"bank.proto", "bank.c", "bank.txt", "Makefile"},
+        .steps = {
+            {"machine build NAME.c NAME.proto", "build NAME.so, as `make` does"},
+            {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
+            STEP_TEST,
+            {"machine check NAME.so", "list the methods"},
+            {"local --dir NAME-data --machine ./NAME.so", "start three nodes, and print a curl command to try"},
+            {"state list", "in a second terminal: list the accounts"},
+        },
+    },
+    {
+        .flags = {[FLAG_PLAIN] = true},
+        .templates = {"plain.c", "plain.txt"},
+        .steps = {
+            {"machine build NAME.c", "build NAME.so"},
+            {"machine run NAME.so", "open a prompt; try `add 5`, `+ 10s`, `? get`"},
+            STEP_TEST,
+            STEP_LOCAL,
+            {"propose add 5", "send a command"},
+            {"query get", "read the total, which resets after ten seconds"},
+        },
+    },
+    {
+        .flags = {[FLAG_PLAIN] = true, [FLAG_SERVICE] = true},
+        .templates = {"plain-service.proto", "plain-service.c", "plain-service.txt", "Makefile"},
+        .steps = {
+            {"machine build NAME.c NAME.proto", "build NAME.so, as `make` does"},
+            {"machine run NAME.so", "open a prompt; try `Add {\"amount\":5}`, `Get {}`"},
+            STEP_TEST,
+            {"machine check NAME.so", "list the methods"},
+            {"local --dir NAME-data --machine ./NAME.so", "start three nodes, and print a curl command to try"},
+            {"tail --from 1", "in a second terminal: follow the committed calls"},
+        },
+    },
+    {
+        .flags = {[FLAG_ENTITIES] = true},
+        .templates = {"entities.c"},
+        .steps = {
+            {"machine build NAME.c", "build NAME.so"},
+            {"machine run NAME.so", "open a prompt; try `NAME/1 add amount=5`, `+ 10s`"},
+            {"machine test NAME.so", "check for crashes and nondeterminism"},
+            STEP_LOCAL,
+            {"ask NAME/1 add amount=5", "send a message"},
+            {"show NAME/1", "show the entity, which closes after ten seconds"},
+        },
+    },
+    {
+        .flags = {[FLAG_TYPESCRIPT] = true},
+        .templates = {"machine.ts", "machine.test.ts", "machine.txt", "package.json", "tsconfig.json"},
+        .steps = {
+            {"machine build NAME.ts", "build NAME.so"},
+            {"machine run NAME.so", "open a prompt; try `hold {\"seat\":7,\"buyer\":\"ada\"}`, `+ 10s`"},
+            {"machine test NAME.so NAME.txt", "check for crashes; `npm test` runs the unit tests"},
+            STEP_LOCAL,
+            {"propose hold '{\"seat\":7,\"buyer\":\"ada\"}'", "send a command"},
+            {"query seatsOf '{\"buyer\":\"ada\"}'", "list the seats; a hold expires after ten seconds"},
+        },
+    },
+};
+/* clang-format on */
 
-/* Add the name, spelled like the mark: my_shop for "bank", MyShop for "Bank", and MY_SHOP for "BANK". */
-static void starter_spell(struct buffer *to, const char *name, const char *mark)
+/* Returns NULL if no starter has this combination of flags. */
+static const struct starter *starter_find(const struct cli *cli)
 {
-    bool is_upper = mark[1] == 'A', is_camel = mark[0] == 'B' && !is_upper;
-    for (const char *at = name; *at != 0; at++) {
-        bool begins_word = at == name || at[-1] == '_';
-        if (!is_camel || *at != '_') kit_print(to, "%c", is_upper || (is_camel && begins_word) ? toupper(*at) : *at);
+    bool flags[FLAG_CPP];
+    for (int flag = 0; flag < FLAG_CPP; flag++) flags[flag] = cli->values[flag] != NULL;
+
+    if (flags[FLAG_TYPESCRIPT] && cli->values[FLAG_CPP] != NULL) return NULL;
+
+    for (size_t i = 0; i < sizeof starters / sizeof starters[0]; i++)
+        if (memcmp(starters[i].flags, flags, sizeof flags) == 0) return &starters[i];
+    return NULL;
+}
+
+/* Append the name in the placeholder's case: my_shop for "NAME" or "bank", MyShop for "Bank", MY_SHOP for "BANK". */
+static void project_append_name(struct project *project, struct word placeholder)
+{
+    bool is_upper = word_is(placeholder, "BANK");
+    bool is_camel = word_is(placeholder, "Bank");
+
+    for (const char *at = project->name; *at != 0; at++) {
+        if (is_camel && *at == '_') continue;
+
+        bool begins_word = at == project->name || at[-1] == '_';
+        bool is_capital = is_upper || (is_camel && begins_word);
+        kit_print(&project->scratch, "%c", is_capital ? toupper(*at) : *at);
     }
 }
 
-/* The text with the name in place of each mark. A template's mark is NAME. The service is a working example, so its own
- * name is the mark. The result is valid until `scratch` is used again. */
-static const char *starter_fill(struct buffer *scratch, const char *text, const char *name)
+/* Replace the placeholders in a text. The result is valid until the next call. */
+static const char *project_expand(struct project *project, const char *text)
 {
-    enum { MARK_BYTES = 4 };
-    buffer_clear(scratch);
+    enum { PLACEHOLDER_BYTES = 4 };
+
+    buffer_clear(&project->scratch);
     while (*text != 0) {
-        bool is_mark = strncmp(text, "NAME", MARK_BYTES) == 0 || strncasecmp(text, "bank", MARK_BYTES) == 0;
-        if (is_mark)
-            starter_spell(scratch, name, text[0] == 'N' ? "bank" : text);
-        else
-            kit_append(scratch, (struct word){text, 1});
-        text += is_mark ? MARK_BYTES : 1;
+        if (strncmp(text, "NAME", PLACEHOLDER_BYTES) != 0 && strncasecmp(text, "bank", PLACEHOLDER_BYTES) != 0) {
+            kit_append(&project->scratch, (struct word){text, 1});
+            text++;
+            continue;
+        }
+
+        project_append_name(project, (struct word){text, PLACEHOLDER_BYTES});
+        text += PLACEHOLDER_BYTES;
+
+        /* C and C++ share the Makefile and the steps, which call the source NAME.c. */
+        bool names_source = text[0] == '.' && text[1] == 'c' && !isalnum((unsigned char)text[2]);
+        if (names_source && project->is_cpp) {
+            kit_print(&project->scratch, ".cpp");
+            text += strlen(".c");
+        }
     }
-    kit_append(scratch, (struct word){"", 1});
-    return word_of_buffer(scratch).text;
+
+    kit_append(&project->scratch, (struct word){"", 1});
+    return word_of_buffer(&project->scratch).text;
 }
 
 /* Returns 0, or an errno. */
@@ -115,129 +181,166 @@ static int starter_write_text(const char *path, const char *text)
 {
     FILE *file = fopen(path, "wxe");
     if (file == NULL) return errno;
+
     bool is_written = fputs(text, file) >= 0;
-    int error = fclose(file) == 0 && is_written ? 0 : errno;
-    if (error != 0) (void)unlink(path);
+    if (fclose(file) == 0 && is_written) return 0;
+
+    int error = errno;
+    (void)unlink(path);
     return error;
 }
 
-/* Returns 0, or an errno. The file is the author's own, so it gets no licence line; JSON has none. */
-static int starter_write(const char *template, const char *path, const char *name)
+/* Write the file for one template. Returns 0, or an errno; `path` is set in both cases. */
+static int project_write_file(struct project *project, const char *template, char path[FILE_NAME_BYTES])
 {
+    const char *extension = strchrnul(template, '.');
+    const char *suffix = project->is_cpp && strcmp(extension, ".c") == 0 ? "pp" : "";
+    bool is_json = strcmp(extension, ".json") == 0;
+
+    /* make, npm and tsc look for fixed file names. */
+    if (is_json || strcmp(template, "Makefile") == 0)
+        snprintf(path, FILE_NAME_BYTES, "%s", template);
+    else
+        snprintf(path, FILE_NAME_BYTES, "%s%s%s", project->name, extension, suffix);
+
+    char source_name[FILE_NAME_BYTES];
+    snprintf(source_name, sizeof source_name, "%s%s", template, suffix);
+
     const struct embedded_file *source = embedded_templates;
-    struct buffer scratch = {0};
-    while (strcmp(source->name, template) != 0) source++;
-    const char *text = source->text[0] == '{' ? source->text : strchr(source->text, '\n') + 1;
-    int error = starter_write_text(path, starter_fill(&scratch, text, name));
-    buffer_close(&scratch);
-    return error;
+    while (strcmp(source->name, source_name) != 0) source++;
+
+    /* The new file belongs to the user, so drop our licence line. JSON files have none. */
+    const char *text = is_json ? source->text : strchr(source->text, '\n') + 1;
+    return starter_write_text(path, project_expand(project, text));
 }
 
-/* Returns 0, or an errno. */
+/* Write the TypeScript library. Returns 0, or an errno. */
 static int starter_write_package(void)
 {
-    if (mkdir(PACKAGE_FOLDER, 0777) != 0) return errno;
+    if (mkdir(PACKAGE_DIRECTORY, 0777) != 0) return errno;
+
     int error = 0;
     for (const struct embedded_file *file = embedded_package; file->name != NULL && error == 0; file++) {
-        char path[sizeof PACKAGE_FOLDER + FILE_NAME_BYTES];
-        snprintf(path, sizeof path, PACKAGE_FOLDER "/%s", file->name);
+        char path[sizeof PACKAGE_DIRECTORY + FILE_NAME_BYTES];
+        snprintf(path, sizeof path, PACKAGE_DIRECTORY "/%s", file->name);
         error = starter_write_text(path, file->text);
     }
-    if (error != 0) cluster_remove(PACKAGE_FOLDER);
+
+    if (error != 0) cluster_remove(PACKAGE_DIRECTORY);
     return error;
 }
 
-/* Write all files, or none. The files of a project's tools keep their names. */
-static int starter_write_all(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
+/* Remove the files written so far, and report the path that failed. Returns the exit code. */
+static int project_fail(const struct cli *cli, const struct project *project, const char *path, int error)
 {
-    const char *name = cli->words[0], *failed = NULL;
-    size_t count = 0;
-    int error = 0;
-    for (const char *template; error == 0 && (template = starter->templates[count]) != NULL; count += error == 0) {
-        const char *ending = strchr(template, '.');
-        bool keeps_name = ending == NULL || strcmp(ending, ".json") == 0;
-        snprintf(paths[count], FILE_NAME_BYTES, "%s%s", keeps_name ? "" : name, keeps_name ? template : ending);
-        error = starter_write(template, failed = paths[count], name);
-    }
-    if (error == 0 && starter->has_package) failed = PACKAGE_FOLDER, error = starter_write_package();
-    if (error == 0) return EXIT_OK;
-    while (count > 0) (void)unlink(paths[--count]);
-    return cli_fail(cli, error == EEXIST ? EXIT_USAGE : EXIT_FAILED, failed,
-                    strncmp(failed, name, strlen(name)) == 0 ? "choose another name or folder"
-                                                             : "choose another folder",
-                    "%s", strerror(error));
+    for (size_t i = 0; i < project->path_count; i++) (void)unlink(project->paths[i]);
+
+    bool has_project_name = strncmp(path, project->name, strlen(project->name)) == 0;
+    const char *advice = has_project_name ? "choose another name or directory" : "choose another directory";
+    return cli_fail(cli, error == EEXIST ? EXIT_USAGE : EXIT_FAILED, path, advice, "%s", strerror(error));
 }
 
-static void starter_print(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
+/* Write all files, or none. Returns the exit code. */
+static int project_write(const struct cli *cli, struct project *project)
 {
-    const char *name = cli->words[0];
-    struct buffer scratch = {0};
+    const struct starter *starter = project->starter;
+
+    for (size_t i = 0; starter->templates[i] != NULL; i++) {
+        int error = project_write_file(project, starter->templates[i], project->paths[i]);
+        if (error != 0) return project_fail(cli, project, project->paths[i], error);
+        project->path_count++;
+    }
+
+    if (starter->flags[FLAG_TYPESCRIPT]) {
+        int error = starter_write_package();
+        if (error != 0) return project_fail(cli, project, PACKAGE_DIRECTORY, error);
+    }
+    return EXIT_OK;
+}
+
+static void project_print_text(const struct cli *cli, struct project *project)
+{
+    printf("wrote %s", project->paths[0]);
+    for (size_t i = 1; i < project->path_count; i++)
+        printf("%s %s", i + 1 < project->path_count ? "," : " and", project->paths[i]);
+
+    if (project->starter->flags[FLAG_TYPESCRIPT])
+        puts(", and the library in " PACKAGE_DIRECTORY "/. Next:\n  npm install");
+    else
+        puts(". Next:");
+
+    /* Align the comments after the longest command. */
+    const struct starter_step *steps = project->starter->steps;
     size_t width = 0;
-    for (size_t i = 0; starter->templates[i] != NULL; i++)
-        printf("%s %s", i == 0 ? "wrote" : starter->templates[i + 1] != NULL ? "," : " and", paths[i]);
-    puts(starter->has_package ? ", and the library in " PACKAGE_FOLDER "/. Next:\n  npm install" : ". Next:");
     for (size_t i = 0; i < STARTER_STEPS; i++) {
-        size_t bytes = strlen(starter_fill(&scratch, starter->steps[i].command, name));
+        size_t bytes = strlen(project_expand(project, steps[i].command));
         if (bytes > width) width = bytes;
     }
+
     for (size_t i = 0; i < STARTER_STEPS; i++) {
-        printf("  %s %-*s", cli->program, (int)width, starter_fill(&scratch, starter->steps[i].command, name));
-        printf("  # %s\n", starter_fill(&scratch, starter->steps[i].comment, name));
+        printf("  %s %-*s", cli->program, (int)width, project_expand(project, steps[i].command));
+        printf("  # %s\n", project_expand(project, steps[i].comment));
     }
-    buffer_close(&scratch);
 }
 
-static void starter_print_json(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
+static void project_print_json(struct project *project)
 {
-    struct buffer scratch = {0};
+    const struct starter *starter = project->starter;
     Output__Created *output = OUTPUT(Created, .n_files = 0);
-    for (size_t i = 0; starter->templates[i] != NULL; i++) OUTPUT_ADD(output, files, paths[i]);
-    if (starter->has_package) OUTPUT_ADD(output, files, PACKAGE_FOLDER);
+
+    for (size_t i = 0; i < project->path_count; i++) OUTPUT_ADD(output, files, project->paths[i]);
+    if (starter->flags[FLAG_TYPESCRIPT]) OUTPUT_ADD(output, files, PACKAGE_DIRECTORY);
+
     for (size_t i = 0; i < STARTER_STEPS; i++)
-        OUTPUT_ADD(output, next, output_text(starter_fill(&scratch, starter->steps[i].command, cli->words[0])));
+        OUTPUT_ADD(output, next, output_text(project_expand(project, starter->steps[i].command)));
     output_print(output);
-    buffer_close(&scratch);
 }
 
 static int starter_run(struct cli *cli)
 {
-    static const struct starter *const starters[FLAGS] = {&starter_entities, &starter_plain, &starter_service,
-                                                          &starter_typescript};
-    const struct starter *starter = &starter_managed;
+    const struct starter *starter = starter_find(cli);
+    if (starter == NULL)
+        return cli_fail(cli, EXIT_USAGE, "machine new",
+                        "use any of --plain, --service and --cpp; or --entities [--cpp]; or --typescript alone",
+                        "these flags exclude each other");
+
     const char *name = cli->words[0];
-    char paths[STARTER_FILES_MAX][FILE_NAME_BYTES];
-    for (int flag = 0; flag < FLAGS; flag++) {
-        if (cli->values[flag] == NULL) continue;
-        if (starter != &starter_managed)
-            return cli_fail(cli, EXIT_USAGE, "machine new", "choose one",
-                            "--entities, --plain, --service and --typescript exclude each other");
-        starter = starters[flag];
-    }
     if (!name_is_valid(name) || strpbrk(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != NULL)
-        return cli_fail(cli, EXIT_USAGE, "machine new", "use 1 to 31 of a-z 0-9 _", "'%.60s' cannot be the name", name);
-    if (starter == &starter_service && !islower(name[0]))
+        return cli_fail(cli, EXIT_USAGE, "machine new", "use 1 to 31 lowercase letters, digits or underscores",
+                        "'%.60s' is not a valid name", name);
+    if (starter->flags[FLAG_SERVICE] && !islower(name[0]))
         return cli_fail(cli, EXIT_USAGE, "machine new", "begin the name with a letter",
-                        "'%s' cannot name a package of protobuf", name);
-    int code = starter_write_all(cli, starter, paths);
-    if (code == EXIT_OK) (cli->json ? starter_print_json : starter_print)(cli, starter, paths);
+                        "'%s' is not a valid protobuf package name", name);
+
+    struct project project = {.starter = starter, .name = name, .is_cpp = cli->values[FLAG_CPP] != NULL};
+    int code = project_write(cli, &project);
+    if (code == EXIT_OK) {
+        if (cli->json)
+            project_print_json(&project);
+        else
+            project_print_text(cli, &project);
+    }
+
+    buffer_close(&project.scratch);
     return code;
 }
 
 static const struct cli_flag starter_flags[] = {
-    [FLAG_ENTITIES] = {"entities", NULL, "instead, a type of entities: records with phases, messages and timers"},
-    [FLAG_PLAIN] = {"plain", NULL, "instead, a plain machine, which has its own memory and snapshots"},
-    [FLAG_SERVICE] = {"service", NULL, "instead, a managed machine with its own gRPC service, in NAME.proto"},
-    [FLAG_TYPESCRIPT] = {"typescript", NULL, "instead, an npm project with a managed machine in NAME.ts"},
+    [FLAG_ENTITIES] = {"entities", NULL, "create an entity type: records with phases, messages and timers"},
+    [FLAG_PLAIN] = {"plain", NULL, "create a plain state machine, with its own memory and snapshots"},
+    [FLAG_SERVICE] = {"service", NULL, "give the state machine its own gRPC service, in NAME.proto"},
+    [FLAG_TYPESCRIPT] = {"typescript", NULL, "create an npm project with a managed state machine in NAME.ts"},
+    [FLAG_CPP] = {"cpp", NULL, "use C++20 instead of C"},
     {0},
 };
 
 const struct command command_machine_new = {
     .name = "machine new",
     .words = "NAME",
-    .text = "create NAME.c, a template for your own state machine",
-    .details =
-        "NAME.c is a managed machine: you write apply(), and lockstep keeps the data. It has a command, a query\n"
-        "and a timer, and runs without changes. NAME.txt has lines to test it. No file is overwritten.\n",
+    .text = "create a state machine in C, C++ or TypeScript from a template",
+    .details = "By default, NAME.c is a managed state machine: you write apply(), and lockstep stores the data.\n"
+               "NAME.txt is its test script. Every template runs as it is, and no file is overwritten.\n"
+               "You can combine --plain, --service and --cpp freely, and --entities with --cpp.\n",
     .flags = starter_flags,
     .run = starter_run,
 };

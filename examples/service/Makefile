@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Needs cc and protobuf-c; on Debian: sudo apt install gcc protobuf-compiler protobuf-c-compiler libprotobuf-c-dev
+# Needs a compiler and protobuf. `lockstep machine build` names any missing packages.
 LOCKSTEP ?= lockstep
 
 bank.so: bank.c bank.proto

@@ -76,6 +76,7 @@ system_tests = {
   'kill_5': ['kill', 'KillsOfFive'],
   'kill_loop': ['kill', 'OneInALoop', 'ThreeInALoop'],
   'kit': ['kit', 'Commands'],
+  'kit_cpp': ['kit', 'CppStarters'],
   'kit_entities': ['kit', 'EntityMistakes', 'Starters'],
   'kit_invariants': ['kit', 'Invariants'],
   'kit_mistakes': ['kit', 'Mistakes'],

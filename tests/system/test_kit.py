@@ -6,6 +6,7 @@ import pathlib
 import re
 import shlex
 import struct
+import textwrap
 
 from harness import process, settings
 from harness.case import Case, main
@@ -205,6 +206,8 @@ class Commands(KitCase):
         for words, lines, sentence in [
                 ("new Big", "", "use 1 to 31"), ("new taken", "", "taken.txt: File exists"),
                 ("new both --plain --entities", "", "exclude each other"), ("new 2go --service", "", "begin the name with a letter"),
+                ("new both --service --entities", "", "exclude each other"),
+                ("new both --typescript --cpp", "", "--typescript alone"),
                 ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
                 ("run machine.so", "% 6\n", "line 1: after %"),
                 ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: after +"),
@@ -414,11 +417,15 @@ class Invariants(KitCase):
 
 
 class Starters(KitCase):
+    language_flag = ""
+    service_diagnostics = []
+
     def follow(self, words, lines):
         """Run the first commands that `machine new` prints, and return the output of `machine run`."""
-        steps = json.loads(self.machine(f"new {words} -o json"))["next"]
+        steps = json.loads(self.machine(f"new {words} {self.language_flag} -o json"))["next"]
         build, run, test = (step.removeprefix("machine ") for step in steps[:3])
-        self.assertNotIn("warning", self.machine(build))
+        self.assertEqual(build.endswith(".cpp"), self.language_flag == "--cpp")
+        self.assertNotIn("warning", self.machine(f"{build} --flags=-Wextra"))
         out = self.machine(f"{test} --rounds 2 --simulate 1 --seed 1")
         self.assertNotIn("warning", out)
         self.assertIn("1 seeds, 0 failed", out)
@@ -436,6 +443,63 @@ class Starters(KitCase):
     def test_a_new_plain_machine_builds_passes_and_runs(self):
         self.assertEqual(self.follow("sum --plain", "add 5\n+ 10s\n? get\n"),
                          "> add 5\n5\n> + 10s\ntick at 10s\n  * reset\n> ? get\n0\n")
+
+    def follow_service(self, flags, script):
+        """Build a new service with its Makefile's command, test it, and check a script's expectations."""
+        self.machine(f"new my_shop --service {flags} {self.language_flag}")
+        code, build, errors = process.run(["make", "--dry-run", "--silent", "LOCKSTEP=lockstep"],
+                                          directory=self.directory)
+        self.assertEqual(code, 0, errors)
+
+        self.machine(build.removeprefix("lockstep machine ") + " '--flags=-O0 -g0 -Wextra -Werror'")
+        self.machine("test my_shop.so my_shop.txt --rounds 2 --seed 1")
+        report = json.loads(self.machine("check my_shop.so -o json"))
+        self.assertEqual([found["name"] for found in report["diagnostics"]], self.service_diagnostics)
+        self.machine("run my_shop.so", 0, textwrap.dedent(script))
+
+    def test_a_new_managed_service_builds_passes_and_runs(self):
+        self.follow_service("", """
+            Deposit {"name":"ann","cents":5}
+            = * account/ann
+            Deposit {"name":"ann","cents":"9223372036854775807"}
+            = refused (OUT_OF_RANGE)...
+            Balance {"name":"ann"}
+            = {"name":"ann","cents":5}
+            Balance {"name":"bob"}
+            = refused (NOT_FOUND)...
+            Follow {"name":"ann"}
+            = {"name":"ann","cents":5}
+            = ... "account/ann"
+            """)
+
+    def test_a_new_plain_service_builds_passes_and_runs(self):
+        self.follow_service("--plain", """
+            Add {"amount":5}
+            Add {"amount":2}
+            = {"total":7}
+            Add {"amount":"18446744073709551615"}
+            = refused (OUT_OF_RANGE)...
+            Add % 08
+            = refused (INVALID_ARGUMENT)...
+            % 08 01
+            = refused ...
+            Get {}
+            = {"total":7}
+            """)
+
+
+class CppStarters(Starters):
+    """Each C++ template behaves like its counterpart in C."""
+    language_flag = "--cpp"
+    service_diagnostics = ["library"]  # libprotobuf
+
+    def test_the_table_of_the_plain_c_template_is_valid_cpp(self):
+        self.machine("new sum --plain")
+
+        # -fpermissive allows C's conversions from void *, but not designators that are out of order.
+        code, _, errors = process.run(["g++", "-std=c++20", "-fpermissive", "-fsyntax-only", "-x", "c++",
+                                       "-I", settings.SOURCE / "sdk/include", self.file("sum.c")])
+        self.assertEqual(code, 0, errors)
 
 
 class Services(KitCase):
