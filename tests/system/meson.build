@@ -59,6 +59,8 @@ system_tests = {
   'etcd_faults': ['etcd_faults', 'Faults'],
   'etcd_guide': ['guide', 'Etcd'],
   'etcd_import': ['etcd_import', 'Import', 'Guide'],
+  'example_c_client': ['examples', 'CClient'],
+  'example_orderbook': ['examples', 'OrderBook'],
   'exit_codes': ['exit_codes'],
   'fault': ['fault'],
   'forwarded_port': ['forwarded_port'],
