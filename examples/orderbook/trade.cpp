@@ -176,7 +176,7 @@ void Run(std::vector<std::string> args)
     }
 
     // grpc++ aborts on metadata that is not printable ASCII.
-    for (unsigned char character : key) {
+    for (char character : key) {
         if (character <= ' ' || character > '~')
             throw std::invalid_argument("the key must be printable ASCII without spaces");
     }
