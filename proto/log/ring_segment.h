@@ -3,7 +3,7 @@
  *
  * The ring's segment is a sealed memfd. Its node writes it (storage/log/ring.c). All other processes map it read-only
  * (ring_reader.c):
- *     0          struct ring_segment: one page
+ *     0          struct ring_segment
  *     4096       index map: slot_count slots of 32 bytes, entry i in slot i % slot_count
  *     bytes_at   the entries: `bytes` bytes, a power of two; position p is at p % bytes
  * A reader's page (struct ring_reader_page) is a sealed memfd too. The ring's node makes it and maps it read-only.
@@ -25,15 +25,16 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/formats.h"
 #include "base/ids.h"
 
 enum {
     RING_SEGMENT_MAGIC = 0x4752534c, /* "LSRG" */
-    RING_SEGMENT_PAGE_BYTES = 4096,
-    RING_BYTES_MIN = 65536,
-    RING_BYTES_PER_SLOT = 256, /* the map takes 1/8 of the ring's size: 2^18 slots of 32 bytes for 64 MiB */
+    RING_SEGMENT_PAGE_BYTES = 4096,  /* the header, and a reader's page; independent of the kernel's page size */
+    RING_BYTES_MIN = 65536,          /* a multiple of every supported page size */
+    RING_BYTES_PER_SLOT = 256,       /* the map takes 1/8 of the ring's size: 2^18 slots of 32 bytes for 64 MiB */
 };
 #define RING_BYTES_MAX ((uint64_t)1 << 39)
 static_assert(RING_BYTES_MAX / RING_BYTES_PER_SLOT <= UINT32_MAX, "slot_count must fit into 32 bits");
@@ -157,10 +158,14 @@ static inline uint32_t ring_segment_slots(uint64_t ring_bytes)
     return (uint32_t)(ring_bytes / RING_BYTES_PER_SLOT);
 }
 
+/* The offset of the entries. They are mapped a second time, and mmap() requires an offset that is a multiple of the
+ * kernel's page size. All processes that share a ring run on one kernel, so they compute the same offset. */
 static inline uint64_t ring_segment_bytes_at(uint32_t slot_count)
 {
+    uint64_t page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
     uint64_t end = RING_SEGMENT_PAGE_BYTES + (uint64_t)slot_count * sizeof(struct ring_map_slot);
-    return (end + RING_SEGMENT_PAGE_BYTES - 1) & ~(uint64_t)(RING_SEGMENT_PAGE_BYTES - 1);
+
+    return (end + page_bytes - 1) & ~(page_bytes - 1);
 }
 
 /* Make memory that can be sent to another process and sealed. All of it is reserved, because ftruncate() alone

@@ -5,6 +5,7 @@
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_cli)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
+large_pages = shared_module('large_pages', 'large_pages.c', name_prefix: '')
 wrong_clock = shared_module('wrong_clock', 'wrong_clock.c', name_prefix: '')
 
 if not has_grpc
@@ -85,6 +86,7 @@ system_tests = {
   'kit_services': ['kit', 'Services'],
   'languages_banks': ['languages', 'Banks'],
   'languages_crate': ['languages', 'Crate', 'Go'],
+  'large_pages': ['large_pages'],
   'levels': ['levels'],
   'limits': ['limits'],
   'links': ['links'],
@@ -166,6 +168,7 @@ system_variables = {
   'MALLOC_PERTURB_': '0',
 }
 system_depends = [system_stubs, in_flight, dump_log, bad_disk, wrong_clock, recorder, cut, lockstep_exe, lockstep_demo, lockstep_faults,
+  large_pages,
   lib_client_shared, transcode_module, machine_counter, machine_etcd_api, machine_kv, service_machines, threads_alone ? [] : lockstep_sim]
 foreach name : sanitized_tests.get(get_option('b_sanitize'), system_tests.keys())
   arguments = []

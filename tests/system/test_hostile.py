@@ -2,6 +2,7 @@
 """Hostile clients and peers. The tests assert that all commands of other clients succeed during an attack, and that
 every node's memory stays bounded. Each single limit has a unit test in tests/unit/proto, server or transport."""
 import hashlib
+import os
 import socket
 import struct
 import time
@@ -310,7 +311,7 @@ class ForgedPeers(SharedCase):
     def test_a_file_that_nobody_has_asked_for_gets_no_memory(self):
         def data_bytes():
             with open(f"/proc/{self.leader.pid}/statm", encoding="ascii") as statm:
-                return int(statm.read().split()[5]) * 4096
+                return int(statm.read().split()[5]) * os.sysconf("SC_PAGESIZE")
 
         connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
         self.assertTrue(accepted, reason)

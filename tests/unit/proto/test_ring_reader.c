@@ -334,6 +334,15 @@ static int open_with(const struct ring_segment *header, size_t bytes, int seals)
     return rc;
 }
 
+/* Released readers compute the same offset, and reject a ring that has another. */
+TEST(entries_begin_on_the_first_kernel_page_after_the_index_map)
+{
+    const uint64_t map_bytes = 8 << 20;
+    const uint64_t page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
+
+    ck_assert_uint_eq(ring_segment_bytes_at(ring_segment_slots(64 << 20)), map_bytes + page_bytes);
+}
+
 TEST(memory_that_could_go_away_is_not_mapped) /* S5: no SIGBUS */
 {
     const struct ring_segment header = good_header();
@@ -352,9 +361,10 @@ TEST(memory_that_could_go_away_is_not_mapped) /* S5: no SIGBUS */
     close(zero);
     close(pipes[0]);
     close(pipes[1]);
+    const off_t page = sysconf(_SC_PAGESIZE);
     int holes = ring_segment_make("holes", bytes);
     ck_assert_int_eq(pwrite(holes, &header, sizeof header, 0), sizeof header);
-    ck_assert_int_eq(fallocate(holes, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)bytes - 4096, 4096), 0);
+    ck_assert_int_eq(fallocate(holes, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)bytes - page, page), 0);
     ck_assert_int_eq(fcntl(holes, F_ADD_SEALS, SEALS), 0);
     ck_assert_int_eq(ring_reader_open(holes, &other), LOCKSTEP_EINVAL);
     close(holes);

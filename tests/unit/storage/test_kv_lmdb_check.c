@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -13,14 +14,18 @@
 #include "storage/log/kv.h"
 #include "tests/support/unit.h"
 
-enum { TABLES = 3, PAGE = 4096, MAP_BYTES = 64 << 20, FILE_BYTES_MAX = 1 << 20, VALUE_BYTES_MAX = 40000 };
-enum { TRANSACTION_AT = 144 }; /* in a meta page */
+enum { TABLES = 3, MAP_BYTES = 64 << 20, FILE_BYTES_MAX = 1 << 20, VALUE_BYTES_MAX = 40000 };
+enum { TRANSACTION_AT = 144 };      /* in a meta page */
+enum { PAGE_BYTES_MAX = 32 << 10 }; /* LMDB uses the page size of the kernel, up to this limit */
 
 static char directory[64], path[128], why[512];
 static uint8_t value_bytes[VALUE_BYTES_MAX];
+static size_t page_bytes;
 
 static void setup(void)
 {
+    page_bytes = MIN((size_t)sysconf(_SC_PAGESIZE), PAGE_BYTES_MAX);
+
     /* Prefer a folder in memory: the test commits thousands of times and cuts no power. */
     snprintf(directory, sizeof directory, "%s/lockstep-check-XXXXXX",
              access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp");
@@ -181,10 +186,10 @@ static void small_map(void)
     kv->close(map);
     fd = open(path, O_RDWR | O_CLOEXEC);
     ssize_t n = pread(fd, whole, sizeof whole, 0);
-    ck_assert_int_gt(n, 8 * PAGE);
+    ck_assert_int_gt(n, 8 * (ssize_t)page_bytes);
     whole_bytes = (size_t)n;
     while (whole[whole_bytes - 1] == 0) whole_bytes--;
-    whole_bytes = (whole_bytes + PAGE - 1) / PAGE * PAGE;
+    whole_bytes = (whole_bytes + page_bytes - 1) / page_bytes * page_bytes;
 }
 
 static void restore(void)
@@ -218,7 +223,7 @@ enum flip { FLIP_NAMED, FLIP_HARMLESS, FLIP_IN_CONTENT, FLIP_OLDER_MAP, FLIP_KIN
 /* The transaction numbers of the two meta pages decide which page is in force. */
 static bool is_in_transaction_number(uint64_t bit)
 {
-    return bit / 8 < 2 * PAGE && bit / 8 % PAGE / sizeof(uint64_t) == TRANSACTION_AT / sizeof(uint64_t);
+    return bit / 8 < 2 * page_bytes && bit / 8 % page_bytes / sizeof(uint64_t) == TRANSACTION_AT / sizeof(uint64_t);
 }
 
 static enum flip bit_flip(uint64_t bit, struct content good)
@@ -234,8 +239,8 @@ static enum flip bit_flip(uint64_t bit, struct content good)
     /* J3: the journal still has what the last transaction added, see test_storage.c. */
     if (is_in_transaction_number(bit) && now.keys == older.keys && now.sum == older.sum) return FLIP_OLDER_MAP;
     /* Count and order of the keys are intact. The map's user checks the contents of keys and values. */
-    ck_assert_msg(now.keys == good.keys, "bit %lu of page %lu", (unsigned long)(bit % (PAGE * 8)),
-                  (unsigned long)(bit / (PAGE * 8)));
+    ck_assert_msg(now.keys == good.keys, "bit %lu of page %lu", (unsigned long)(bit % (page_bytes * 8)),
+                  (unsigned long)(bit / (page_bytes * 8)));
     return now.sum == good.sum ? FLIP_HARMLESS : FLIP_IN_CONTENT;
 }
 
@@ -253,7 +258,8 @@ TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
     for (uint64_t bit = 0; bit < whole_bytes * 8; bit++)
         if (bit % step == first || is_in_transaction_number(bit)) flips[bit_flip(bit, good)]++;
     printf("%zu pages: %lu flipped bits named, %lu in keys and values, %lu harmless, %lu gave the older map\n",
-           whole_bytes / PAGE, flips[FLIP_NAMED], flips[FLIP_IN_CONTENT], flips[FLIP_HARMLESS], flips[FLIP_OLDER_MAP]);
+           whole_bytes / page_bytes, flips[FLIP_NAMED], flips[FLIP_IN_CONTENT], flips[FLIP_HARMLESS],
+           flips[FLIP_OLDER_MAP]);
     ck_assert_uint_gt(flips[FLIP_NAMED], 0);
     ck_assert_uint_gt(flips[FLIP_IN_CONTENT], 0);
     ck_assert_uint_eq(flips[FLIP_OLDER_MAP], 2); /* one bit in each meta page */
@@ -268,25 +274,28 @@ TEST(no_corruption_sends_a_reader_or_a_writer_astray) /* T54 */
     for (uint64_t round = 0; round < rounds; round++) {
         struct random dice;
         random_seed(&dice, seed + round);
-        uint8_t noise[PAGE];
-        for (size_t i = 0; i < sizeof noise; i++) noise[i] = (uint8_t)random_below(&dice, 256);
+        uint8_t noise[PAGE_BYTES_MAX];
+        for (size_t i = 0; i < page_bytes; i++) noise[i] = (uint8_t)random_below(&dice, 256);
         for (uint64_t n = 1 + random_below(&dice, 3); n > 0; n--) {
-            uint64_t page = random_below(&dice, whole_bytes / PAGE), other = random_below(&dice, whole_bytes / PAGE);
+            uint64_t page = random_below(&dice, whole_bytes / page_bytes),
+                     other = random_below(&dice, whole_bytes / page_bytes);
             switch (random_below(&dice, 4)) {
             case 0: /* some bytes of a page's header or pointers */
-                ck_assert_int_gt(
-                    pwrite(fd, noise, 1 + random_below(&dice, 16), (off_t)(page * PAGE + random_below(&dice, 200))), 0);
+                ck_assert_int_gt(pwrite(fd, noise, 1 + random_below(&dice, 16),
+                                        (off_t)(page * page_bytes + random_below(&dice, 200))),
+                                 0);
                 break;
             case 1: /* a sector */
-                ck_assert_int_eq(pwrite(fd, noise, 512, (off_t)(page * PAGE + 512 * random_below(&dice, 8))), 512);
+                ck_assert_int_eq(pwrite(fd, noise, 512, (off_t)(page * page_bytes + 512 * random_below(&dice, 8))),
+                                 512);
                 break;
             case 2: /* a misplaced page with the right page number, as a stale page would have */
-                memcpy(noise, whole + other * PAGE, PAGE);
+                memcpy(noise, whole + other * page_bytes, page_bytes);
                 memcpy(noise, &page, sizeof page);
-                ck_assert_int_eq(pwrite(fd, noise, PAGE, (off_t)(page * PAGE)), PAGE);
+                ck_assert_int_eq(pwrite(fd, noise, page_bytes, (off_t)(page * page_bytes)), (ssize_t)page_bytes);
                 break;
             default: /* a truncated file */
-                ck_assert_int_eq(ftruncate(fd, (off_t)(page * PAGE + random_below(&dice, PAGE))), 0);
+                ck_assert_int_eq(ftruncate(fd, (off_t)(page * page_bytes + random_below(&dice, page_bytes))), 0);
             }
         }
         named += !open_corrupt(&now);
