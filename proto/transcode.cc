@@ -11,21 +11,28 @@
 #include <google/protobuf/descriptor.pb.h>
 #include <google/protobuf/dynamic_message.h>
 #include <google/protobuf/io/zero_copy_stream_impl_lite.h>
+#include <google/protobuf/stubs/common.h>
 #include <google/protobuf/unknown_field_set.h>
 #include <google/protobuf/util/json_util.h>
 #include <google/protobuf/util/type_resolver_util.h>
 
 #include "lockstep/errors.h"
 
-namespace pb = google::protobuf;
+/* Since version 22, libprotobuf uses Abseil for its strings and for logging. */
+#define TRANSCODE_USES_ABSEIL (GOOGLE_PROTOBUF_VERSION >= 4022000)
+#if TRANSCODE_USES_ABSEIL
+#include <absl/log/globals.h>
+#endif
+
+namespace protobuf = google::protobuf;
 
 static const char TYPE_URL_PREFIX[] = "type.googleapis.com";
 
 struct transcoder {
-    pb::DescriptorPool pool;
-    pb::DynamicMessageFactory factory{&pool};
-    std::unique_ptr<pb::util::TypeResolver> resolver{
-        pb::util::NewTypeResolverForDescriptorPool(TYPE_URL_PREFIX, &pool)};
+    protobuf::DescriptorPool pool;
+    protobuf::DynamicMessageFactory factory{&pool};
+    std::unique_ptr<protobuf::util::TypeResolver> resolver{
+        protobuf::util::NewTypeResolverForDescriptorPool(TYPE_URL_PREFIX, &pool)};
     std::string result;
 };
 
@@ -36,7 +43,7 @@ struct transcode_error {
     std::string why;
 };
 
-/* Run `work`, and turn its exceptions into errors. A failed check of the library is an exception, too. */
+/* Run `work`, and turn its exceptions into errors. Before version 22, a failed check of the library throws, too. */
 template <typename Work> static int transcode_guard(char why[TRANSCODE_WHY_BYTES], Work work)
 {
     try {
@@ -56,23 +63,28 @@ template <typename Work> static int transcode_guard(char why[TRANSCODE_WHY_BYTES
 
 /* --- descriptors --- */
 
-struct transcode_first_error : pb::DescriptorPool::ErrorCollector {
+struct transcode_first_error : protobuf::DescriptorPool::ErrorCollector {
     std::string why;
 
-    void AddError(const std::string &file, const std::string &element, const pb::Message *, ErrorLocation,
+#if TRANSCODE_USES_ABSEIL
+    void RecordError(absl::string_view file, absl::string_view element, const protobuf::Message *, ErrorLocation,
+                     absl::string_view message) override
+#else
+    void AddError(const std::string &file, const std::string &element, const protobuf::Message *, ErrorLocation,
                   const std::string &message) override
+#endif
     {
-        if (why.empty()) why = file + ": " + element + ": " + message;
+        if (why.empty()) why = std::string(file) + ": " + std::string(element) + ": " + std::string(message);
     }
 };
 
 static void transcode_add_files(transcoder *transcoder, transcode_bytes descriptors)
 {
-    pb::FileDescriptorSet set;
+    protobuf::FileDescriptorSet set;
     transcode_first_error errors;
     if (!set.ParseFromArray(descriptors.at, (int)descriptors.count))
         throw transcode_error{LOCKSTEP_EINVAL, "the descriptor set is malformed"};
-    for (const pb::FileDescriptorProto &file : set.file())
+    for (const protobuf::FileDescriptorProto &file : set.file())
         if (transcoder->pool.BuildFileCollectingErrors(file, &errors) == nullptr)
             throw transcode_error{LOCKSTEP_EINVAL, errors.why};
 }
@@ -80,7 +92,12 @@ static void transcode_add_files(transcoder *transcoder, transcode_bytes descript
 static int transcode_open(transcode_bytes descriptors, transcoder **ret, char why[TRANSCODE_WHY_BYTES])
 {
     /* Without this, the library would write a line to stderr for each bad message. */
-    [[maybe_unused]] static pb::LogHandler *const former_handler = pb::SetLogHandler(nullptr);
+#if TRANSCODE_USES_ABSEIL
+    absl::SetMinLogLevel(absl::LogSeverityAtLeast::kFatal);
+#else
+    [[maybe_unused]] static protobuf::LogHandler *const former_handler = protobuf::SetLogHandler(nullptr);
+#endif
+
     return transcode_guard(why, [&] {
         auto opened = std::make_unique<transcoder>();
         transcode_add_files(opened.get(), descriptors);
@@ -115,10 +132,10 @@ static void transcode_return(transcoder *transcoder, std::string &result, transc
  * which the printer would write as several fields of the same name. */
 static std::string transcode_canonical(transcoder *transcoder, const std::string &type, transcode_bytes bytes)
 {
-    const pb::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
+    const protobuf::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
     if (descriptor == nullptr) throw transcode_error{LOCKSTEP_EINVAL, "the descriptors have no message " + type};
-    pb::Arena arena;
-    pb::Message *message = transcoder->factory.GetPrototype(descriptor)->New(&arena);
+    protobuf::Arena arena;
+    protobuf::Message *message = transcoder->factory.GetPrototype(descriptor)->New(&arena);
     if (!message->ParsePartialFromArray(bytes.at, (int)bytes.count))
         throw transcode_error{LOCKSTEP_EINVAL, "the bytes are no valid " + type + ", or are nested too deeply"};
     message->DiscardUnknownFields();
@@ -126,18 +143,18 @@ static std::string transcode_canonical(transcoder *transcoder, const std::string
 }
 
 /* Refuse a field that the JSON has twice. The library writes both values, of which a reader would drop the first. */
-static void transcode_check_once(const pb::Descriptor *type, const std::string &message)
+static void transcode_check_once(const protobuf::Descriptor *type, const std::string &message)
 {
-    pb::UnknownFieldSet fields;
+    protobuf::UnknownFieldSet fields;
     std::string counts((size_t)type->field_count(), 0);
     if (!fields.ParseFromString(message)) return;
     for (int i = 0; i < fields.field_count(); i++) {
-        const pb::FieldDescriptor *field = type->FindFieldByNumber(fields.field(i).number());
+        const protobuf::FieldDescriptor *field = type->FindFieldByNumber(fields.field(i).number());
         if (field == nullptr) continue;
         if (!field->is_repeated() && counts[(size_t)field->index()]++ > 0)
-            throw transcode_error{LOCKSTEP_EINVAL, field->name() + " is given twice"};
-        if (field->message_type() != nullptr && fields.field(i).type() == pb::UnknownField::TYPE_LENGTH_DELIMITED)
-            transcode_check_once(field->message_type(), fields.field(i).length_delimited());
+            throw transcode_error{LOCKSTEP_EINVAL, std::string(field->name()) + " is given twice"};
+        if (field->message_type() != nullptr && fields.field(i).type() == protobuf::UnknownField::TYPE_LENGTH_DELIMITED)
+            transcode_check_once(field->message_type(), std::string(fields.field(i).length_delimited()));
     }
 }
 
@@ -147,7 +164,7 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
     return transcode_guard(why, [&] {
         const std::string url = transcode_url(type), text = json.count > 0 ? transcode_text(json) : "{}";
         std::string message;
-        auto status = pb::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message);
+        auto status = protobuf::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message);
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
         std::string canonical =
             transcode_canonical(transcoder, transcode_text(type), {(const uint8_t *)message.data(), message.size()});
@@ -157,7 +174,7 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
 }
 
 /* Keeps the printer's output up to a limit. */
-struct transcode_output : pb::io::CopyingOutputStream {
+struct transcode_output : protobuf::io::CopyingOutputStream {
     std::string text;
     size_t bytes_max = 0, bytes = 0;
 
@@ -173,14 +190,14 @@ static int transcode_to_json(transcoder *transcoder, transcode_bytes type, trans
 {
     return transcode_guard(why, [&] {
         const std::string checked = transcode_canonical(transcoder, transcode_text(type), message);
-        pb::io::ArrayInputStream input(checked.data(), (int)checked.size());
+        protobuf::io::ArrayInputStream input(checked.data(), (int)checked.size());
         transcode_output json;
         json.bytes_max = json_bytes_max;
-        pb::io::CopyingOutputStreamAdaptor output(&json);
-        pb::util::JsonPrintOptions options;
+        protobuf::io::CopyingOutputStreamAdaptor output(&json);
+        protobuf::util::JsonPrintOptions options;
         options.preserve_proto_field_names = true;
-        auto status =
-            pb::util::BinaryToJsonStream(transcoder->resolver.get(), transcode_url(type), &input, &output, options);
+        auto status = protobuf::util::BinaryToJsonStream(transcoder->resolver.get(), transcode_url(type), &input,
+                                                         &output, options);
         output.Flush();
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
         if (json.bytes > json_bytes_max) throw transcode_error{LOCKSTEP_ETOOBIG, "the message is too large"};

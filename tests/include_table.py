@@ -82,6 +82,7 @@ HOMES = {
     "llhttp.h": ["proto/http/http1.c"],
     "protobuf-c/": ["proto/"],
     "google/protobuf/": ["proto/transcode.cc"],
+    "absl/": ["proto/transcode.cc"],
     "openssl/": ["proto/tls/internal.h", "storage/directory/version_file.c"],
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],

@@ -47,7 +47,10 @@ foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'methods', 'qu
     dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, name in ['access', 'shards'] ? dep_unit_threads : dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
-test('server_api_json_process', executable('test_json_process', 'api/test_json_process.c', dependencies: [dep_api, dep_shapes, dep_statemachine, dep_unit]),
+# libprotobuf 22, which followed 3.21, has a rewritten JSON parser.
+json_parser_flag = '-DHAS_NEW_JSON_PARSER=@0@'.format(dep_protobuf.version().version_compare('>=4').to_int())
+test('server_api_json_process', executable('test_json_process', 'api/test_json_process.c', c_args: json_parser_flag,
+    dependencies: [dep_api, dep_shapes, dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 dep_json_rig = declare_dependency(link_with: [api_rig, lib_transcode],
   dependencies: [dep_api, dep_certificates, dep_clock, dep_protobuf, dep_service_machine, dep_statemachine, dep_unit_threads])
