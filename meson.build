@@ -33,7 +33,10 @@ dep_uv = dependency('libuv', version: '>=1.44', include_type: 'system')
 if get_option('b_sanitize') == 'thread'
   dep_uv = declare_dependency(dependencies: dep_uv, link_whole: static_library('tsan_close', 'tests/support/tsan_close.c'))
 endif
-dep_lmdb = dependency('lmdb', include_type: 'system')
+dep_lmdb = dependency('lmdb', method: 'pkg-config', include_type: 'system', required: false)
+if not dep_lmdb.found()       # upstream has no lmdb.pc; only some distributions add one
+  dep_lmdb = cc.find_library('lmdb', has_headers: 'lmdb.h')
+endif
 dep_nghttp2 = dependency('libnghttp2', version: '>=1.52', include_type: 'system')
 dep_llhttp = dependency('libllhttp', version: '>=9.1', include_type: 'system', required: false)
 if not dep_llhttp.found()     # some distributions have only the generated sources, in the package node-llhttp
@@ -53,9 +56,11 @@ dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
 # Machines in TypeScript get these static libraries into their files. The program only carries them.
 quickjs_archive = run_command(cc.cmd_array(), '-print-file-name=quickjs/libquickjs.a', check: false).stdout().strip()
-musl_archive = '/usr/lib' / host_machine.cpu_family() + '-linux-musl' / 'libc.a'
+musl_name = host_machine.cpu_family() + '-linux-musl/libc.a'
+musl_archive = run_command(cc.cmd_array(), '-print-file-name=' + musl_name, check: false).stdout().strip()
 has_typescript = get_option('typescript').require(
-  fs.is_absolute(quickjs_archive) and fs.exists(musl_archive) and cc.has_header_symbol('quickjs/quickjs.h', 'JS_SetStripInfo'),
+  fs.is_absolute(quickjs_archive) and fs.is_absolute(musl_archive) and
+  cc.has_header_symbol('quickjs/quickjs.h', 'JS_SetStripInfo'),
   error_message: 'install musl-dev, and libquickjs 2025.04.26 or later').allowed()
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
@@ -95,7 +100,7 @@ endif
 lockstep_demo = executable('lockstep-demo', 'tests/system/demo/demo.c', 'tests/system/demo/demo_record.c', dependencies: dep_cli)
 
 # The program writes its own manual.
-writes_manuals = meson.can_run_host_binaries() and get_option('b_sanitize') == 'none'
+writes_manuals = not meson.is_cross_build() and get_option('b_sanitize') == 'none'
 if writes_manuals
   foreach page, section : {'lockstep': '1', 'lockstep.toml': '5'}
     custom_target(output: page + '.' + section, command: [lockstep_exe, 'help', '--man', page], capture: true,

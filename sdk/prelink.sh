@@ -6,4 +6,7 @@ set -eu
 object=$1 symbol=$2
 shift 2
 "$@" -r -nostdlib -Wl,--gc-sections,-u,"$symbol" -o "$object"
-objcopy --strip-debug --keep-global-symbol="$symbol" "$object"
+
+# The compiler knows the binutils for its target, which differ from the host's in a cross-build.
+objcopy=$("$@" -print-prog-name=objcopy)
+"$objcopy" --strip-debug --keep-global-symbol="$symbol" "$object"

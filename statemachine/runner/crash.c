@@ -54,6 +54,9 @@ static void crash_undo_null_call(mcontext_t *registers)
     if (registers->gregs[REG_RIP] != 0) return;
     registers->gregs[REG_RIP] = *(greg_t *)registers->gregs[REG_RSP] - 1;
     registers->gregs[REG_RSP] += (greg_t)sizeof(greg_t);
+#elif defined(__aarch64__)
+    enum { LINK_REGISTER = 30, INSTRUCTION_BYTES = 4 };
+    if (registers->pc == 0) registers->pc = registers->regs[LINK_REGISTER] - INSTRUCTION_BYTES;
 #else
     (void)registers;
 #endif

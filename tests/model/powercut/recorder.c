@@ -220,10 +220,10 @@ int close(int descriptor)
 int mkdir(const char *path, mode_t mode)
 {
     char relative[PATH_BYTES];
-    if (!below(path, relative)) return (int)syscall(SYS_mkdir, path, mode);
+    if (!below(path, relative)) return (int)syscall(SYS_mkdirat, AT_FDCWD, path, mode);
     lock();
     struct stat status;
-    int rc = (int)syscall(SYS_mkdir, path, mode);
+    int rc = (int)syscall(SYS_mkdirat, AT_FDCWD, path, mode);
     if (rc == 0 && stat(path, &status) == 0) put_path(TRACE_DIRECTORY, status.st_ino, relative);
     unlock();
     return rc;
@@ -234,9 +234,9 @@ int rename(const char *from, const char *to)
     char paths[2 * PATH_BYTES], relative_to[PATH_BYTES];
     bool is_below = below(from, paths);
     if (is_below != below(to, relative_to)) refuse("a rename into or out of the directory", from);
-    if (!is_below) return (int)syscall(SYS_rename, from, to);
+    if (!is_below) return (int)syscall(SYS_renameat2, AT_FDCWD, from, AT_FDCWD, to, 0);
     lock();
-    int rc = (int)syscall(SYS_rename, from, to);
+    int rc = (int)syscall(SYS_renameat2, AT_FDCWD, from, AT_FDCWD, to, 0);
     if (rc == 0) {
         size_t from_bytes = strlen(paths) + 1, to_bytes = strlen(relative_to) + 1;
         memcpy(paths + from_bytes, relative_to, to_bytes);
@@ -259,12 +259,12 @@ int renameat2(int from_at, const char *from, int to_at, const char *to, unsigned
     refuse("renameat2", from);
 }
 
-static int unlink_by(long number, const char *path, int flags)
+static int unlink_recorded(const char *path, int flags)
 {
     char relative[PATH_BYTES];
     bool is_below = below(path, relative);
     if (is_below) lock();
-    int rc = (int)(number == SYS_unlinkat ? syscall(number, AT_FDCWD, path, flags) : syscall(number, path));
+    int rc = (int)syscall(SYS_unlinkat, AT_FDCWD, path, flags);
     if (is_below) {
         if (rc == 0) put_path(TRACE_UNLINK, 0, relative);
         unlock();
@@ -274,18 +274,18 @@ static int unlink_by(long number, const char *path, int flags)
 
 int unlink(const char *path)
 {
-    return unlink_by(SYS_unlink, path, 0);
+    return unlink_recorded(path, 0);
 }
 
 int unlinkat(int at, const char *path, int flags)
 {
     if (at != AT_FDCWD && path[0] != '/') return (int)syscall(SYS_unlinkat, at, path, flags);
-    return unlink_by(SYS_unlinkat, path, flags);
+    return unlink_recorded(path, flags);
 }
 
 int rmdir(const char *path)
 {
-    return unlink_by(SYS_rmdir, path, 0);
+    return unlink_recorded(path, AT_REMOVEDIR);
 }
 
 int remove(const char *path)
@@ -299,7 +299,7 @@ int link(const char *from, const char *to)
 {
     char relative[PATH_BYTES];
     if (below(to, relative)) refuse("a link", to);
-    return (int)syscall(SYS_link, from, to);
+    return (int)syscall(SYS_linkat, AT_FDCWD, from, AT_FDCWD, to, 0);
 }
 
 /* --- content ------------------------------------------------------------------------------------------------------ */
