@@ -41,6 +41,7 @@ for folder in clients/node sdk/typescript/lockstep-machine; do
     (cd "$source/$folder" && npm pack --offline --silent --cache "$work/npm" --pack-destination "$out" >/dev/null)
 done
 (cd "$source/sdk/rust" && CARGO_HOME=$work/cargo /usr/bin/cargo package --offline --quiet --no-verify --allow-dirty && mv target/package/*.crate "$out")
+"$source/dist/tarball.py" "$out" # this copy has no cached toolchain, so the bundled libraries are current
 "$tree/dist/package.sh" "$work/package"
 mv "$work"/package/*.deb "$out"
 mv "$work/package/lockstep-image.tar" "$out/lockstep-$version-image.tar"
@@ -56,6 +57,8 @@ expect() { [ "$2" = "${3:-$version}" ] || refuse "$1 has the version '$2', and n
 for deb in *.deb; do expect "$deb" "$(dpkg-deb --field "$deb" Version | sed 's/+.*//; s/~/-/')"; done
 dpkg-deb --extract lockstep_*.deb "$work/unpacked"
 expect "the program" "$("$work/unpacked/usr/bin/lockstep" version)" "lockstep $version (${commit:0:12})"
+tar -C "$work/unpacked" -xf lockstep-*-linux-*.tar.xz
+expect "the archive" "$("$work/unpacked/lockstep-$version/bin/lockstep" version)" "lockstep $version (${commit:0:12})"
 expect "the image" "$(tar -xOf lockstep-*-image.tar manifest.json | sed 's/.*lockstep:\([^"]*\)".*/\1/')"
 for key in version appVersion; do expect "the chart" "$(tar -xOf "lockstep-$version.tgz" lockstep/Chart.yaml | field "$key")"; done
 python_version=${version/-dev/.dev0}

@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The archive of `./dev package tarball`, as an ordinary user. `./dev test long tarball` runs this file."""
+import json
+import os
+import pathlib
+import platform
+import shutil
+import tempfile
+import unittest
+import urllib.error
+import urllib.request
+
+from harness import node, privileges, process, programs, settings
+from harness.guides import guide_blocks
+from harness.waiting import until
+
+CPU = platform.machine()
+VERSION = programs.run(settings.SOURCE / "dist/version.py").strip()
+ARCHIVE = settings.SOURCE / f"build/package/lockstep-{VERSION}-linux-{CPU}.tar.xz"
+TOOLCHAIN = settings.SOURCE / "build/tarball/toolchain"
+OLD_GLIBC = TOOLCHAIN / f"{CPU}-conda-linux-gnu/sysroot/lib64"
+
+USER = 4242
+AS_USER = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"] if os.geteuid() == 0 else []
+
+CLIENT = """
+#include <lockstep/client.h>
+
+int main(void)
+{
+    struct lockstep_client_options options = {.size = sizeof options, .endpoints = "127.0.0.1:7401"};
+    struct lockstep_proposal proposal = {.command = "put from C", .command_bytes = 10};
+    struct lockstep_client *client;
+    struct lockstep_result result;
+    char why[256];
+
+    if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return 1;
+    return lockstep_propose_wait(client, &proposal, &result) != 0;
+}
+"""
+
+
+def post(path, body):
+    with urllib.request.urlopen(f"http://127.0.0.1:7401{path}", body.encode(), settings.timeout(60)) as response:
+        return json.load(response)
+
+
+class Archive(unittest.TestCase):
+    """The user's home directory is in a bare root, which has only glibc 2.34 and its unwinder. The host and the bare
+    root see the archive at different paths, so each test also shows that the archive can be moved."""
+
+    def setUp(self):
+        self.root = pathlib.Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.root)
+        self.root.chmod(0o755)
+
+        shutil.copytree(OLD_GLIBC, self.root / "lib64")
+        shutil.copy(TOOLCHAIN / f"{CPU}-conda-linux-gnu/lib/libgcc_s.so.1", self.root / "lib64")
+        (self.root / "lib").symlink_to("lib64")
+        for name in ("dev", "user", "proc", "tmp"):
+            (self.root / name).mkdir()
+
+        self.home = self.root / "user"
+        if AS_USER:
+            os.chown(self.home, USER, USER)
+        shutil.copy(ARCHIVE, self.home)
+
+        unpack, self.exports = guide_blocks("install.md", "The relocatable archive", "sh")[0].split("\n\n")
+        self.on_host(unpack)
+
+    def on_host(self, script):
+        environment = {"HOME": str(self.home), "PATH": "/usr/local/bin:/usr/bin:/bin"}
+        return programs.run(*AS_USER, "bash", "-ec", self.exports + script, directory=self.home, env=environment)
+
+    def bare_command(self, line):
+        return [*AS_USER, "bwrap", "--die-with-parent", "--unshare-user", "--unshare-pid", "--cap-drop", "ALL",
+                "--ro-bind", self.root, "/", "--bind", self.home, "/user", "--proc", "/proc", "--dev", "/dev",
+                "--tmpfs", "/tmp", "--chdir", "/user", "--clearenv", "--setenv", "PATH", "/user/opt/lockstep/bin",
+                *line.split()]
+
+    def in_bare_root(self, line):
+        return programs.run(*self.bare_command(line)).strip()
+
+    def start_cluster(self, options):
+        log = self.root / "local.log"
+        cluster = process.start(self.bare_command(f"lockstep local --dir data {options}"), log)
+        self.addCleanup(until, lambda: not programs.run("ss", "-Hlt"), settings.timeout(60), "the ports are free")
+        self.addCleanup(process.end, cluster)
+
+        until(lambda: "writable" in log.read_text() or cluster.poll() is not None, settings.timeout(60), log.read_text)
+        self.assertIn("writable after", log.read_text())
+
+    def test_five_nodes_run_on_the_oldest_glibc_and_serve_a_client_in_c(self):
+        self.assertIn("version 2.34", self.in_bare_root("/lib64/libc.so.6"))
+        self.start_cluster("--nodes 5")
+
+        (self.home / "client.c").write_text(CLIENT)
+        self.on_host("cc client.c -o client $(pkg-config --cflags --libs lockstep-client); ./client")
+
+        self.assertEqual(self.in_bare_root("lockstep query get from --timeout 1m"), "C")
+
+    def test_a_service_takes_json(self):
+        self.on_host("lockstep machine new bank --service; make")
+        self.start_cluster("--machine ./bank.so")
+
+        self.assertEqual(post("/bank.v1.Bank/Deposit", '{"name":"ann","cents":5}'), {"name": "ann", "cents": "5"})
+        for malformed in ('{"name":', '{"colour":1}', '{"name":"ann","cents":1,"cents":2}'):
+            with self.assertRaisesRegex(urllib.error.HTTPError, "400"):
+                post("/bank.v1.Bank/Deposit", malformed)
+
+    def test_a_plugin_built_with_pkg_config_runs_in_the_simulator(self):
+        shutil.copy(settings.SOURCE / "examples/bank/bank.c", self.home)
+        self.on_host("cc -shared -fPIC bank.c $(pkg-config --cflags --libs lockstep-machine) -o bank.so")
+
+        self.in_bare_root("lockstep-sim --machine ./bank.so --seeds 1")
+
+    def test_a_cpp_plugin_gets_the_standard_library_of_its_own_compiler(self):
+        shutil.copy(settings.SOURCE / "examples/bank/bank.cpp", self.home)
+        self.on_host("lockstep machine build bank.cpp")
+
+        trace = self.on_host("echo open alice | LD_DEBUG=libs lockstep machine run bank.so 2>&1")
+
+        self.assertRegex(trace, r"calling init: (/usr)?/lib\S*/libstdc\+\+")
+
+    def test_a_typescript_plugin_runs(self):
+        self.on_host("lockstep machine new seats --typescript")
+        node.npm_install(self.home)  # links into the source tree, which only our own user may be able to read
+        programs.run(self.home / "opt/lockstep/bin/lockstep", "machine", "build", "seats.ts", directory=self.home)
+
+        self.in_bare_root("lockstep machine test seats.so seats.txt")
+
+    def test_openssl_works_and_no_file_refers_to_the_build_host(self):
+        self.in_bare_root("lockstep cert ca --cluster test")
+
+        for file in (self.home / "opt/lockstep").rglob("*"):
+            if file.is_file():
+                self.assertFalse(bytes(TOOLCHAIN) in file.read_bytes(), file)
+
+    def test_the_licences_are_included(self):
+        licences = self.home / "opt/lockstep/share/licenses"
+        for package in ("libabseil", "libquickjs", "libseccomp", "libstdcxx", "lmdb", "musl", "openssl", "xxhash"):
+            self.assertTrue(any((licences / package).iterdir()), package)
+
+
+if __name__ == "__main__":
+    privileges.require_namespaces()
+    node.typescript()  # needs the network
+    privileges.enter(network=True)
+    unittest.main(verbosity=2)
