@@ -35,6 +35,7 @@ system_tests = {
   'clients': ['clients', 'Entities', 'Protocol', 'OtherClusters'],
   'clients_faults': ['clients', 'Faults', 'Workers'],
   'clocks': ['clocks'],
+  'compose': ['compose'],
   'config': ['config'],
   'confinement': ['confinement', 'Reach'],
   'confinement_languages': ['confinement', 'Languages'],
