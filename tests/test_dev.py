@@ -130,6 +130,13 @@ class Dev(FakeHost):
         self.assertIn("skipped: shellcheck: shellcheck is not installed", output)
         self.assertEqual(self.dev("test", results=[PASSED], CI="true")[0], 1)
 
+    def test_only_a_formatter_of_a_known_version_can_fail_the_tests(self):
+        (self.tree / "bin/clang-format-19").unlink()
+
+        for version, expected_code in ((18, 1), (22, 0)):
+            self.fake_tool("clang-format", f"echo clang-format version {version}.1.8; exit 1")
+            self.assertEqual(self.dev("test", results=[PASSED])[0], expected_code)
+
 
 class Output(FakeHost):
     def test_a_step_prints_one_line_and_logs_the_rest(self):
