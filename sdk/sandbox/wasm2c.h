@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* wasm2c.h - the names that wasm2c gives to the guest's exports and imports. wabt has changed their spelling once, when it
- * also made wasm_rt_funcref_null_value a macro. No other file knows the difference. */
+/* wasm2c.h - the names that wasm2c gives to the guest's exports and imports. wabt 1.0.33 changed their spelling;
+ * build.sh detects which one the generated code has. */
 #ifndef LOCKSTEP_SDK_SANDBOX_WASM2C_H
 #define LOCKSTEP_SDK_SANDBOX_WASM2C_H
 
 #include "sdk/sandbox/module.h" /* made by wasm2c */
 
-#ifdef wasm_rt_funcref_null_value
+#ifdef WASM2C_HAS_W2C_NAMES
 #define GUEST_INSTANCE           w2c_guest
 #define GUEST_INSTANTIATE(guest) wasm2c_guest_instantiate(guest, NULL)
 #define EXPORTED(name, ...)      w2c_guest_##name(&sandbox.guest, ##__VA_ARGS__)

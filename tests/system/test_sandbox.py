@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`lockstep machine build`, and its result on real nodes. tests/unit/sandbox has the behaviour of single turns."""
 import json
+import os
 import pathlib
 import shutil
 
@@ -50,6 +51,23 @@ class Build(MachineCase):
         self.assertEqual(ended, code, out + errors)
         self.assertEqual(list((folder / "tmp").iterdir()), [])
         return out + errors
+
+    def test_the_names_of_wasm2c_are_not_guessed_from_the_macros_of_its_runtime(self):
+        # wabt 1.0.34 has the new names, but not yet this macro. The wrapper gives the installed wabt such a mismatch.
+        wrapper = self.directory / "wasm2c"
+        wrapper.write_text(f"""#!/bin/sh -e
+            {shutil.which("wasm2c")} "$@"
+            [ "$1" = --version ] || echo '
+            #ifdef wasm_rt_funcref_null_value
+            #undef wasm_rt_funcref_null_value
+            static const wasm_rt_funcref_t wasm_rt_funcref_null_value;
+            #else
+            #define wasm_rt_funcref_null_value wasm_rt_funcref_null_value
+            #endif' >>sandbox/module.h
+            """)
+        wrapper.chmod(0o755)
+
+        self.build({"one.c": source()}, PATH=f"{self.directory}:{os.environ['PATH']}")
 
     def test_a_handler_logs_a_line_except_in_a_run_that_is_undone(self):
         """Above the quota, each command first has a run that is undone. The last command is then refused."""
