@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "base/tsan.h"
 #include "base/word.h"
 #include "cli/help/help.h"
 #include "cli/kit/child_process.h"
@@ -231,6 +232,7 @@ int main(int argc, char **argv)
     crashes_main(argc, argv);
     json_process_main(argc, argv);
     child_main(argc, argv);
+    tsan_ignore_process();
     if (!standard_descriptors_hold()) {
         fputs("lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place" TEXT_ADVICE_BREAK
               "open all three\n",

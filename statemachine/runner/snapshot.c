@@ -20,6 +20,7 @@
 #include "base/copy.h"
 #include "base/crc32c.h"
 #include "base/formats.h"
+#include "base/tsan.h"
 #include "statemachine/runner/internal.h"
 
 enum {
@@ -131,6 +132,7 @@ static enum state_purpose purpose_take(struct runner *runner)
 
 static void frozen_hand_over(struct runner *runner)
 {
+    tsan_release(&runner->frozen);
     /* release: pairs with the acquire in runner_write() */
     atomic_store_explicit(&runner->frozen, FROZEN_READY, memory_order_release);
     runner->env.wake(runner->env.context, RUNNER_WRITER);
@@ -247,7 +249,10 @@ static void let_go(struct runner *runner)
 bool runner_snapshot_step(struct runner *runner)
 {
     /* acquire: pairs with the release in runner_write(). The writer no longer uses the frozen state. */
-    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) == FROZEN_WRITTEN) let_go(runner);
+    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) == FROZEN_WRITTEN) {
+        tsan_acquire(&runner->frozen);
+        let_go(runner);
+    }
     enum state_purpose purpose = runner->frozen == FROZEN_NONE ? purpose_take(runner) : STATE_UNWANTED;
     if (purpose != STATE_UNWANTED) freeze(runner, purpose);
     if (runner->frozen != FROZEN_FREEZING) return false;
@@ -370,6 +375,7 @@ void runner_write(struct runner *runner)
 {
     /* acquire: pairs with the release in frozen_hand_over() */
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
+    tsan_acquire(&runner->frozen);
     struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}, .runner = runner};
     runner->board->writer_steps++;
     state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_is.begin, sizeof runner->frozen_is.begin);
@@ -382,6 +388,7 @@ void runner_write(struct runner *runner)
     runner->board->writer_steps++;
     free(runner->frozen_sessions);
     runner->frozen_sessions = NULL;
+    tsan_release(&runner->frozen);
     atomic_store_explicit(&runner->frozen, FROZEN_WRITTEN, memory_order_release);
     runner->env.wake(runner->env.context, RUNNER_MACHINE);
 }
