@@ -15,7 +15,7 @@ lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', backg
   dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)])
 
 lib_statemachine = static_library('statemachine', 'runner/backtrace.c', 'runner/calls.c', 'runner/channel.c', 'runner/confinement.c',
-  'runner/crash.c', 'runner/events.c',
+  'runner/crash.c', 'runner/elf_file.c', 'runner/events.c', 'runner/linkage.c',
   'runner/keys.c', 'runner/mailbox.c', 'runner/metrics.c', 'runner/plugin.c', 'runner/runner.c', 'runner/service_table.c',
   'runner/prefix_filter.c', 'runner/sessions.c', 'runner/snapshot.c', 'runner/spool.c', 'runner/step.c',
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',

@@ -139,6 +139,7 @@ struct channel_board {
     char version[64];
     struct runtime_version runtime;
     _Atomic uint64_t service_bytes; /* SV1: of channel.service, set before RUNNER_STARTED; 0 = there is no service */
+    char linkage_warning[256];      /* in a dry run: from linkage_describe(), set before RUNNER_STARTED */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;

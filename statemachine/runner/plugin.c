@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* plugin.c - see plugin.h. The only file that uses dlfcn.h.
+/* plugin.c - see plugin.h.
  * Thread: any, but only one.
  * Rule M7 (private-copy) is worded in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
  * apply. RTLD_LOCAL lets two machines use the same names. A plugin is never dlclosed, because its threads or exit
@@ -29,6 +29,7 @@
 #include "lockstep/errors.h"
 #include "lockstep/state.h"
 #include "statemachine/runner/confinement.h"
+#include "statemachine/runner/elf_file.h"
 #include "statemachine/runner/service_table.h"
 
 enum {
@@ -122,37 +123,76 @@ static const void *dynamic_table(const struct link_map *map, int tag)
 /* The first library that the plugin needs and that might change under the same SHA-256, besides those of C, C++ and protobuf-c. */
 static const char *find_foreign_library(const struct link_map *map)
 {
-    static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
-                                           "libpthread.so", "libdl.so", "ld-linux",     "libprotobuf-c.so.1"};
     const char *strings = dynamic_table(map, DT_STRTAB);
     for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
         if (entry->d_tag != DT_NEEDED) continue;
         const char *name = strings + entry->d_un.d_val;
-        bool is_standard = false;
-        for (size_t i = 0; i < sizeof standard / sizeof standard[0]; i++)
-            is_standard |= strncmp(name, standard[i], strlen(standard[i])) == 0;
-        if (!is_standard) return name;
+        if (!linkage_is_runtime_library(name) && strcmp(name, "libprotobuf-c.so.1") != 0) return name;
     }
     return NULL;
 }
 
-/* The loader has written the function's address to the place of each relocation that names the function. */
-void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void))
+/* A relocation of a loaded file, with its symbol. */
+struct relocation {
+    const Elf64_Sym *symbol;
+    const char *name; /* "" = the relocation needs no symbol */
+    uintptr_t place;  /* where the dynamic linker has written the symbol's address plus the addend */
+    uintptr_t addend;
+};
+
+/* The relocations of data come first, and then those of calls. Returns false after the last one. */
+static bool dynamic_relocation(const struct link_map *map, size_t index, struct relocation *ret)
 {
-    static const struct {
-        int table, bytes;
-    } tags[] = {{DT_RELA, DT_RELASZ}, {DT_JMPREL, DT_PLTRELSZ}};
-    const struct link_map *map = plugin->map;
+    size_t data_count = dynamic_value(map, DT_RELASZ) / sizeof(Elf64_Rela);
+    size_t call_count = dynamic_value(map, DT_PLTRELSZ) / sizeof(Elf64_Rela);
+    if (index >= data_count + call_count) return false;
+
+    const Elf64_Rela *data = dynamic_table(map, DT_RELA);
+    const Elf64_Rela *calls = dynamic_table(map, DT_JMPREL);
+    const Elf64_Rela *entry = index < data_count ? &data[index] : &calls[index - data_count];
     const Elf64_Sym *symbols = dynamic_table(map, DT_SYMTAB);
     const char *strings = dynamic_table(map, DT_STRTAB);
-    for (size_t t = 0; t < sizeof tags / sizeof tags[0]; t++) {
-        const Elf64_Rela *relocations = dynamic_table(map, tags[t].table);
-        for (size_t i = 0; i < dynamic_value(map, tags[t].bytes) / sizeof *relocations; i++) {
-            if (strcmp(strings + symbols[ELF64_R_SYM(relocations[i].r_info)].st_name, name) != 0) continue;
-            uintptr_t place = map->l_addr + relocations[i].r_offset, page = place - place % (uintptr_t)getpagesize();
-            if (mprotect((void *)page, place + sizeof function - page, PROT_READ | PROT_WRITE) == 0)
-                memcpy((void *)place, &function, sizeof function);
-        }
+
+    ret->symbol = &symbols[ELF64_R_SYM(entry->r_info)];
+    ret->name = strings + ret->symbol->st_name;
+    ret->place = map->l_addr + entry->r_offset;
+    ret->addend = (uintptr_t)entry->r_addend;
+    return true;
+}
+
+struct linkage plugin_linkage(const struct plugin *plugin)
+{
+    const bool is_symbolic = (dynamic_value(plugin->map, DT_FLAGS) & DF_SYMBOLIC) != 0;
+    struct linkage linkage = {0};
+    struct relocation relocation;
+
+    for (size_t i = 0; dynamic_relocation(plugin->map, i, &relocation); i++) {
+        if (relocation.name[0] == 0) continue;
+
+        uintptr_t value;
+        memcpy(&value, (const void *)relocation.place, sizeof value);
+
+        bool is_defined = relocation.symbol->st_shndx != SHN_UNDEF;
+        bool is_visible = ELF64_ST_VISIBILITY(relocation.symbol->st_other) == STV_DEFAULT;
+        const struct linkage_reference reference = {
+            .name = relocation.name,
+            .target = (const void *)(value - relocation.addend),
+            .is_preemptible = is_defined && is_visible && !is_symbolic,
+        };
+        linkage_add(&linkage, plugin->handle, &reference);
+    }
+    return linkage;
+}
+
+void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void))
+{
+    struct relocation relocation;
+    for (size_t i = 0; dynamic_relocation(plugin->map, i, &relocation); i++) {
+        if (strcmp(relocation.name, name) != 0) continue;
+
+        uintptr_t page = relocation.place - relocation.place % (uintptr_t)getpagesize();
+        if (mprotect((void *)page, relocation.place + sizeof function - page, PROT_READ | PROT_WRITE) == 0)
+            memcpy((void *)relocation.place, &function, sizeof function);
     }
 }
 
@@ -262,7 +302,8 @@ static int read_table(const char *path, void *handle, struct lockstep_machine *r
         return text_fail(LOCKSTEP_EABI, why, why_capacity,
                          "plugin %s: it exports no table `" LOCKSTEP_MACHINE_SYMBOL
                          "`; build it with this lockstep, and use "
-                         "LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES, or define the table as lockstep/machine.h shows",
+                         "LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES, or define the table as lockstep/machine.h shows, "
+                         "outside any static library",
                          path);
     uint32_t head[2] = {0, LOCKSTEP_MACHINE_ABI}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
@@ -290,18 +331,57 @@ static const char *load_error(const char *copy)
     return strncmp(text, copy, bytes) == 0 && strncmp(text + bytes, ": ", 2) == 0 ? text + bytes + 2 : text;
 }
 
+/* The next step for the user after dlopen() has failed. */
+static const char *load_advice(const struct version_file *file)
+{
+    if (elf_architecture(file).text[0] == 0)
+        return "name a shared object for Linux, such as `lockstep machine build SOURCE` makes";
+
+    struct elf_name library;
+    for (unsigned i = 0; elf_needed_library(file, i, &library); i++)
+        if (dlopen(library.text, RTLD_LAZY | RTLD_LOCAL) == NULL)
+            return "install that library among the system's libraries, or link it statically";
+
+    return "link a shared object with all of its libraries, on a distribution that is no newer than this host's";
+}
+
+/* dlopen() explains neither of these problems. It reports a file for another CPU as missing, and AddressSanitizer
+ * terminates a process that loads it late. */
+static int plugin_check_host(const struct version_file *file, const char *path, char *why, size_t why_capacity)
+{
+    if (elf_is_foreign(file)) {
+        struct elf_name host = elf_host_architecture();
+        return text_fail(
+            LOCKSTEP_EINVAL, why, why_capacity,
+            "plugin %s: it was built for %s, but this host is %s; build it for %s, or see docs/cpu-architecture.md",
+            path, elf_architecture(file).text, host.text, host.text);
+    }
+
+    struct elf_name runtime;
+    if (elf_needs_preload(file, &runtime) && dlopen(runtime.text, RTLD_LAZY | RTLD_NOLOAD) == NULL) {
+        const char *compiler = strstr(runtime.text, "clang") != NULL ? "clang" : "gcc";
+        return text_fail(
+            LOCKSTEP_EINVAL, why, why_capacity,
+            "plugin %s: its sanitizer must be loaded first; run lockstep with LD_PRELOAD=$(%s -print-file-name=%s)",
+            path, compiler, runtime.text);
+    }
+    return 0;
+}
+
 /* Load the copy and check its table. */
-static int load_copy(const char *path, const char *copy, const char *expected_name, struct plugin *plugin, char *why,
-                     size_t why_capacity)
+static int load_copy(const struct version_file *file, const char *path, const char *copy, const char *expected_name,
+                     struct plugin *plugin, char *why, size_t why_capacity)
 {
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
     if (handle == NULL) {
-        const char *error = load_error(copy);
+        /* load_advice() calls dlopen() again, which frees the text of dlerror(). */
+        char error[512];
+        snprintf(error, sizeof error, "%s", load_error(copy));
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
-                         strstr(error, "cannot open shared object") != NULL
-                             ? "install that library among the system's libraries, or link it statically"
-                             : "name a .so file for this computer, such as `lockstep machine build SOURCE` makes");
+                         load_advice(file));
     }
+
+    plugin->handle = handle;
     int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
     const char *fault = find_fault(&plugin->machine);
@@ -325,10 +405,13 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
                 char *why, size_t why_capacity)
 {
+    int rc = plugin_check_host(file, path, why, why_capacity);
+    if (rc != 0) return rc;
+
     struct plugin plugin;
     char copy[64];
     int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
-    int rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
+    rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
     if (rc != 0) {
         (void)text_fail(rc, why, why_capacity, "plugin %s: cannot be copied to memory: %s; free some", path,
                         strerror(errno));
@@ -339,7 +422,7 @@ int plugin_load(const struct version_file *file, const char *path, const char *e
     char self[32] = "";
     if (readlink("/proc/self", self, sizeof self - 1) <= 0) strcpy(self, "self");
     snprintf(copy, sizeof copy, "/proc/%s/fd/%d", self, fd);
-    rc = load_copy(path, copy, expected_name, &plugin, why, why_capacity);
+    rc = load_copy(file, path, copy, expected_name, &plugin, why, why_capacity);
     if (rc == 0) *ret = plugin;
     return rc;
 }
@@ -369,6 +452,7 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
                            strlen(plugin.foreign_library));
         const struct lockstep_runtime *runtime = runtime_of(&plugin.machine);
         const struct lockstep_managed *managed = runtime_definition(&plugin.machine, RUNTIME_MANAGED);
+        ret->about.linkage = plugin_linkage(&plugin);
         ret->about.runtime = runtime->version;
         ret->about.is_managed = managed != NULL;
         ret->about.has_convert = managed != NULL && managed->convert != NULL;
@@ -393,6 +477,7 @@ static void description_terminate(struct description *description)
     about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
     about->example[sizeof about->example - 1] = about->unserved[sizeof about->unserved - 1] = 0;
     about->foreign_library[sizeof about->foreign_library - 1] = description->why[sizeof description->why - 1] = 0;
+    linkage_terminate(&about->linkage);
     runtime_version_clean(&about->runtime);
 }
 

@@ -8,6 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "statemachine/runner/linkage.h"
 #include "statemachine/runtime.h"
 #include "storage/directory/version_file.h"
 
@@ -16,6 +17,7 @@ struct plugin {
     /* SV15: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
      * process ends. */
     const char *foreign_library;
+    void *handle;         /* from dlopen() */
     struct link_map *map; /* the loader's record of the file */
     uintptr_t start, end; /* the address range of the loaded segments */
 };
@@ -25,6 +27,7 @@ struct plugin_file {
     struct version_file file;
     char name[64], version[64], foreign_library[64]; /* "" = none */
     struct runtime_version runtime;
+    struct linkage linkage;
     bool is_managed, has_convert, has_service;
     char example[256];  /* of a first command or call; "" = none is known */
     char unserved[256]; /* service_table_list_unserved() */
@@ -42,9 +45,12 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
  * path            names the file in messages
  * expected_name   the name that the machine must have; NULL = any
  * Errors  EABI: another ABI, or the symbol is missing; EFOREIGN: the machine has another name; EINVAL: not a shared
- *         object, or its table is not valid; EIO, ENOMEM */
+ *         object for this host, or its table is not valid; EIO, ENOMEM */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
                 char *why, size_t why_capacity);
+
+/* Find the symbols that the server's libraries replace or supply, or could replace. Call this before plugin_redirect(). */
+struct linkage plugin_linkage(const struct plugin *plugin);
 
 /* Let the plugin's own calls of the library function `name` go to `function`. The calls of other files stay as they are. */
 void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void));

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
+#include "statemachine/runner/elf_file.h"
 #include "tests/support/load.h"
 
 static const char *fixtures;
@@ -132,6 +133,39 @@ TEST(what_is_no_shared_object_is_refused)
     ck_assert_ptr_null(strstr(why, "cannot be loaded: /"));
     ck_assert_ptr_nonnull(strstr(why, "lockstep machine build"));
     unlink(file);
+}
+
+TEST(a_plugin_for_another_cpu_is_rejected_with_both_architectures)
+{
+    enum { CLASS_AT = 4, BYTE_ORDER_AT = 5, MACHINE_AT = 18 };
+    static const struct {
+        uint8_t class, byte_order, machine[2];
+        const char *name;
+    } headers[] = {
+        {2, 1, {62, 0}, "x86_64"},
+        {2, 1, {183, 0}, "aarch64"},
+        {1, 1, {40, 0}, "arm"},
+        {2, 2, {0, 22}, "s390x"},
+        {1, 1, {62, 0}, "x86_64 (32-bit, little-endian)"},
+        {2, 1, {0, 4}, "ELF machine 1024 (64-bit, little-endian)"},
+    };
+    struct version_file file;
+    ck_assert_int_eq(plugin_read(fixture("good"), &file, why, sizeof why), 0);
+    const struct elf_name host = elf_architecture(&file);
+
+    for (size_t i = 0; i < sizeof headers / sizeof headers[0]; i++) {
+        if (strcmp(headers[i].name, host.text) == 0) continue;
+        file.bytes[CLASS_AT] = headers[i].class;
+        file.bytes[BYTE_ORDER_AT] = headers[i].byte_order;
+        memcpy(file.bytes + MACHINE_AT, headers[i].machine, sizeof headers[i].machine);
+
+        struct plugin plugin;
+        char expected[256];
+        snprintf(expected, sizeof expected, "built for %s, but this host is %s;", headers[i].name, host.text);
+        ck_assert_int_eq(plugin_load(&file, path, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
+        ck_assert_msg(strstr(why, expected) != NULL, "%s", why);
+    }
+    free(file.bytes);
 }
 
 TEST(a_build_over_the_file_of_a_running_plugin_changes_nothing)

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* elf_file.h - reads the facts about a plugin that are needed before it is loaded: its CPU architecture and its shared
+ * libraries. The file is untrusted, and may be truncated or corrupt.
+ * Thread: any. Nothing here allocates. Source: elf(5). */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_ELF_FILE_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_ELF_FILE_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "storage/directory/version_file.h"
+
+/* A printable name, truncated if necessary. */
+struct elf_name {
+    char text[96];
+};
+
+/* Copy bytes from an offset in the file. Bytes beyond the end of the file read as zero. */
+void elf_copy(const struct version_file *file, uint64_t at, void *to, size_t bytes);
+
+/* The string at an offset in the file. */
+struct elf_name elf_string(const struct version_file *file, uint64_t at);
+
+/* The CPU architecture, such as "aarch64"; "" if this is not an ELF file. */
+struct elf_name elf_architecture(const struct version_file *file);
+struct elf_name elf_host_architecture(void);
+
+/* Whether this is an ELF file for another architecture than that of the running binary. */
+bool elf_is_foreign(const struct version_file *file);
+
+/* The name of a shared library that the file needs, counted from 0. Returns false after the last library. */
+bool elf_needed_library(const struct version_file *file, unsigned index, struct elf_name *ret);
+
+/* Whether the file needs a sanitizer runtime that works only if the process starts with it. If so, *ret is the name of
+ * that library. The name has no directory and no separator, so it is safe as the value of LD_PRELOAD. */
+bool elf_needs_preload(const struct version_file *file, struct elf_name *ret);
+
+#endif
