@@ -119,6 +119,11 @@ static void machine_process_load(struct channel_board *board, const char *direct
     rc = plugin_load(&file, name, setup->machine, ret, why, sizeof why);
     free(file.bytes);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, why);
+
+    if (setup->is_dry_run) {
+        const struct linkage linkage = plugin_linkage(ret);
+        (void)linkage_describe(&linkage, board->linkage_warning, sizeof board->linkage_warning);
+    }
 }
 
 /* J9. The file is opened read-only, so no mprotect() can make the mapping writable. Without a mapping the node sends copies. */

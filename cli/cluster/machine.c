@@ -360,7 +360,7 @@ static int action_prepare(struct action *a, const char *word)
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
                         a->node->machine);
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
-    if (a->request.action == ACTION(UPGRADE) && path != NULL) lint_warn(&a->plugin);
+    if (path != NULL) lint_warn(&a->plugin);
     if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
     if (a->request.action == ACTION(FINALIZE_UPGRADE) && a->node->format_level < FORMAT_LEVEL &&
         members_newest_level(a->node) == a->node->format_level)

@@ -231,7 +231,7 @@ struct dry_run_report {
     struct version_id id;
     uint64_t state; /* enum dry_run_state. PASSED: the file is stored, and the version has started */
     uint64_t start_ns, resident_bytes, state_bytes;
-    char why[256]; /* FAILED: the reason */
+    char why[256]; /* FAILED: the reason. PASSED: a warning, or "" */
 };
 
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);

@@ -151,6 +151,12 @@ static void dry_run_pass(struct apply *apply)
     t->is.start_ns = t->candidate->start_ns;
     t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
     t->is.state_bytes = t->candidate->state_bytes;
+
+    /* Each host has its own libraries, so each member reports how they affect the plugin. */
+    const struct channel_board *board = t->candidate->channel.board;
+    const size_t warning_bytes = strnlen(board->linkage_warning, sizeof board->linkage_warning);
+    if (!t->is_try) text_printable(t->is.why, sizeof t->is.why, board->linkage_warning, warning_bytes);
+
     node_child_close(apply, &t->reader);
     if (!t->is_try) dry_run_close_children(apply);
     node_reports_soon(apply);

@@ -102,6 +102,10 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
         node_log(apply, NODE_LOG_WARN,
                  "--substitute-for does not replace the active version, %.12s with the text \"%s\"",
                  version_hex(&active->id).text, active->text);
+
+    char warning[NODE_WHY_BYTES_MAX];
+    if (linkage_describe(&o->plugin->linkage, warning, sizeof warning)) node_log(apply, NODE_LOG_WARN, "%s", warning);
+
     v->used_ns = apply->now_ns;
     return rc;
 }

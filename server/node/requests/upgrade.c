@@ -28,6 +28,7 @@ struct node_upgrade {
     raft_index index;               /* of the machine change, in step SWITCH */
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
+    char warning[384]; /* of the first member whose dry run has one, as a further line; valid with `tried` */
 };
 
 bool node_upgrade_has_priority(const struct requests *requests)
@@ -133,6 +134,7 @@ static bool upgrade_collect(struct requests *requests)
     const struct dry_run_report *own = node_dry_run_report(&requests->apply);
     uint64_t start_ns = 0, resident_bytes = 0;
     char names[512] = "";
+    u->warning[0] = 0;
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(&requests->apply, member->id);
         if (report == NULL) continue;
@@ -146,6 +148,8 @@ static bool upgrade_collect(struct requests *requests)
         snprintf(u->result.text, sizeof u->result.text, "trying the new version on %s", member->name);
         if (!report_passed_dry_run(requests, report)) return false;
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", member->name);
+        if (u->warning[0] == 0 && report->dry_run.why[0] != 0)
+            text_append(u->warning, sizeof u->warning, "\nwarning: on %s, %s", member->name, report->dry_run.why);
         if (start_ns < report->dry_run.start_ns) start_ns = report->dry_run.start_ns;
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
@@ -200,8 +204,9 @@ static void upgrade_append_change(struct requests *requests)
         return;
     }
     if (u->request.is_dry_run) {
-        upgrade_end(requests, 0, "%s %s (%.12s) %snothing has changed yet", requests->options.plugin->name,
-                    node_dry_run_version(&requests->apply).text, version_hex(&u->request.id).text, u->tried);
+        upgrade_end(requests, 0, "%s %s (%.12s) %snothing has changed yet%s", requests->options.plugin->name,
+                    node_dry_run_version(&requests->apply).text, version_hex(&u->request.id).text, u->tried,
+                    u->warning);
         return;
     }
     if (at.index != 0 && !upgrade_may_pass_halt(requests, at)) return;
@@ -229,10 +234,11 @@ static void upgrade_switch(struct requests *requests)
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(&requests->apply)->applied_index >= record->active_index)
             upgrade_end(requests, is_partial ? LOCKSTEP_EINVAL : 0,
-                        "%s %s (%.12s) %sactive from position %" PRIu64 " on%s", requests->options.plugin->name,
+                        "%s %s (%.12s) %sactive from position %" PRIu64 " on%s%s", requests->options.plugin->name,
                         record->active.text, version_hex(&record->active.id).text,
                         u->tried[0] != 0 ? u->tried : "is already ", record->active_from,
-                        is_partial ? ", in this shard only; repeat the command for the other shards" : "");
+                        is_partial ? ", in this shard only; repeat the command for the other shards" : "",
+                        u->tried[0] != 0 ? u->warning : "");
         else if (raft_is_leader(requests->raft) && upgrade_is_blocked(requests))
             upgrade_wait(requests); /* a second machine change lets the version begin at that command */
         else if (halt->at.index != 0 && !raft_is_leader(requests->raft))

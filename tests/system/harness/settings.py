@@ -15,7 +15,8 @@ import sys
 SOURCE = pathlib.Path(__file__).resolve().parents[3]
 BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve()
 # For cc, after a machine's sources.
-MACHINE_FLAGS = ["-shared", "-fPIC", f"-I{SOURCE}", f"-I{BUILD}", f"-I{SOURCE}/sdk/include", f"-L{BUILD}/sdk", "-llockstep-machine"]
+MACHINE_FLAGS = ["-shared", "-fPIC", f"-I{SOURCE}", f"-I{BUILD}", f"-I{SOURCE}/sdk/include", f"-L{BUILD}/sdk", "-llockstep-machine",
+                 "-Wl,-Bsymbolic"]
 PROGRAM = BUILD / "lockstep"
 DEMO = BUILD / "lockstep-demo"
 PROGRAM_WITH_FAULTS = BUILD / "tests" / "support" / "lockstep-faults"  # applies the rules in LOCKSTEP_FAULTS
