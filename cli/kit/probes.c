@@ -60,6 +60,15 @@ void recording_close(struct recording *recording)
     buffer_close(&recording->origins);
 }
 
+static void rerun_use_recording(struct rerun *r, const struct recording *recording)
+{
+    r->recording = recording;
+    r->interactions = HISTORY(recording->runner);
+    r->origins = ITEMS(struct interaction_origin, recording->origins);
+    r->count = HISTORY_COUNT(recording->runner);
+    r->recorded = recording->runner.machine;
+}
+
 /* --- violations --- */
 
 static bool rerun_report(struct rerun *r, size_t at, const char *text)
@@ -500,6 +509,135 @@ static bool probe_order(struct rerun *r)
     return passes;
 }
 
+/* --- rollbacks by the quota ---
+ * The runtime rolls back a call that exceeds the quota after the handler has returned, so the state machine cannot
+ * notice. One process runs the script with such rollbacks. A second process plays a replica that has restarted since,
+ * and therefore has no trace of them in its memory. */
+
+enum { QUOTA_RESTARTS_MAX = 3 };
+enum { QUOTA_SEED_EXHAUSTS = 1, QUOTA_SEED_RETRIES = 2 }; /* bits of a line's seed */
+
+/* A line has run under an exhausted quota between these two interactions. */
+struct quota_span {
+    size_t lowered_at, restored_at;
+};
+
+static bool quota_set(struct script_runner *runner, uint64_t bytes)
+{
+    struct buffer request = {0};
+    bool is_alive =
+        script_runner_operate(runner, KIND_SET_LIMITS, KIT_ENCODE(&request, &(struct pb_limits){.quota = bytes}));
+    buffer_close(&request);
+    return is_alive;
+}
+
+/* The line's seed makes the choices, so they stay the same while the script is shrunk. */
+static bool quota_run_line(struct script_runner *runner, const struct script_line *line, struct buffer *spans)
+{
+    const bool is_query_or_operator = line->text[0] == '?' || line->text[0] == '!';
+    const bool exhausts_quota = (line->seed & QUOTA_SEED_EXHAUSTS) != 0;
+    const bool retries = (line->seed & QUOTA_SEED_RETRIES) != 0;
+    if (is_query_or_operator || !exhausts_quota) return script_runner_run_line(runner, line->text);
+
+    const uint64_t quota_bytes = child_process_usage(&runner->child).quota;
+    struct quota_span span = {.lowered_at = HISTORY_COUNT(*runner)};
+    if (!quota_set(runner, 1)) return false;
+
+    /* Let time jump. Otherwise a timer that is rolled back would be retried throughout a long pause. */
+    const uint32_t ticks_left = runner->ticks_left;
+    runner->ticks_left = 0;
+    if (!script_runner_run_line(runner, line->text)) return false;
+    runner->ticks_left = ticks_left;
+    span.restored_at = HISTORY_COUNT(*runner);
+    kit_append(spans, BYTES_OF(span));
+
+    if (!quota_set(runner, quota_bytes)) return false;
+    return !retries || script_runner_run_line(runner, line->text);
+}
+
+/* Repeat a span so that no rolled-back call leaves a trace. A rejected command is omitted, which is cheap. A tick or a
+ * worker's answer changes the state even if its handler is rolled back, so those need a real restart. */
+static bool quota_repeat_span(struct rerun *r, struct quota_span span, unsigned *restarts_left)
+{
+    bool needs_restart = false;
+    for (size_t at = span.lowered_at + 1; at < span.restored_at; at++) {
+        const struct interaction *call = &r->interactions[at];
+        const bool is_command =
+            call->kind == LOCKSTEP_FROM_CLIENT && (call->request == KIND_PLAIN || call->request == KIND_CALL);
+        const bool keeps_state = word_equals(BYTES_OF(call->state.hash), BYTES_OF(r->child.state.hash));
+        if (is_command && keeps_state && interaction_result(call).number != 0) {
+            /* Setting the same quota again changes nothing, and fills the command's position in the log. */
+            struct interaction filler = r->interactions[span.lowered_at];
+            filler.stamp = call->stamp;
+            if (!rerun_check(r, at, interactions_send(&r->child, &filler, 1))) return false;
+            continue;
+        }
+
+        if (!rerun_singly(r, at, at + 1)) return false;
+        needs_restart |= !is_command && !keeps_state;
+    }
+
+    if (!rerun_singly(r, span.restored_at, span.restored_at + 1)) return false;
+    if (!needs_restart || *restarts_left == 0) return true;
+
+    --*restarts_left;
+    return rerun_check(r, span.restored_at, child_process_freeze(&r->child)) && rerun_move(r, span.restored_at, true);
+}
+
+static bool quota_repeat(struct rerun *r, const struct buffer *spans)
+{
+    unsigned restarts_left = QUOTA_RESTARTS_MAX;
+    size_t at = 0;
+    if (!rerun_start(r, 0, r->machine)) return false;
+
+    for (size_t i = 0; i < ITEM_COUNT(struct quota_span, *spans); i++) {
+        const struct quota_span span = ITEMS(struct quota_span, *spans)[i];
+        if (!rerun_singly(r, at, span.lowered_at + 1) || !quota_repeat_span(r, span, &restarts_left)) return false;
+        at = span.restored_at + 1;
+    }
+    return rerun_singly(r, at, r->count);
+}
+
+/* The script does not show the changes of the quota, so the report names their lines. */
+static void quota_explain(const struct rerun *r, const struct buffer *spans)
+{
+    struct violation *violation = r->violation;
+    for (size_t i = 0; i < ITEM_COUNT(struct quota_span, *spans); i++) {
+        const size_t lowered_at = ITEMS(struct quota_span, *spans)[i].lowered_at;
+        const size_t line = r->origins[lowered_at].line_count;
+        if (line > violation->line_count) break;
+
+        const bool is_retried = (SCRIPT_LINES(*r->recording->script)[line - 1].seed & QUOTA_SEED_RETRIES) != 0;
+        text_append(violation->text, sizeof violation->text, "; line %zu ran with the quota exhausted%s", line,
+                    is_retried ? ", and then again" : "");
+    }
+}
+
+static bool probe_quota(struct rerun *r)
+{
+    const struct recording *original = r->recording;
+    struct recording recording = {.script = original->script};
+    struct buffer spans = {0};
+
+    bool is_alive = script_runner_open_test(&recording.runner, r->machine, false);
+    while (is_alive && recording.line_count < original->line_count) {
+        const struct script_line *line = &SCRIPT_LINES(*recording.script)[recording.line_count++];
+        is_alive = quota_run_line(&recording.runner, line, &spans);
+        recording_mark(&recording, line->seed);
+    }
+
+    rerun_use_recording(r, &recording);
+    bool passes = probe_crashes(r) && quota_repeat(r, &spans);
+    if (!passes) quota_explain(r, &spans);
+    rerun_use_recording(r, original);
+
+    buffer_close(&spans);
+    recording_close(&recording);
+    return passes;
+}
+
+/* --- the probes of limits, delays and upgrades --- */
+
 static bool probe_limits(struct rerun *r)
 {
     return limits_hold(r->recording, r->violation);
@@ -619,6 +757,11 @@ const struct probe probes[] = {
      "snapshot.\n"
      "Or leave both functions out: then commands wait while snapshot_write() runs.",
      NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX, .frozen_interactions = FROZEN_INTERACTIONS},
+    {"quota", "with calls that the quota rolls back",
+     "The state machine remembers a call that was rolled back, probably in a cache or a static variable. The quota\n"
+     "can roll back a call after its handler has returned 0. Keep all state in the map, or check the cache against\n"
+     "the map at the start of each call.",
+     NEEDS_MANAGED, .passes = probe_quota},
     {"order", "with messages in another order",
      "The result depends on an order that is not promised: only messages between the same two entities keep their "
      "order.\n"
@@ -669,15 +812,8 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
 bool probe_finds(const struct probe *probe, const struct recording *recording, const struct machine_under_test *machine,
                  struct violation *ret)
 {
-    struct rerun r = {.probe = probe,
-                      .setup = probe->setup,
-                      .recording = recording,
-                      .interactions = HISTORY(recording->runner),
-                      .origins = ITEMS(struct interaction_origin, recording->origins),
-                      .count = HISTORY_COUNT(recording->runner),
-                      .recorded = recording->runner.machine,
-                      .machine = machine,
-                      .violation = ret};
+    struct rerun r = {.probe = probe, .setup = probe->setup, .machine = machine, .violation = ret};
+    rerun_use_recording(&r, recording);
     bool passes = probe->passes(&r);
     child_process_stop(&r.child);
     buffer_close(&r.snapshot);

@@ -267,6 +267,20 @@ class Mistakes(KitCase):
         failure = self.run_machine_test("managed.so -", 1, "kept", lines=MANAGED_LINES)["failure"]
         self.assertIn("pointer from an earlier call", failure["advice"])
 
+    def test_a_cache_that_survives_a_rollback_by_the_quota_is_found(self):
+        append = """static long cached = -1;
+            static int append(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes value) {
+                if (cached < 0) cached = lockstep_count(state, &(struct lockstep_range){0});
+                lockstep_put(state, lockstep_format(state, "%0500ld", ++cached), value);
+                return 0;
+            }"""
+        set_timer = "lockstep_timer_set(state, command, state->command->time_ns + 1000, command); return 0;"
+        self.build_tiny("command", "return append(state, command, command);", more=append)
+        self.build_tiny("timer", set_timer, table=".on_timer = append", more=append)
+
+        self.finds("command.so -", "", "quota", "line 1 ran with the quota exhausted", 2, rounds=20, lines="add\n")
+        self.finds("timer.so -", "", "quota", "rolled back", 4, rounds=20, lines="add\n+ 1m\n")
+
     def test_each_mistake_of_a_conversion_is_found_and_named(self):
         self.build("managed", "old", "-DSPOILS_CONVERT=1")
         self.build("managed", "new", "-DSPOILS_CONVERT=1 -DVERSION=\"2\"")
