@@ -17,6 +17,7 @@
 #include "cli/kit/child_process.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/elf_file.h"
 
 static Output__Backup *output_backup(const char *file, const struct backup_summary *s)
 {
@@ -382,6 +383,21 @@ static int restore_check_directory(const char *directory, uint64_t nth, char why
     return text_fail(LOCKSTEP_EEXIST, why, BACKUP_WHY_BYTES, "%s: has the files of a node; move them away", directory);
 }
 
+/* A restore runs no code of the state machine, so it works on any host. The node would halt at its start, though. */
+static void restore_warn_of_architecture(const struct storage_options *storage, const struct machine_version *active)
+{
+    struct version_file file;
+    if (version_file_read(storage->disk, storage->directory, &active->id, &file) != 0) return;
+
+    if (elf_is_foreign(&file))
+        fprintf(
+            stderr,
+            "warning: the backup's plugin was built for %s, but this host is %s; start the node with a native build "
+            "and --substitute-for %.12s, as docs/cpu-architecture.md shows\n",
+            elf_architecture(&file).text, elf_host_architecture().text, version_hex(&active->id).text);
+    free(file.bytes);
+}
+
 /* only_checks  create nothing */
 static int restore_part(const struct cli *cli, const struct backup_input *in, uint64_t nth, bool only_checks)
 {
@@ -404,6 +420,7 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
     backup_plan_close(&plan);
     if (rc != 0) return offline_fail(cli, rc, why);
     if (only_checks) return EXIT_OK;
+    restore_warn_of_architecture(&options.storage, &result.configuration.configuration.machine.active);
     const uint64_t old_id = summary->configuration.configuration.cluster_id;
     if (!cli->json) {
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
