@@ -12,6 +12,10 @@ exec >&2
 rustc=/usr/bin/rustc # the objects of a newer rustc, as from rustup, do not fit Debian's linker
 wasm=--target=wasm32-wasi
 shared='-O2 -fPIC -fvisibility=hidden -ffp-contract=off'
+# Without these flags, the server's libraries would replace the plugin's own symbols. lockstep-machine.pc has them, too.
+bind_locally=-Wl,-Bsymbolic,--exclude-libs,ALL
+# `machine test` hides the output of the state machine, so a sanitizer's finding must be fatal.
+case $flags in *-fsanitize=*) shared="$shared -fno-sanitize-recover=all" ;; esac
 # C++ refuses these mistakes by itself, such as a function with a wrong signature in the machine's table.
 strict_c='-Werror=incompatible-pointer-types -Werror=int-conversion -Werror=implicit-function-declaration'
 
@@ -24,10 +28,11 @@ language_of() {
     case $1 in
     *.c) echo c ;;
     *.cpp | *.cc | *.cxx) echo cxx ;;
+    *.a) echo archive ;;
     *.rs) echo rust ;;
     *.proto) echo proto ;;
     *.ts | *.mts) echo typescript ;;
-    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc, .rs, .ts or .proto" ;;
+    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc, .rs, .ts, .proto or .a" ;;
     esac
 }
 
@@ -80,7 +85,7 @@ check_tools() {
 # Print the names of the headers that the sources include, also through other headers, and also if they do not exist yet.
 list_headers() {
     for source; do
-        case $source in *.proto) ;; *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;; esac
+        case $source in *.proto | *.a) ;; *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;; esac
     done
 }
 
@@ -94,7 +99,7 @@ proto_root() {
 
 # Print the folder in which an import begins, for each import of one named file by another.
 import_roots() {
-    awk -F '"' '/^import/ { print $2 }' "$@" | while read -r import; do
+    grep -Ih '^import' -- "$@" | cut -d '"' -f 2 | while read -r import; do
         for source; do
             case /$source in */"$import") realpath -s "${source%"$import"}." ;; esac
         done
@@ -214,6 +219,13 @@ compile_native_typescript() {
     (cd "$work" && cc $shared -I. -c script.c -o "$3")
     mv "$work/typescript/engine.o" "$work/999.o"
 }
+compile_native_archive() {
+    ar t "$1" >/dev/null || refuse "$1 is not a static library; create it with: ar rcs $1 OBJECT..."
+    # The path goes into a response file, in which a backslash protects any character.
+    realpath -- "$1" | sed 's/[^A-Za-z0-9/]/\\&/g' >>"$work/archives"
+    if nm -u "$1" 2>/dev/null | grep -Eq ' (_Z|__gxx_|__cxa_guard)'; then languages="$languages cxx"; fi
+}
+compile_sandbox_archive() { refuse "the sandbox cannot run the native code in $1; name its sources, or add --native"; }
 compile_native_proto() { :; }
 compile_sandbox_proto() { refuse "entities have no service of their own; leave out $1"; }
 compile_sandbox_c() { compile_guest $strict_c "$@"; }
@@ -236,7 +248,12 @@ link_native() {
     if uses cxx; then linker=c++; else linker=cc; fi
     if uses protobuf_c; then libraries=-lprotobuf-c; else libraries=; fi
     if uses protobuf_cxx; then libraries="$libraries -lprotobuf"; fi
-    $linker -shared "$work"/*.o "$work/sdk/liblockstep-machine.a" -o "$work/machine.so" -Wl,--as-needed $flags $libraries -lm
+
+    # Within a group, the order of the static libraries does not matter.
+    touch "$work/archives"
+    $linker -shared $bind_locally "$work"/*.o -o "$work/machine.so" \
+        -Wl,--start-group "@$work/archives" "$work/sdk/liblockstep-machine.a" -Wl,--end-group \
+        -Wl,--as-needed $flags $libraries -lm
 }
 
 # The sizes are those of runtime.h. The usual snprintf() would print a complaint about long double, and so need a file.
@@ -276,7 +293,7 @@ link_sandbox() {
     # wabt's headers have no version, so the generated names themselves tell sandbox/wasm2c.h how to spell them.
     if grep -q wasm2c_guest_instantiate sandbox/module.h; then echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h; fi
     ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
-    cc $shared -shared -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
+    cc $shared -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
         -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--as-needed \
         sandbox/runtime.c sandbox/bridge.c sdk/liblockstep-machine.a -lm -o machine.so
 }
@@ -286,6 +303,7 @@ for source; do
     [ -f "$source" ] || refuse "there is no file $source"
     languages="$languages $(language_of "$source")"
 done
+case $1 in *.a) refuse "$1 is a library; name the source that defines the state machine first" ;; esac
 if uses typescript; then
     [ -f "$work/typescript/engine.o" ] || refuse "this lockstep was built without TypeScript; install musl-dev and" \
         "libquickjs 2025.04.26 or later, and build lockstep again, as './dev build' does"
@@ -295,7 +313,7 @@ if uses typescript; then
 fi
 # Only entities can run in the sandbox.
 mode=native
-if [ "$wanted" = auto ] && grep -Eiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
+if [ "$wanted" = auto ] && grep -EIiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
 if uses proto; then
     headers=$(list_headers "$@")
     case $headers in *.pb-c.h*) languages="$languages protobuf_c" ;; esac

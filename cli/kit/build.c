@@ -13,10 +13,12 @@
 #include <unistd.h>
 
 #include "cli/common/cli.h"
+#include "cli/kit/child_process.h"
 #include "cli/kit/embedded.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"
 #include "statemachine/runner/confinement.h"
+#include "statemachine/runner/elf_file.h"
 #include "statemachine/runner/plugin.h"
 
 enum { FLAG_NATIVE, FLAG_OUT, FLAG_FLAGS };
@@ -86,17 +88,52 @@ static void build_print(const struct cli *cli, const char *out, const struct plu
                         .sandbox = is_sandboxed));
 }
 
+/* Load the result in another process. plugin_describe() only forks, so a sanitizer build needs a child process of the
+ * kit, which starts with the sanitizer's runtime. The caller frees ret->file.bytes. */
+static bool build_describe(const char *path, struct plugin_file *ret, char *why, size_t why_capacity)
+{
+    static struct machine_under_test machine = {.call_timeout_ns = LOCKSTEP_SECONDS(30)}; /* large */
+    if (plugin_read(path, &machine.file, why, why_capacity) != 0) return false;
+
+    struct elf_name runtime;
+    if (!elf_needs_preload(&machine.file, &runtime)) {
+        free(machine.file.bytes);
+        return plugin_describe(path, confinement_is_wanted(), ret, why, why_capacity) == 0;
+    }
+
+    snprintf(machine.path, sizeof machine.path, "%.*s", PATH_MAX - 1, path);
+    bool is_loaded = machine_under_test_describe(&machine, why, why_capacity);
+    if (is_loaded) {
+        *ret = (struct plugin_file){.file = machine.file, .linkage = machine.info.linkage};
+        strcpy(ret->name, machine.info.name);
+        strcpy(ret->version, machine.info.version);
+        machine.file.bytes = NULL;
+    }
+    machine_under_test_close(&machine);
+    return is_loaded;
+}
+
 /* Check the result as a node would, and put the result into its place. */
 static int build_deliver(const struct cli *cli, const char *folder, const char *out)
 {
     char path[PATH_BYTES], why[PATH_BYTES + 1024];
     struct plugin_file plugin;
     snprintf(path, sizeof path, "%s/machine.so", folder);
-    if (plugin_describe(path, confinement_is_wanted(), &plugin, why, sizeof why) != 0) {
+    if (!build_describe(path, &plugin, why, sizeof why)) {
         const char *named = strstr(why, path); /* the temporary path means nothing to the user */
         return BUILD_FAIL(cli, EXIT_USAGE, "%s%s", named != NULL ? out : "",
                           named != NULL ? named + strlen(path) : why);
     }
+
+    const char *borrowed = plugin.linkage.symbols[LINKAGE_BORROWED];
+    if (borrowed[0] != 0) {
+        free(plugin.file.bytes);
+        return BUILD_FAIL(cli, EXIT_USAGE,
+                          "the machine " LINKAGE_BORROWED_TEXT
+                          " (%s); also name the static library (.a) that defines them",
+                          borrowed);
+    }
+
     snprintf(path, sizeof path, "%s/guest.wasm", folder);
     bool is_sandboxed = access(path, F_OK) == 0;
     int code = EXIT_OK;
@@ -145,6 +182,7 @@ const struct command command_machine_build = {
     .details =
         "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
         "of this program. A managed or plain machine is built natively, and needs only cc or c++.\n"
+        "Static libraries (.a) may follow the sources, in any order. Their symbols are bound within the result.\n"
         "A machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n"
         "For a service, also name its .proto files: the sources can then include descriptors.inc, and NAME.pb-c.h\n"
         "for protobuf-c or NAME.pb.h for protobuf's C++ library. A -IFOLDER in --flags also counts for imports.\n"

@@ -10,6 +10,9 @@
 
 #include "base/text.h"
 #include "cli/kit/calls.h"
+#include "statemachine/runner/elf_file.h"
+
+enum { FLAG_ALLOW };
 
 enum hazard {
     HAZARD_CLOCK,
@@ -18,6 +21,9 @@ enum hazard {
     HAZARD_THREADS,
     HAZARD_FILES,
     HAZARD_DESCRIPTORS,
+    HAZARD_REPLACED,
+    HAZARD_BORROWED,
+    HAZARD_UNBOUND,
     HAZARD_LIBRARY,
     HAZARD_OUTPUT,
     HAZARD_MATH,
@@ -48,6 +54,9 @@ static const struct {
                       "dlopen _ZNSt13basic_filebuf*"},
     [HAZARD_DESCRIPTORS] = {"descriptors", true, "has descriptors that JSON and reflection cannot use",
                             "make them with protoc --include_imports", ""},
+    [HAZARD_REPLACED] = {"replaced", true, LINKAGE_REPLACED_TEXT, LINKAGE_BIND_ADVICE, ""},
+    [HAZARD_BORROWED] = {"borrowed", true, LINKAGE_BORROWED_TEXT, LINKAGE_BORROWED_ADVICE, ""},
+    [HAZARD_UNBOUND] = {"unbound", false, LINKAGE_UNBOUND_TEXT, LINKAGE_BIND_ADVICE, ""},
     [HAZARD_LIBRARY] = {"library", false, "needs a shared library, which is outside the file's version",
                         "keep the same release of that library on all nodes, or link it statically", ""},
     [HAZARD_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
@@ -88,19 +97,27 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 #define SANDBOX_SYMBOL "lockstep_sandbox"
 
 struct lint {
+    const char *allowed;        /* patterns of symbols that are not reported; NULL = none */
     char symbols[HAZARDS][256]; /* "" = no diagnostic */
     bool has_runtime[RUNTIMES];
     bool is_sandboxed;
 };
 
+/* Take the next name from a list that is separated by commas or spaces. Returns false at the end of the list. */
+static bool symbol_list_next(const char **list, struct elf_name *ret)
+{
+    const char *name = *list + strspn(*list, ", ");
+    size_t bytes = strcspn(name, ", ");
+
+    snprintf(ret->text, sizeof ret->text, "%.*s", (int)bytes, name);
+    *list = name + bytes;
+    return bytes > 0;
+}
+
 static bool symbol_is_among(const char *symbol, const char *patterns)
 {
-    for (struct word rest = word_of(patterns); rest.bytes > 0;) {
-        struct word word = word_split(&rest, ' ');
-        char pattern[32];
-        snprintf(pattern, sizeof pattern, "%.*s", WORD_WHOLE(word));
-        if (fnmatch(pattern, symbol, 0) == 0) return true;
-    }
+    for (struct elf_name pattern; symbol_list_next(&patterns, &pattern);)
+        if (fnmatch(pattern.text, symbol, 0) == 0) return true;
     return false;
 }
 
@@ -119,13 +136,27 @@ static void lint_add(struct lint *lint, enum hazard hazard, const char *symbol)
     text_append(list, sizeof lint->symbols[0], "%s%s", list[0] != 0 ? ", " : "", symbol);
 }
 
-/* --- the file; all that lies outside of it reads as zero --- */
-
-static void elf_copy(const struct version_file *file, uint64_t at, void *to, size_t bytes)
+static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *symbol)
 {
-    memset(to, 0, bytes);
-    if (at < file->count) memcpy(to, file->bytes + at, bytes < file->count - at ? bytes : file->count - at);
+    if (lint->allowed == NULL || !symbol_is_among(symbol, lint->allowed)) lint_add(lint, hazard, symbol);
 }
+
+static void lint_add_linkage(struct lint *lint, const struct linkage *linkage)
+{
+    static const enum hazard hazard_of[LINKAGE_KINDS] = {
+        [LINKAGE_REPLACED] = HAZARD_REPLACED,
+        [LINKAGE_BORROWED] = HAZARD_BORROWED,
+        [LINKAGE_UNBOUND] = HAZARD_UNBOUND,
+    };
+
+    for (enum linkage_kind kind = 0; kind < LINKAGE_KINDS; kind++) {
+        const char *list = linkage->symbols[kind];
+        for (struct elf_name symbol; symbol_list_next(&list, &symbol);)
+            lint_add_symbol(lint, hazard_of[kind], symbol.text);
+    }
+}
+
+/* --- the file; all that lies outside of it reads as zero --- */
 
 static Elf64_Ehdr elf_head(const struct version_file *file)
 {
@@ -142,16 +173,9 @@ static Elf64_Shdr elf_section(const struct version_file *file, uint32_t index)
     return section;
 }
 
-struct elf_name {
-    char text[96];
-};
-
 static struct elf_name elf_name_at(const struct version_file *file, uint32_t section, uint32_t at)
 {
-    struct elf_name raw, name;
-    elf_copy(file, elf_section(file, section).sh_offset + at, raw.text, sizeof raw.text);
-    text_printable(name.text, sizeof name.text, raw.text, strnlen(raw.text, sizeof raw.text));
-    return name;
+    return elf_string(file, elf_section(file, section).sh_offset + at);
 }
 
 static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *symbol)
@@ -169,32 +193,33 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
         if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
             !symbol_is_among(name.text, COMPILER_VARIABLES) && !symbol_is_of_runtime(lint, name.text, true))
-            lint_add(lint, HAZARD_STATICS, name.text);
+            lint_add_symbol(lint, HAZARD_STATICS, name.text);
         if (table.sh_type != SHT_DYNSYM || symbol.st_shndx != SHN_UNDEF || symbol_is_of_runtime(lint, name.text, false))
             continue;
         for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
-            if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add(lint, hazard, name.text);
+            if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add_symbol(lint, hazard, name.text);
     }
 }
 
 /* --- diagnostics --- */
 
-static struct lint lint_file(const struct version_file *file)
+static struct lint lint_file(const struct version_file *file, const struct linkage *linkage, const char *allowed)
 {
-    struct lint lint = {0};
+    struct lint lint = {.allowed = allowed};
     for (size_t i = 0; i < RUNTIMES; i++)
         lint.has_runtime[i] = memmem(file->bytes, file->count, runtimes[i].mark, strlen(runtimes[i].mark)) != NULL;
     for (uint32_t i = 0; i < elf_head(file).e_shnum; i++) {
         Elf64_Shdr section = elf_section(file, i);
         if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM) lint_read_symbols(&lint, file, section);
     }
-    if (lint.is_sandboxed) lint = (struct lint){.is_sandboxed = true};
+    if (lint.is_sandboxed) lint = (struct lint){.allowed = allowed, .is_sandboxed = true};
+    lint_add_linkage(&lint, linkage);
     return lint;
 }
 
-static struct lint lint_machine(const struct machine_under_test *machine)
+static struct lint lint_machine(const struct machine_under_test *machine, const char *allowed)
 {
-    struct lint lint = lint_file(&machine->file);
+    struct lint lint = lint_file(&machine->file, &machine->info.linkage, allowed);
     lint_add(&lint, HAZARD_LIBRARY, machine->info.foreign_library);
     if (machine->service == NULL) return lint;
     if (machine->transcoder == NULL) lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
@@ -204,7 +229,7 @@ static struct lint lint_machine(const struct machine_under_test *machine)
 
 void lint_warn(const struct plugin_file *plugin)
 {
-    struct lint lint = lint_file(&plugin->file);
+    struct lint lint = lint_file(&plugin->file, &plugin->linkage, NULL);
     lint_add(&lint, HAZARD_LIBRARY, plugin->foreign_library);
     lint_add(&lint, HAZARD_UNSERVED, plugin->unserved);
     for (enum hazard i = 0; i < HAZARDS; i++)
@@ -225,9 +250,9 @@ static void lint_print_diagnostic(Output__Checked *output, const char *name, con
                OUTPUT(Diagnostic, .name = name, .level = level, .symbols = symbols, .text = text, .advice = advice));
 }
 
-unsigned lint_print(const struct machine_under_test *machine, Output__Checked *output)
+unsigned lint_print(const struct machine_under_test *machine, const char *allowed, Output__Checked *output)
 {
-    struct lint lint = lint_machine(machine);
+    struct lint lint = lint_machine(machine, allowed);
     unsigned errors = 0;
     for (enum hazard i = 0; i < HAZARDS; i++) {
         const char *level = hazards[i].is_error ? "error" : "warning";
@@ -243,15 +268,15 @@ unsigned lint_print(const struct machine_under_test *machine, Output__Checked *o
 
 static int lint_report(const struct cli *cli, const struct machine_under_test *machine)
 {
-    const char *kind = machine->info.is_managed             ? "managed machine"
-                       : machine->info.type_count == 0      ? "plain machine"
-                       : lint_machine(machine).is_sandboxed ? "entities in the sandbox"
-                                                            : "native entities";
+    const char *kind = machine->info.is_managed                   ? "managed machine"
+                       : machine->info.type_count == 0            ? "plain machine"
+                       : lint_machine(machine, NULL).is_sandboxed ? "entities in the sandbox"
+                                                                  : "native entities";
     Output__Checked *output =
         cli->json ? OUTPUT(Checked, .machine = machine->info.name, .version = machine->info.version, .kind = kind)
                   : NULL;
     methods_print(machine, stdout, output);
-    unsigned errors = lint_print(machine, output);
+    unsigned errors = lint_print(machine, cli->values[FLAG_ALLOW], output);
     if (output != NULL)
         output_print(output);
     else
@@ -269,6 +294,11 @@ static int machine_check_run(struct cli *cli)
     return rc;
 }
 
+static const struct cli_flag check_flags[] = {
+    [FLAG_ALLOW] = {"allow", "SYMBOL,...", LINT_ALLOW_HELP},
+    {0},
+};
+
 const struct command command_machine_check = {
     .name = "machine check",
     .words = "FILE.so",
@@ -276,8 +306,10 @@ const struct command command_machine_check = {
     .details =
         "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads\n"
         "and files are errors (exit 1). Shared libraries, output, libm and static variables are warnings.\n"
+        "A symbol that the server's libraries replace or supply is an error, too.\n"
         "The symbols of Rust's standard library and of Go's runtime are left out; a note says what they hide.\n"
         "A service's methods are listed, and compared with its .proto file.\n"
         "'lockstep machine test' includes this check, and finds mistakes that no symbol shows.\n",
+    .flags = check_flags,
     .run = machine_check_run,
 };

@@ -6,10 +6,12 @@
 #include "cli/kit/child_process.h"
 #include "statemachine/runner/plugin.h"
 
-/* Print a line for each diagnostic; or, if `output` is not NULL, add them there. Returns the number of
- * errors. */
-unsigned lint_print(const struct machine_under_test *machine, Output__Checked *output);
-/* Print each diagnostic as a warning on standard error. Libraries are left out, because an upgrade refuses them. */
+#define LINT_ALLOW_HELP "do not report these symbols; * matches any text, as in 'getenv,sqlite3*'"
+
+/* Print a line for each diagnostic; or, if `output` is not NULL, add them there. Returns the number of errors.
+ * allowed  the value of --allow, or NULL */
+unsigned lint_print(const struct machine_under_test *machine, const char *allowed, Output__Checked *output);
+/* Print each diagnostic as a warning on standard error. */
 void lint_warn(const struct plugin_file *plugin);
 
 #endif

@@ -19,6 +19,7 @@
 #include "cli/kit/debugger.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/crash.h"
+#include "statemachine/runner/elf_file.h"
 #include "statemachine/runner/step.h"
 
 #define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
@@ -352,7 +353,20 @@ bool child_process_open(struct child_process *child, struct runner_setup setup)
     return true;
 }
 
-_Noreturn static void child_process_execute(int socket, int memory, bool shows_output, bool is_poisoned)
+/* A sanitizer's runtime must be in the process from its start. The options turn a finding into a crash, which the kit
+ * reports with a backtrace. Variables that the user has set take precedence. */
+static void child_process_preload_sanitizer(const struct version_file *file)
+{
+    struct elf_name runtime;
+    if (!elf_needs_preload(file, &runtime)) return;
+
+    (void)setenv("LD_PRELOAD", runtime.text, 0);
+    (void)setenv("ASAN_OPTIONS", "abort_on_error=1", 0);
+    (void)setenv("TSAN_OPTIONS", "halt_on_error=1", 0);
+}
+
+_Noreturn static void child_process_execute(int socket, int memory, const struct machine_under_test *machine,
+                                            bool is_poisoned)
 {
     char number[16];
     snprintf(number, sizeof number, "%d", dup(memory)); /* the copy survives the exec */
@@ -360,10 +374,11 @@ _Noreturn static void child_process_execute(int socket, int memory, bool shows_o
     (void)prctl(PR_SET_PTRACER, getppid()); /* Yama then lets a gdb attach that the kit has started */
     (void)setsid();                         /* Ctrl-C is for the kit or for gdb */
     (void)dup2(socket, STDIN_FILENO);
-    if (!shows_output) (void)dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDERR_FILENO);
+    if (!machine->shows_output) (void)dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDERR_FILENO);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
     /* malloc() and free() fill their blocks, except those that pass through the thread's cache. */
     if (is_poisoned) (void)setenv("GLIBC_TUNABLES", "glibc.malloc.perturb=165:glibc.malloc.tcache_count=0", 1);
+    child_process_preload_sanitizer(&machine->file);
     (void)execl("/proc/self/exe", "lockstep", CHILD_MAIN_FLAG, number, (char *)NULL);
     _exit(127);
 }
@@ -381,7 +396,7 @@ bool child_process_load(struct child_process *child, const struct machine_under_
     pid_t pid = -1;
     if (page != MAP_FAILED && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0)
         pid = setup.only_describes ? debugger_fork_unseen() : fork();
-    if (pid == 0) child_process_execute(ends[1], memory, machine->shows_output, setup.poison_seed != 0);
+    if (pid == 0) child_process_execute(ends[1], memory, machine, setup.poison_seed != 0);
     if (pid < 0) { /* not the machine's failure, so no caller may report it as such */
         fprintf(stderr, "lockstep: no process can be started: %s" TEXT_ADVICE_BREAK "raise the limits of this user\n",
                 strerror(errno));
@@ -583,6 +598,7 @@ static bool machine_under_test_learn(struct machine_under_test *machine, struct 
     memcpy(&machine->info, description.text, sizeof machine->info);
     machine->info.type_count = MIN(machine->info.type_count, LOCKSTEP_TYPES_MAX);
     machine->info.name[sizeof machine->info.name - 1] = machine->info.version[sizeof machine->info.version - 1] = 0;
+    linkage_terminate(&machine->info.linkage);
     const char *service = description.text + sizeof machine->info, *end = description.text + description.bytes;
     size_t service_bytes = MIN(machine->info.service_bytes, (size_t)(end - service));
     const char *layouts = service + service_bytes,

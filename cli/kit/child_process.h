@@ -36,6 +36,7 @@ struct rule_info {
 
 struct machine_info {
     char name[64], version[64], foreign_library[64];
+    struct linkage linkage;
     bool has_query, has_invariant;
     bool finds_keys; /* CHILD_WATCHES_KEY is possible */
     bool is_managed, has_convert, has_on_timer, has_on_answer;

@@ -10,10 +10,20 @@
 #include "cli/kit/shrink.h"
 #include "cli/kit/simulate.h"
 
-enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED, FLAG_GDB };
+enum {
+    FLAG_FROM,
+    FLAG_ROUNDS,
+    FLAG_LENGTH,
+    FLAG_SKIP,
+    FLAG_ALLOW,
+    FLAG_SIMULATE,
+    FLAG_CALL_TIMEOUT,
+    FLAG_SEED,
+    FLAG_GDB
+};
 #define SKIP_NAMES                                                                                                     \
     "pointers, queries, timers, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "      \
-    "order, limits, delays, upgrade, answers, symbols"
+    "quota, order, limits, delays, upgrade, answers, symbols"
 
 struct machine_test {
     const struct cli *cli;
@@ -256,6 +266,7 @@ static void test_print_failure(const struct machine_test *test)
     printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n",
            upgrade->has_happened                   ? "makes no upgrade, so it cannot show this"
            : strcmp(f->probe->name, "delays") == 0 ? "delays no message, so it cannot show this"
+           : strcmp(f->probe->name, "quota") == 0  ? "rolls a line back after `! .limits quota=1`"
                                                    : "takes these lines",
            test->seed);
 }
@@ -348,11 +359,11 @@ static int test_report(const struct machine_test *test)
 {
     Output__Checked *lint = test->cli->json ? OUTPUT(Checked, .n_diagnostics = 0) : NULL;
     if (lint == NULL) (test->failure.probe != NULL ? test_print_failure : test_print_success)(test);
-    unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, lint);
+    unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, test->cli->values[FLAG_ALLOW], lint);
     if (lint != NULL)
         test_print_json(test, lint);
     else if (errors > 0)
-        puts("FAILED  symbols: if they reach neither state nor replies, add --skip symbols");
+        puts("FAILED  symbols: if they reach neither state nor replies, name them with --allow");
     return test->failure.probe == NULL && test->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
@@ -400,6 +411,7 @@ static const struct cli_flag test_flags[] = {
     [FLAG_ROUNDS] = {"rounds", "N", "each round begins with an empty machine; default: 20"},
     [FLAG_LENGTH] = {"length", "N", "the random lines of a round; default: 200"},
     [FLAG_SKIP] = {"skip", "NAME,...", "leave out: " SKIP_NAMES},
+    [FLAG_ALLOW] = {"allow", "SYMBOL,...", LINT_ALLOW_HELP},
     [FLAG_SIMULATE] = {"simulate", "N", "afterwards, run N simulated clusters with faults (lockstep-sim)"},
     [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
     [FLAG_SEED] = {"seed", "N", "repeat the test that printed this seed"},

@@ -137,6 +137,7 @@ system_tests = {
   'tickets': ['tickets'],
   'tls_clients': ['tls_clients', 'Refusals', 'Renewal', 'Commands'],
   'tls_library': ['tls_clients', 'Library'],
+  'toolchain': ['toolchain', 'BuildSystems', 'Libraries', 'Sanitizers'],
   'typescript_cluster': ['typescript', 'InACluster'],
   'typescript_engine': ['typescript', 'Engine'],
   'typescript_guide': ['guide', 'TypeScript'],

@@ -280,7 +280,7 @@ class Go(LanguageCase):
             const char mark[] = MARK;
             int language_work(void) { return (long)pthread_create + (long)nanosleep + (long)rand; }"""
         for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads"})):
-            self.shell(f"""cc -shared -fPIC -I{settings.SOURCE} -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
+            self.shell(f"""cc -shared -Wl,-Bsymbolic -fPIC -I{settings.SOURCE} -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
             self.assertEqual(set(self.diagnostics("shell.so", 1)), found)
 
     if settings.FULL:
