@@ -201,6 +201,23 @@ int openat(int at, const char *path, int flags, ...)
 
 int openat64(int at, const char *path, int flags, ...) __attribute__((alias("openat")));
 
+/* With _FORTIFY_SOURCE, which is Ubuntu's default, a call without a mode and with variable flags has these names. */
+int __open_2(const char *path, int flags);
+int __openat_2(int at, const char *path, int flags);
+
+int __open_2(const char *path, int flags)
+{
+    return open_at(AT_FDCWD, path, flags, 0);
+}
+
+int __openat_2(int at, const char *path, int flags)
+{
+    return open_at(at, path, flags, 0);
+}
+
+int __open64_2(const char *path, int flags) __attribute__((alias("__open_2")));
+int __openat64_2(int at, const char *path, int flags) __attribute__((alias("__openat_2")));
+
 int creat(const char *path, mode_t mode)
 {
     return open_at(AT_FDCWD, path, O_CREAT | O_WRONLY | O_TRUNC, mode);
