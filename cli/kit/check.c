@@ -36,7 +36,7 @@ static const struct {
     const char *name;
     bool is_error;
     const char *text, *advice;
-    const char *functions; /* a * stands for any text */
+    const char *functions; /* a * stands for any text; _FORTIFY_SOURCE renames some calls to __NAME_chk */
 } hazards[] = {
     [HAZARD_CLOCK] = {"clock", true, "uses a clock", "take the time from time_ns, and wait with a timer",
                       "time times clock clock_gettime gettimeofday timespec_get getrusage sleep usleep nanosleep "
@@ -44,14 +44,14 @@ static const struct {
     [HAZARD_RANDOM] = {"random", true, "uses the process's random numbers",
                        "compute them from the position (in Rust, use BTreeMap for HashMap)",
                        "rand random drand48 lrand48 mrand48 getrandom getentropy arc4random* _ZNSt13random_device*"},
-    [HAZARD_HOST] =
-        {"host", true, "depends on its host", "send settings as commands",
-         "getenv secure_getenv environ getpid gettid getuid gethostname uname setlocale localtime* mktime ctime*"},
+    [HAZARD_HOST] = {"host", true, "depends on its host", "send settings as commands",
+                     "getenv secure_getenv environ getpid gettid getuid gethostname __gethostname_chk uname setlocale "
+                     "localtime* mktime ctime*"},
     [HAZARD_THREADS] = {"threads", true, "starts threads or processes", "do all work within lockstep's calls",
                         "pthread_create thrd_create fork system popen posix_spawn* execl* execv* _ZNSt6thread*"},
     [HAZARD_FILES] = {"files", true, "uses files or the network", "leave the world outside to a client or a worker",
                       "open open64 openat* fopen* opendir stat stat64 access read pread* socket connect getaddrinfo "
-                      "dlopen _ZNSt13basic_filebuf*"},
+                      "__open*_2 __read_chk __pread*_chk dlopen _ZNSt13basic_filebuf*"},
     [HAZARD_DESCRIPTORS] = {"descriptors", true, "has descriptors that JSON and reflection cannot use",
                             "make them with protoc --include_imports", ""},
     [HAZARD_REPLACED] = {"replaced", true, LINKAGE_REPLACED_TEXT, LINKAGE_BIND_ADVICE, ""},
@@ -61,7 +61,7 @@ static const struct {
                         "keep the same release of that library on all nodes, or link it statically", ""},
     [HAZARD_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
                        "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
-                       "write syslog _ZSt4cout _ZSt4cerr"},
+                       "__vprintf_chk __vfprintf_chk write syslog __syslog_chk _ZSt4cout _ZSt4cerr"},
     [HAZARD_MATH] = {"math", false, "uses libm, whose last bit depends on the processor",
                      "use integers, or the sandbox",
                      "sin* cos* tan* asin* acos* atan* exp expf expl exp2* exp10* expm1* log logf logl log2* log1* "

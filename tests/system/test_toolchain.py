@@ -190,6 +190,13 @@ class Libraries(ToolchainCase):
         sha256 = hashlib.sha256(exposed.read_bytes()).hexdigest()
         self.assertIn(f"warning: on n1, {warning}", self.shell(f"lockstep machine upgrade {sha256}"))
 
+    def test_a_compiler_that_fortifies_calls_hides_no_use_of_files(self):
+        body = 'char byte; return read(open("file", command.count), &byte, command.count);'
+        self.write("hall.c", managed(body, "#include <fcntl.h>\n#include <unistd.h>"))
+        self.shell("lockstep machine build hall.c --flags '-U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2'")
+
+        self.assertCountEqual(self.diagnostics("hall.so", 1)["files"].split(", "), ["__open_2", "__read_chk"])
+
     def test_allowing_a_symbol_hides_no_other(self):
         self.write("hall.c", managed("return 0;", """#include <time.h>
             long a_counter_with_a_name_of_more_than_32_characters;
