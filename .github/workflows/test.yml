@@ -79,16 +79,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, packages, kubernetes, debian13]
+        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, packages, kubernetes, debian13, tarball, arm64]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - *checkout
-      - if: matrix.part == 'programs' || matrix.part == 'large' || matrix.part == 'kubernetes'
+      - if: contains('programs large kubernetes packages tarball', matrix.part)
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.part == 'programs' || matrix.part == 'large' || matrix.part == 'kubernetes'
+      - if: contains('programs large kubernetes packages tarball', matrix.part)
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
