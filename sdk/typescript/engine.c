@@ -182,7 +182,9 @@ static int engine_run(const struct call *call)
 static int engine_run_within_limits(const struct call *call)
 {
     if (setjmp(run.stop) == 0) return engine_run(call);
-    engine_state->calls->reject(engine_state, (struct lockstep_bytes){run.fault, strcspn(run.fault, "\n")});
+
+    const struct lockstep_bytes first_line = {run.fault, strcspn(run.fault, "\n")};
+    engine_state->calls->reject(engine_state, first_line);
     return LOCKSTEP_FAULTED;
 }
 
