@@ -122,6 +122,29 @@ static const char *value_of(const char *equals, char **argv, int argc, int *at)
     return *at + 1 < argc ? argv[++*at] : NULL;
 }
 
+/* A repeated list extends the earlier one. Any other repeated flag overrides it. */
+static int set_command_flag(struct cli *cli, int flag, const char *value)
+{
+    static char *joined_lists[CLI_FLAGS_MAX]; /* needed until the process exits */
+
+    const char *form = cli->command->flags[flag].value;
+    bool is_list = strstr(form, "...") != NULL;
+    if (!is_list || cli->values[flag] == NULL) {
+        cli->values[flag] = value;
+        return EXIT_OK;
+    }
+
+    char separator = strchr(form, ',') != NULL ? ',' : ' ';
+    char *joined;
+    if (asprintf(&joined, "%s%c%s", cli->values[flag], separator, value) < 0)
+        return cli_fail(cli, EXIT_FAILED, cli->command->name, "", "out of memory");
+
+    free(joined_lists[flag]);
+    joined_lists[flag] = joined;
+    cli->values[flag] = joined;
+    return EXIT_OK;
+}
+
 static int read_flag(struct cli *cli, char **argv, int argc, int *at)
 {
     const char *given = argv[*at];
@@ -151,9 +174,8 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
         if (word_is(word, tls->name))
             return setenv(tls->variable, value, 1) == 0 ? EXIT_OK
                                                         : cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
-    if (flag >= 0) {
-        cli->values[flag] = value;
-    } else if (!is_override) { /* --to or --from */
+    if (flag >= 0) return set_command_flag(cli, flag, value);
+    if (!is_override) { /* --to or --from */
         cli->to = value;
     } else {
         if (cli->override_count == CLI_OVERRIDES_MAX)

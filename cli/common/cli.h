@@ -30,7 +30,7 @@ enum { CLI_REPLY_TIMEOUT_MS = 600000 }; /* for a deferred reply, without --timeo
 
 struct cli_flag {
     const char *name;  /* without the dashes; NULL ends a list of flags */
-    const char *value; /* the value's name in help; NULL = the flag takes no value */
+    const char *value; /* the value's name in help, which ends in "..." for a list; NULL = the flag takes no value */
     const char *text;
 };
 

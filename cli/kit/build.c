@@ -170,7 +170,7 @@ static int machine_build_run(struct cli *cli)
 static const struct cli_flag build_flags[] = {
     [FLAG_NATIVE] = {"native", NULL, "build entities without the sandbox, as for a debugger"},
     [FLAG_OUT] = {"out", "FILE.so", "the result (default: the first source's name with .so, in this folder)"},
-    [FLAG_FLAGS] = {"flags", "TEXT", "more flags for the compiler, such as \"-Iinclude -DLIMIT=5\""},
+    [FLAG_FLAGS] = {"flags", "FLAG...", "more flags for the compiler, such as \"-Iinclude -DLIMIT=5\""},
     {0},
 };
 

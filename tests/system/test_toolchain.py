@@ -197,6 +197,12 @@ class Libraries(ToolchainCase):
 
         self.assertCountEqual(self.diagnostics("hall.so", 1)["files"].split(", "), ["__open_2", "__read_chk"])
 
+    def test_repeated_lists_of_flags_and_symbols_add_up(self):
+        self.write("hall.c", managed("return A * time(NULL) + B * clock();", "#include <time.h>"))
+
+        self.shell("lockstep machine build hall.c --flags -DA=1 --flags -DB=1 --flags -O1")
+        self.assertEqual(self.diagnostics("hall.so --allow time --allow clock"), {})
+
     def test_allowing_a_symbol_hides_no_other(self):
         self.write("hall.c", managed("return 0;", """#include <time.h>
             long a_counter_with_a_name_of_more_than_32_characters;

@@ -13,10 +13,10 @@ static char folder[] = "/tmp/lockstep-sandbox-XXXXXX";
 /* Returns whether the build has succeeded. The result is built.so in the folder. */
 static bool build(const char *arguments, char *output, size_t output_bytes)
 {
+    const char *default_flags = strstr(arguments, "--flags") == NULL ? "--flags '-I. -Werror'" : "";
     char command[8192];
-    snprintf(command, sizeof command,
-             "cd '%s' && '%s/lockstep' machine build --flags '-I. -Werror' --out %s/built.so %s 2>&1", SOURCE, BUILD,
-             folder, arguments);
+    snprintf(command, sizeof command, "cd '%s' && '%s/lockstep' machine build %s --out %s/built.so %s 2>&1", SOURCE,
+             BUILD, default_flags, folder, arguments);
     FILE *pipe = popen(command, "r");
     if (pipe == NULL) abort();
     output[fread(output, 1, output_bytes - 1, pipe)] = 0;
