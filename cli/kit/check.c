@@ -141,6 +141,19 @@ static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *s
     if (lint->allowed == NULL || !symbol_is_among(symbol, lint->allowed)) lint_add(lint, hazard, symbol);
 }
 
+/* SV15: a shared library can change while the plugin's SHA-256 stays the same. Language runtimes are not reported, nor is
+ * the runtime of a sanitizer, which cannot be linked statically into a plugin. */
+static void lint_add_libraries(struct lint *lint, const struct version_file *file)
+{
+    static const char other_runtimes[] = "libprotobuf-c.so.1 lib[alt]san.so* libubsan.so* libclang_rt.*";
+    struct elf_name library;
+
+    for (unsigned i = 0; elf_needed_library(file, i, &library); i++) {
+        bool is_runtime = linkage_is_runtime_library(library.text) || symbol_is_among(library.text, other_runtimes);
+        if (!is_runtime) lint_add(lint, HAZARD_LIBRARY, library.text);
+    }
+}
+
 static void lint_add_linkage(struct lint *lint, const struct linkage *linkage)
 {
     static const enum hazard hazard_of[LINKAGE_KINDS] = {
@@ -214,13 +227,13 @@ static struct lint lint_file(const struct version_file *file, const struct linka
     }
     if (lint.is_sandboxed) lint = (struct lint){.allowed = allowed, .is_sandboxed = true};
     lint_add_linkage(&lint, linkage);
+    lint_add_libraries(&lint, file);
     return lint;
 }
 
 static struct lint lint_machine(const struct machine_under_test *machine, const char *allowed)
 {
     struct lint lint = lint_file(&machine->file, &machine->info.linkage, allowed);
-    lint_add(&lint, HAZARD_LIBRARY, machine->info.foreign_library);
     if (machine->service == NULL) return lint;
     if (machine->transcoder == NULL) lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
     service_table_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
@@ -230,7 +243,6 @@ static struct lint lint_machine(const struct machine_under_test *machine, const 
 void lint_warn(const struct plugin_file *plugin)
 {
     struct lint lint = lint_file(&plugin->file, &plugin->linkage, NULL);
-    lint_add(&lint, HAZARD_LIBRARY, plugin->foreign_library);
     lint_add(&lint, HAZARD_UNSERVED, plugin->unserved);
     for (enum hazard i = 0; i < HAZARDS; i++)
         if (lint.symbols[i][0] != 0)

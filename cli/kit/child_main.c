@@ -392,8 +392,6 @@ static void child_main_do_describe(void)
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
     strcpy(info.name, table->name);
     strcpy(info.version, table->version);
-    if (self.plugin.foreign_library != NULL)
-        snprintf(info.foreign_library, sizeof info.foreign_library, "%s", self.plugin.foreign_library);
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
         child_main_describe_type(entities->behaviours[i], &info, &rules, &layouts);
     info.layouts_bytes = buffer_count(&layouts);

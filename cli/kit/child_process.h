@@ -35,7 +35,7 @@ struct rule_info {
 };
 
 struct machine_info {
-    char name[64], version[64], foreign_library[64];
+    char name[64], version[64];
     struct linkage linkage;
     bool has_query, has_invariant;
     bool finds_keys; /* CHILD_WATCHES_KEY is possible */

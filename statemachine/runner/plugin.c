@@ -120,18 +120,6 @@ static const void *dynamic_table(const struct link_map *map, int tag)
                                            : at); /* the loader does not relocate a read-only section */
 }
 
-/* The first library that the plugin needs and that might change under the same SHA-256, besides those of C, C++ and protobuf-c. */
-static const char *find_foreign_library(const struct link_map *map)
-{
-    const char *strings = dynamic_table(map, DT_STRTAB);
-    for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
-        if (entry->d_tag != DT_NEEDED) continue;
-        const char *name = strings + entry->d_un.d_val;
-        if (!linkage_is_runtime_library(name) && strcmp(name, "libprotobuf-c.so.1") != 0) return name;
-    }
-    return NULL;
-}
-
 /* A relocation of a loaded file, with its symbol. */
 struct relocation {
     const Elf64_Sym *symbol;
@@ -397,7 +385,6 @@ static int load_copy(const struct version_file *file, const char *path, const ch
             path, plugin->machine.name, plugin->machine.version, expected_name);
     (void)dlinfo(handle, RTLD_DI_LINKMAP, &plugin->map); /* fails only for an unknown request */
     (void)dl_iterate_phdr(plugin_record_range, plugin);
-    plugin->foreign_library = find_foreign_library(plugin->map);
     return 0;
 }
 
@@ -438,7 +425,7 @@ struct description {
 _Noreturn static void describe_and_exit(const struct version_file *file, const char *path, bool confines,
                                         struct description *ret)
 {
-    struct plugin plugin = {.foreign_library = NULL};
+    struct plugin plugin = {.handle = NULL};
     (void)alarm(DESCRIBE_SECONDS_MAX);
     (void)dup2(open("/dev/null", O_RDONLY), STDIN_FILENO);
     closefrom(STDERR_FILENO + 1);
@@ -447,9 +434,6 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
-        if (plugin.foreign_library != NULL)
-            text_printable(ret->about.foreign_library, sizeof ret->about.foreign_library, plugin.foreign_library,
-                           strlen(plugin.foreign_library));
         const struct lockstep_runtime *runtime = runtime_of(&plugin.machine);
         const struct lockstep_managed *managed = runtime_definition(&plugin.machine, RUNTIME_MANAGED);
         ret->about.linkage = plugin_linkage(&plugin);
@@ -476,7 +460,7 @@ static void description_terminate(struct description *description)
     struct plugin_file *about = &description->about;
     about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
     about->example[sizeof about->example - 1] = about->unserved[sizeof about->unserved - 1] = 0;
-    about->foreign_library[sizeof about->foreign_library - 1] = description->why[sizeof description->why - 1] = 0;
+    description->why[sizeof description->why - 1] = 0;
     linkage_terminate(&about->linkage);
     runtime_version_clean(&about->runtime);
 }

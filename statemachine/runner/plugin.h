@@ -14,18 +14,15 @@
 
 struct plugin {
     struct lockstep_machine machine; /* members beyond the plugin's `size` are NULL */
-    /* SV15: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
-     * process ends. */
-    const char *foreign_library;
-    void *handle;         /* from dlopen() */
-    struct link_map *map; /* the loader's record of the file */
-    uintptr_t start, end; /* the address range of the loaded segments */
+    void *handle;                    /* from dlopen() */
+    struct link_map *map;            /* the loader's record of the file */
+    uintptr_t start, end;            /* the address range of the loaded segments */
 };
 
 /* A machine's file, and the facts that a process may know without loading the file. */
 struct plugin_file {
     struct version_file file;
-    char name[64], version[64], foreign_library[64]; /* "" = none */
+    char name[64], version[64];
     struct runtime_version runtime;
     struct linkage linkage;
     bool is_managed, has_convert, has_service;

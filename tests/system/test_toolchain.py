@@ -203,6 +203,13 @@ class Libraries(ToolchainCase):
         self.shell("lockstep machine build hall.c --flags -DA=1 --flags -DB=1 --flags -O1")
         self.assertEqual(self.diagnostics("hall.so --allow time --allow clock"), {})
 
+    def test_every_shared_library_besides_the_runtimes_is_named(self):  # SV15
+        self.write("hall.c", managed("return 0;"))
+        self.shell("cc -shared -fPIC hall.c $(pkg-config --cflags --libs lockstep-machine) -o hall.so "
+                   "-Wl,--no-as-needed -lm -lprotobuf-c -lresolv -lzstd")
+
+        self.assertEqual(self.diagnostics("hall.so"), {"library": "libresolv.so.2, libzstd.so.1"})
+
     def test_allowing_a_symbol_hides_no_other(self):
         self.write("hall.c", managed("return 0;", """#include <time.h>
             long a_counter_with_a_name_of_more_than_32_characters;
