@@ -178,8 +178,9 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
     if (cluster->tls) print_tls_export();
     printf("  %s %s\n", cli->program, cluster->shard != 0 ? "shard list" : "status");
     print_first_commands(cli, cluster);
-    printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
-           cluster->nodes[leader].name);
+    if (cluster->count >= 3)
+        printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
+               cluster->nodes[leader].name);
     printf("Ctrl-C stops all nodes; the data stays in %s\n", cluster->directory);
     fflush(stdout);
 }
