@@ -17,7 +17,7 @@ import unittest
 DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
 TIMED = DEV.parent / "tests/timed"
 REAL_TOOLS = ("awk", "bash", "cat", "cut", "dirname", "echo", "env", "find", "flock", "fold", "grep", "mkdir", "nproc",
-              "sed", "seq", "shuf", "sleep", "tail", "xargs")
+              "rm", "sed", "seq", "shuf", "sleep", "tail", "xargs")
 MESON = """echo "meson $*" >>calls
 seq 1000
 mkdir -p build/meson-logs
@@ -121,6 +121,13 @@ class Dev(FakeHost):
         self.assertEqual(self.dev("test", results=[])[0], 1)
         self.fake_tool("ninja", "exit 1")
         self.assertEqual(self.dev("test", results=[PASSED])[0], 1)
+
+    def test_an_interrupted_setup_starts_again_from_scratch(self):
+        (self.tree / "build/meson-private").mkdir(parents=True)
+        (self.tree / "build/meson-private/coredata.dat").touch()
+        self.fake_tool("meson", "[ ! -e build/meson-private/coredata.dat ]")
+
+        self.assertEqual(self.dev("build")[0], 0)
 
     def test_a_missing_linter_is_skipped_for_users_and_fails_in_ci(self):
         (self.tree / "bin/shellcheck").unlink()
