@@ -148,6 +148,23 @@ static bool dynamic_relocation(const struct link_map *map, size_t index, struct 
     return true;
 }
 
+/* The address that the dynamic linker has chosen for the relocation's symbol. */
+static const void *relocation_target(const struct plugin *plugin, const struct relocation *relocation,
+                                     bool is_preemptible)
+{
+    /* AddressSanitizer lists a plugin's variables in a table that nobody else may read, and a relocation may lie in that
+     * table. So repeat the dynamic linker's search for those symbols. */
+    const Elf64_Sym *symbol = relocation->symbol;
+    if (symbol->st_shndx != SHN_UNDEF && ELF64_ST_TYPE(symbol->st_info) == STT_OBJECT) {
+        const void *servers = is_preemptible ? dlsym(RTLD_DEFAULT, relocation->name) : NULL;
+        return servers != NULL ? servers : (const void *)(plugin->map->l_addr + symbol->st_value);
+    }
+
+    uintptr_t value;
+    memcpy(&value, (const void *)relocation->place, sizeof value);
+    return (const void *)(value - relocation->addend);
+}
+
 struct linkage plugin_linkage(const struct plugin *plugin)
 {
     const bool is_symbolic = (dynamic_value(plugin->map, DT_FLAGS) & DF_SYMBOLIC) != 0;
@@ -157,15 +174,13 @@ struct linkage plugin_linkage(const struct plugin *plugin)
     for (size_t i = 0; dynamic_relocation(plugin->map, i, &relocation); i++) {
         if (relocation.name[0] == 0) continue;
 
-        uintptr_t value;
-        memcpy(&value, (const void *)relocation.place, sizeof value);
-
         bool is_defined = relocation.symbol->st_shndx != SHN_UNDEF;
         bool is_visible = ELF64_ST_VISIBILITY(relocation.symbol->st_other) == STV_DEFAULT;
+        bool is_preemptible = is_defined && is_visible && !is_symbolic;
         const struct linkage_reference reference = {
             .name = relocation.name,
-            .target = (const void *)(value - relocation.addend),
-            .is_preemptible = is_defined && is_visible && !is_symbolic,
+            .target = relocation_target(plugin, &relocation, is_preemptible),
+            .is_preemptible = is_preemptible,
         };
         linkage_add(&linkage, plugin->handle, &reference);
     }
