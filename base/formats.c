@@ -8,6 +8,9 @@
 
 struct format_text format_release(uint32_t level)
 {
+    /* Release 0.3 changed no format, so it shares its level with 0.2. */
+    if (level == FORMAT_LEVEL_FIRST) return (struct format_text){"0.3"};
+
     struct format_text ret = {""};
     text_append(ret.text, sizeof ret.text, "%" PRIu32 ".%" PRIu32, level / 10000, level / 100 % 100);
     return ret;

@@ -13,7 +13,7 @@
 #include <stdint.h>
 
 /* U9: this build runs a cluster at its own level or at the level before. It restores backups of all levels. */
-enum { FORMAT_LEVEL_FIRST = 200, FORMAT_LEVEL_MIN = 200, FORMAT_LEVEL = 200 };
+enum { FORMAT_LEVEL_FIRST = 200, FORMAT_LEVEL_MIN = 200, FORMAT_LEVEL = 400 };
 /* The numbers between two releases change no layout. With them, tests simulate newer builds in one process. */
 enum { FORMAT_LEVEL_READ_MAX = FORMAT_LEVEL + 99 };
 
@@ -68,10 +68,10 @@ struct format_text {
     char text[200];
 };
 
-/* The release that has added this level, such as "0.2". Takes any number. */
+/* The newest release whose highest level this is, such as "0.4". Takes any number. */
 struct format_text format_release(uint32_t level);
 /* The end of a sentence about data with this level or version, with the advice after a semicolon:
- * "needs a newer release (format level 300); use lockstep 0.3". Takes any number that `runs` does not have. */
+ * "needs a newer release (format level 500); use lockstep 0.5". Takes any number that `runs` does not have. */
 struct format_text format_refusal_by(struct format_levels runs, uint32_t level);
 /* The same for this build. */
 struct format_text format_refusal(uint32_t level);

@@ -365,7 +365,7 @@ static int action_prepare(struct action *a, const char *word)
     if (a->request.action == ACTION(FINALIZE_UPGRADE) && a->node->format_level < FORMAT_LEVEL &&
         members_newest_level(a->node) == a->node->format_level)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "restart them with this program, one at a time",
-                        "the nodes still run lockstep %s", format_release(a->node->format_level).text);
+                        "the nodes still run lockstep %s or older", format_release(a->node->format_level).text);
     if (a->request.action == ACTION(STORE)) return EXIT_OK;
     code = action_announce_format(a, a->plugin.runtime.format);
     if (code != EXIT_OK) return code;
