@@ -59,6 +59,7 @@ struct sim_disk {
     bool lies, cannot_reserve;
     enum sim_disk_full_at full_at;
     uint64_t operations, flush_operations, cut_at, flushes, fail_flush_at, capacity;
+    struct sim_disk_usage usage;
     struct sim_disk_watch watch;
 };
 
@@ -108,6 +109,11 @@ static void name_change(struct sim_disk *sim, const char *path, struct inode *in
 static void watched(struct sim_disk *sim, enum sim_disk_operation_kind kind, uint64_t offset, uint64_t bytes)
 {
     if (sim->watch.operation != NULL) sim->watch.operation(sim->watch.context, kind, offset, bytes);
+}
+
+struct sim_disk_usage *sim_disk_usage(struct sim_disk *sim)
+{
+    return &sim->usage;
 }
 
 bool sim_disk_operation(struct sim_disk *sim, bool *ret_happened)
@@ -209,6 +215,7 @@ static int disk_pread(struct disk_file *file, void *to, size_t bytes, uint64_t o
     if (offset >= inode->bytes) return 0;
     *ret_bytes = bytes < inode->bytes - offset ? bytes : (size_t)(inode->bytes - offset);
     memcpy(to, inode->now + offset, *ret_bytes);
+    file->sim->usage.read_bytes += *ret_bytes;
     return 0;
 }
 
@@ -254,6 +261,7 @@ static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int c
         if (at > inode->bytes) inode->bytes = at;
         inode_mark(inode, offset / SECTOR_BYTES, (at - 1) / SECTOR_BYTES);
     }
+    sim->usage.written_bytes += bytes;
     watched(sim, SIM_DISK_WRITE, offset, bytes);
     return operation_end(sim, alive);
 }
@@ -310,6 +318,7 @@ static int disk_flush(struct disk_file *file, bool metadata)
     bool alive = sim_disk_operation(sim, &happened);
     sim->flush_operations += sim->powered;
     if (happened && !sim->lies) inode_flush(file->inode);
+    sim->usage.flushes++;
     watched(sim, SIM_DISK_FLUSH, 0, 0);
     return operation_end(sim, alive);
 }

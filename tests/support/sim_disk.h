@@ -36,6 +36,12 @@ uint64_t sim_disk_writes(const struct sim_disk *sim);
  * this operation. Then *ret_happened says whether the operation still reached the medium. */
 bool sim_disk_operation(struct sim_disk *sim, bool *ret_happened);
 
+/* The work that the disk has done. The map adds its share, and the host turns the work into time (sim_host.h). */
+struct sim_disk_usage {
+    uint64_t flushes, read_bytes, written_bytes;
+};
+struct sim_disk_usage *sim_disk_usage(struct sim_disk *sim);
+
 /* Make the n-th flush from now, and all later flushes, fail with EIO. UINT64_MAX = none. A failed flush loses part of
  * its data, although reads show the data until the cache is dropped. */
 void sim_disk_fail_flush_after(struct sim_disk *sim, uint64_t flushes);

@@ -2,6 +2,7 @@
 #include "tests/support/sim_host.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 
@@ -61,9 +62,21 @@ static uint64_t host_env_random(void *context)
     return random_u64(host->site->random);
 }
 
+/* A thread's work happens in an instant, and its cost follows as a pause. But a journal write must not be reported
+ * before its flush would be over, so the journal waits for that flush in advance. */
+static void host_await_flush(struct sim_host *host)
+{
+    if (host->slow.flush_ns == 0 || host->flush_waited_ns != 0) return;
+
+    uint64_t idle_ns = MAX(*host->site->now_ns, host->blocked_ns[NODE_JOURNAL]);
+    host->flush_waited_ns = host->slow.flush_ns;
+    host->blocked_ns[NODE_JOURNAL] = idle_ns + host->flush_waited_ns;
+}
+
 void sim_host_wake(struct sim_host *host, enum node_thread thread)
 {
     const struct sim_site *site = host->site;
+    if (thread == NODE_JOURNAL) host_await_flush(host);
     if (host->due_ns[thread] <= *host->site->now_ns + site->wake_ns_min[thread]) return;
     uint64_t at =
         *host->site->now_ns + random_between(host->site->random, site->wake_ns_min[thread], site->wake_ns_max[thread]);
@@ -154,7 +167,7 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
         host->due_ns[thread] = SIM_NEVER;
         host->blocked_ns[thread] = 0;
     }
-    host->iteration_began_ns = 0;
+    host->iteration_began_ns = host->flush_waited_ns = 0;
     host->deadline_ns = *host->site->now_ns;
     sim_host_working = host;
     int rc = node_open(options, env, owner, &host->node, why, NODE_WHY_BYTES_MAX);
@@ -204,7 +217,7 @@ uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread)
     return due_ns < host->blocked_ns[thread] ? host->blocked_ns[thread] : due_ns;
 }
 
-void sim_host_work(struct sim_host *host, enum node_thread thread)
+static void host_thread_run(struct sim_host *host, enum node_thread thread)
 {
     uint64_t done_ns = *host->site->now_ns + US; /* all work takes some time */
     host->due_ns[thread] = SIM_NEVER;
@@ -219,6 +232,31 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
     if (thread == NODE_MACHINE && sim_processes_work(host, RUNNER_MACHINE)) again_ns = 0;
     if (thread == NODE_SNAPSHOTS) (void)sim_processes_work(host, RUNNER_WRITER);
     if (again_ns != UINT64_MAX && done_ns + again_ns < host->due_ns[thread]) host->due_ns[thread] = done_ns + again_ns;
+}
+
+/* How long this work keeps a thread busy. */
+static uint64_t host_work_cost_ns(const struct sim_slowness *slow, const struct sim_disk_usage *usage)
+{
+    uint64_t cost_ns = slow->cpu_ns + usage->flushes * slow->flush_ns;
+    if (usage->read_bytes > 0) cost_ns += slow->read_ns;
+    if (slow->disk_bytes_per_second != 0)
+        cost_ns += (usage->read_bytes + usage->written_bytes) * SECOND / slow->disk_bytes_per_second;
+
+    return cost_ns;
+}
+
+void sim_host_work(struct sim_host *host, enum node_thread thread)
+{
+    struct sim_disk_usage *usage = sim_disk_usage(host->disk);
+    *usage = (struct sim_disk_usage){0};
+    host_thread_run(host, thread);
+
+    uint64_t cost_ns = host_work_cost_ns(&host->slow, usage);
+    if (thread == NODE_JOURNAL) {
+        cost_ns -= MIN(cost_ns, host->flush_waited_ns);
+        host->flush_waited_ns = 0;
+    }
+    sim_host_block(host, thread, cost_ns);
 }
 
 void sim_host_block(struct sim_host *host, enum node_thread thread, uint64_t ns)

@@ -27,6 +27,14 @@ struct sim_site {
     bool print;                                /* write the nodes' log lines to stdout */
 };
 
+/* Hardware that works, but slowly. It stays so across restarts. A zero field costs no time. */
+struct sim_slowness {
+    uint64_t flush_ns;              /* of each flush, and of each commit of the map */
+    uint64_t read_ns;               /* of each piece of work that reads from the disk */
+    uint64_t disk_bytes_per_second; /* of each thread's reads and writes */
+    uint64_t cpu_ns;                /* of each piece of work of any thread, including a loop iteration */
+};
+
 struct sim_host {
     const struct sim_site *site;
     unsigned end;           /* in the network. The node and its data directory are called n<end + 1>. */
@@ -39,6 +47,9 @@ struct sim_host {
     /* The machine of the version with this id, for a process that starts now. The driver sets this function. */
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
     bool cannot_map_log; /* J9: the host's machines get copies of all entries */
+
+    struct sim_slowness slow; /* the driver may change it at any time */
+    uint64_t flush_waited_ns; /* the part of its next work for which the journal has already waited */
 
     uint64_t due_ns[NODE_THREADS];     /* when each thread works next; SIM_NEVER = after a wake-up */
     uint64_t blocked_ns[NODE_THREADS]; /* the thread does not work before this time */

@@ -222,6 +222,7 @@ static int kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *
     value->references = 1;
     value->bytes = count;
     values_add(&txn->added, value);
+    sim_disk_usage(txn->map->sim->disk)->written_bytes += count;
     if (count > 0) memcpy(value->data, bytes, count);
     struct pair *pair = pair_find(version, table, key);
     if (pair != NULL) {
@@ -248,6 +249,7 @@ static int kv_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void *
     lk_assert(table < txn->map->tables);
     struct pair *pair = pair_find(txn->version, table, key);
     if (pair == NULL) return LOCKSTEP_ENOTFOUND;
+    sim_disk_usage(txn->map->sim->disk)->read_bytes += pair->value->bytes;
     *ret = pair->value->data;
     *ret_bytes = pair->value->bytes;
     return 0;
@@ -309,6 +311,7 @@ static int kv_commit(struct kv_txn *txn)
     struct sim_kv *sim = txn->map->sim;
     bool happened;
     lk_assert(txn->write);
+    sim_disk_usage(sim->disk)->flushes++;
     bool alive = sim_disk_operation(sim->disk, &happened);
     if (happened) {
         struct version *old = sim->committed;

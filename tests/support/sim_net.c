@@ -4,9 +4,20 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+
+#define SECOND_NS           UINT64_C(1000000000)
+#define PARTIAL_INTERVAL_NS UINT64_C(20000000) /* how often a receiver sees more of a large message */
+
+enum { MESSAGE_OVERHEAD_BYTES = 112 }; /* header and fields */
+
+struct shaped_link {
+    struct sim_net_shape shape;
+    uint64_t busy_until_ns; /* when the last byte that was sent so far enters the link */
+};
 
 struct packet {
     struct packet *next; /* by due time, then by sending */
@@ -16,6 +27,7 @@ struct packet {
     uint32_t generation; /* of that number; the message is lost if the number has gone to another peer */
     raft_member from_id;
     uint8_t type;
+    bool partial;
     struct raft_message message;
     size_t bytes;
     uint8_t body[];
@@ -50,6 +62,7 @@ struct sim_net {
     struct end ends[RAFT_MEMBERS_MAX];
     bool judging; /* a handshake is being checked; the callback may ask for a peer's status */
     bool partitioned[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
+    struct shaped_link links[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
 };
 
 struct sim_net *sim_net_open(struct random *random, const uint64_t *now_ns)
@@ -99,14 +112,52 @@ void sim_net_partition(struct sim_net *net, unsigned from, unsigned to, bool par
     }
 }
 
-/* Queue the packet with a random delay. The network owns the packet from now on. */
-static void deliver(struct sim_net *net, struct end *to, struct packet *packet)
+void sim_net_shape(struct sim_net *net, unsigned from, unsigned to, struct sim_net_shape shape)
 {
-    packet->due_ns = *net->now_ns + random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
+    net->links[from][to].shape = shape;
+}
+
+static void inbox_insert(struct end *to, struct packet *packet, uint64_t due_ns)
+{
+    packet->due_ns = due_ns;
     struct packet **at = &to->inbox;
     while (*at != NULL && (*at)->due_ns <= packet->due_ns) at = &(*at)->next;
     packet->next = *at;
     *at = packet;
+}
+
+/* Let the receiver see the packet's header at intervals, while the body arrives. */
+static void deliver_partials(struct end *to, const struct packet *packet, uint64_t first_byte_ns, uint64_t last_byte_ns)
+{
+    for (uint64_t at_ns = first_byte_ns + PARTIAL_INTERVAL_NS; at_ns < last_byte_ns; at_ns += PARTIAL_INTERVAL_NS) {
+        struct packet *header = malloc(sizeof *header);
+        lk_assert(header != NULL);
+        *header = *packet;
+        header->partial = true;
+        header->bytes = 0;
+        inbox_insert(to, header, at_ns);
+    }
+}
+
+/* Queue the packet for the time at which it arrives. The network owns the packet from now on. */
+static void deliver(struct sim_net *net, struct end *to, struct packet *packet)
+{
+    struct shaped_link *link = &net->links[packet->from][to->peer];
+    const struct sim_net_shape shape = link->shape;
+    if (shape.delay_ns == 0 && shape.bytes_per_second == 0) {
+        uint64_t delay_ns = random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
+        inbox_insert(to, packet, *net->now_ns + delay_ns);
+        return;
+    }
+
+    uint64_t wire_bytes = MESSAGE_OVERHEAD_BYTES + packet->bytes;
+    uint64_t sending_ns = shape.bytes_per_second != 0 ? wire_bytes * SECOND_NS / shape.bytes_per_second : 0;
+    uint64_t begin_ns = MAX(*net->now_ns, link->busy_until_ns);
+    link->busy_until_ns = begin_ns + sending_ns;
+
+    uint64_t first_byte_ns = begin_ns + shape.delay_ns;
+    if (packet->type == MESSAGE_RAFT) deliver_partials(to, packet, first_byte_ns, first_byte_ns + sending_ns);
+    inbox_insert(to, packet, first_byte_ns + sending_ns);
 }
 
 static struct packet *packet_copy(const struct packet *packet)
@@ -301,6 +352,7 @@ static bool net_next(struct transport *t, struct transport_message *ret)
     *ret = (struct transport_message){.peer = packet->peer,
                                       .member_id = packet->from_id,
                                       .type = packet->type,
+                                      .partial = packet->partial,
                                       .raft = packet->message,
                                       .body = packet->body,
                                       .body_bytes = packet->bytes};
@@ -397,6 +449,7 @@ void sim_net_detach(struct sim_net *net, unsigned number)
 {
     inbox_clear(&net->ends[number]);
     net->ends[number].attached = false;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) net->links[i][number].busy_until_ns = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
             if (net->ends[i].end_of[peer] == number) net->ends[i].accepted[peer] = 0;

@@ -27,6 +27,15 @@ void sim_net_partition(struct sim_net *net, unsigned from, unsigned to, bool par
 /* Partition one direction of a link so that `from` notices: `from` has no connection until the partition is healed. */
 void sim_net_disconnect(struct sim_net *net, unsigned from, unsigned to);
 
+/* The lasting speed of one direction of a link. All zero = only the delay of sim_net_faults applies. */
+struct sim_net_shape {
+    uint64_t delay_ns;         /* one way */
+    uint64_t bytes_per_second; /* 0 = unlimited */
+};
+/* A shaped link behaves like a TCP connection: messages arrive in order, a small message waits behind a large one, and
+ * a large AppendEntries is handed out as partial while it arrives. Messages in flight keep their times. */
+void sim_net_shape(struct sim_net *net, unsigned from, unsigned to, struct sim_net_shape shape);
+
 /* End the connection on which `to` receives from `from`. Unless the link is partitioned, `to` sees a hang-up after the
  * messages in flight. The next message connects again. */
 void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to);
