@@ -68,9 +68,9 @@ static void host_await_flush(struct sim_host *host)
 {
     if (host->slow.flush_ns == 0 || host->flush_waited_ns != 0) return;
 
-    uint64_t idle_ns = MAX(*host->site->now_ns, host->blocked_ns[NODE_JOURNAL]);
+    uint64_t idle_ns = MAX(*host->site->now_ns, host->busy_ns[NODE_JOURNAL]);
     host->flush_waited_ns = host->slow.flush_ns;
-    host->blocked_ns[NODE_JOURNAL] = idle_ns + host->flush_waited_ns;
+    host->busy_ns[NODE_JOURNAL] = idle_ns + host->flush_waited_ns;
 }
 
 void sim_host_wake(struct sim_host *host, enum node_thread thread)
@@ -165,7 +165,7 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
     lk_assert(host->node == NULL);
     for (enum node_thread thread = NODE_LOOP; thread < NODE_THREADS; thread++) {
         host->due_ns[thread] = SIM_NEVER;
-        host->blocked_ns[thread] = 0;
+        host->blocked_ns[thread] = host->busy_ns[thread] = 0;
     }
     host->iteration_began_ns = host->flush_waited_ns = 0;
     host->deadline_ns = *host->site->now_ns;
@@ -214,7 +214,7 @@ uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread)
         if (host->deadline_ns < due_ns) due_ns = host->deadline_ns;
         if (message_ns < due_ns) due_ns = message_ns;
     }
-    return due_ns < host->blocked_ns[thread] ? host->blocked_ns[thread] : due_ns;
+    return MAX(due_ns, MAX(host->blocked_ns[thread], host->busy_ns[thread]));
 }
 
 static void host_thread_run(struct sim_host *host, enum node_thread thread)
@@ -256,7 +256,7 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
         cost_ns -= MIN(cost_ns, host->flush_waited_ns);
         host->flush_waited_ns = 0;
     }
-    sim_host_block(host, thread, cost_ns);
+    host->busy_ns[thread] = *host->site->now_ns + cost_ns;
 }
 
 void sim_host_block(struct sim_host *host, enum node_thread thread, uint64_t ns)

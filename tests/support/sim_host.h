@@ -48,8 +48,9 @@ struct sim_host {
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
     bool cannot_map_log; /* J9: the host's machines get copies of all entries */
 
-    struct sim_slowness slow; /* the driver may change it at any time */
-    uint64_t flush_waited_ns; /* the part of its next work for which the journal has already waited */
+    struct sim_slowness slow;       /* the driver may change it at any time */
+    uint64_t busy_ns[NODE_THREADS]; /* until then the thread pays for its work; unlike a paused loop, it takes calls */
+    uint64_t flush_waited_ns;       /* the part of its next work for which the journal has already waited */
 
     uint64_t due_ns[NODE_THREADS];     /* when each thread works next; SIM_NEVER = after a wake-up */
     uint64_t blocked_ns[NODE_THREADS]; /* the thread does not work before this time */
