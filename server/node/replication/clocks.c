@@ -5,10 +5,10 @@
  *   - Earlier reports narrow these bounds, so one slow report does not make log time late. Source: Marzullo and Owicki,
  *     "Maintaining the time in a distributed system", 1983.
  *   - The bounds do not widen with age. So drift or a step can make a reading late or early, by at most one report's round trip.
- *   - A report may wait in a socket for as long as this process is paused. So a clock is known only while the echo is recent,
- *     and while the bounds are at most an election timeout apart.
+ *   - A report may wait in a socket for as long as this process is paused. So a clock is known only while the echo is recent.
+ *     The link's own round trip, which the bounds measure, does not count towards the echo's age.
  *   - The first report has no earlier one to narrow it. So a new process and each peer answer each other at once for some round
- *     trips, and until then only tight bounds count. Source: the initial burst of NTP, RFC 5905.
+ *     trips, and until then only tight bounds count. The same follows a step of the clock. Source: the initial burst of NTP, RFC 5905.
  * Rule, worded in README.md: M11 majority-time. */
 #include <sys/param.h>
 
@@ -45,6 +45,12 @@ struct clock_report node_clock_report(const struct replication *replication, uns
     return (struct clock_report){clocks_own_ns(replication), now_ns, clock->report.sent_ns, now_ns - clock->heard_ns};
 }
 
+/* How far the bounds are apart. After a burst, this is about the shortest round trip of the link. */
+static uint64_t clocks_width_ns(const struct member_clock *clock)
+{
+    return clock->latest_ns - clock->earliest_ns;
+}
+
 /* Where drift or a step of the clock has parted the bounds, the new report wins. But the earliest reading falls only as far as
  * that report demands, because the report may have been slow. */
 static void clocks_narrow(struct member_clock *clock, const struct member_clock *before)
@@ -64,15 +70,22 @@ bool node_clock_take(struct replication *replication, const struct transport_mes
     const uint64_t rounds = (is_new_process ? 0 : before.rounds) + (report->echo_ns != before.report.echo_ns);
     *clock = (struct member_clock){message->member_id, *report, now_ns, wall_ns, wall_ns + way_ns, rounds};
     if (before.id == clock->id) clocks_narrow(clock, &before);
-    if (rounds != before.rounds && rounds <= CLOCKS_BURST_ROUNDS) return true;
+
+    /* After a step, the bounds are those of a single report. If that one was slow, measure again. */
+    if (clocks_width_ns(clock) > clocks_width_ns(&before) + replication->options.election_timeout_ns)
+        clock->rounds = MIN(clock->rounds, 1);
+
+    if (clock->rounds != before.rounds && clock->rounds <= CLOCKS_BURST_ROUNDS) return true;
     return report->sent_ns - before.report.sent_ns > CLOCKS_SILENT_NS;
 }
 
 bool node_clock_is_echoed(const struct replication *replication, unsigned peer)
 {
-    uint64_t echo_ns = replication->clocks->of[peer].report.echo_ns;
-    return echo_ns != 0 &&
-           node_clock_ns(replication) - echo_ns <= CLOCKS_ECHO_NS + replication->options.election_timeout_ns;
+    const struct member_clock *clock = &replication->clocks->of[peer];
+    uint64_t round_trip_ns = clock->rounds >= CLOCKS_BURST_ROUNDS ? clocks_width_ns(clock) : 0;
+    uint64_t age_ns_max = CLOCKS_ECHO_NS + MAX(round_trip_ns, replication->options.election_timeout_ns);
+
+    return clock->report.echo_ns != 0 && node_clock_ns(replication) - clock->report.echo_ns <= age_ns_max;
 }
 
 /* The earliest that a member's wall clock can show at now_ns. false = the clock is not known. */
@@ -87,8 +100,7 @@ static bool clocks_read_member(const struct replication *replication, raft_membe
     const struct member_clock *clock = &replication->clocks->of[peer];
     if (clock->id != id || !node_clock_is_echoed(replication, peer)) return false;
     *ret_ns = clock->earliest_ns + (now_ns - clock->heard_ns);
-    return clock->latest_ns - clock->earliest_ns <=
-           (clock->rounds < CLOCKS_BURST_ROUNDS ? CLOCKS_TIGHT_NS : replication->options.election_timeout_ns);
+    return clock->rounds >= CLOCKS_BURST_ROUNDS || clocks_width_ns(clock) <= CLOCKS_TIGHT_NS;
 }
 
 /* The time by the voters before a change of members, or by the voters after it. */

@@ -277,6 +277,16 @@ TEST_LOOP(slow_reports_make_log_time_neither_late_nor_early, 0, 2) /* M11 */
     ck_assert_int_le(llabs(log_ahead_ms()), 5);
 }
 
+TEST(time_is_known_over_links_whose_round_trip_exceeds_the_election_timeout) /* M11 */
+{
+    begin();
+    delay_messages(SECOND);
+    cluster_kill(cluster, follower);
+    start_node(follower);
+
+    run_until(node_majority_time(&cluster_node(cluster, follower)->replication).is_known, 20 * SECOND);
+}
+
 TEST(slow_reports_do_not_make_the_majority_time_late_while_a_clock_drifts) /* M11 */
 {
     begin();
