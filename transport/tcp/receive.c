@@ -52,6 +52,7 @@ void receive_filled(struct receive *receive, size_t bytes)
 {
     lk_assert(bytes <= RECEIVE_BYTES - receive->tail);
     receive->tail += bytes;
+    if (bytes > 0) receive->partial_given = false; /* the sender is alive, however long its message takes */
 }
 
 bool receive_has_space(const struct receive *receive)

@@ -24,7 +24,7 @@ struct receive {
     uint8_t *bytes;
     size_t head, tail;
     bool checked;       /* header and fields at `head` were checked and are below */
-    bool partial_given; /* the message at `head` was handed out as partial */
+    bool partial_given; /* the message at `head` was handed out as partial, and no byte has arrived since */
     struct peer_header header;
     struct raft_message message;
 };
@@ -42,7 +42,7 @@ void receive_filled(struct receive *receive, size_t bytes);
 bool receive_has_space(const struct receive *receive);
 
 /* Get the message at the head, without removing it.
- * ret 1: *ret is filled, except peer and member_id. A partial message is returned only once.
+ * ret 1: *ret is filled, except peer and member_id. A partial message is returned once after each read.
  * ret 0: there is nothing new. Negative: the bytes are not valid messages (ECORRUPT, EVERSION, EPROTO); close the
  * connection. */
 int receive_next(struct receive *receive, struct transport_message *ret);

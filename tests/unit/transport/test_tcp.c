@@ -219,7 +219,7 @@ TEST(one_entry_larger_than_the_queue_is_still_taken)
     ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), 0);
 }
 
-TEST(large_message_is_announced_once_before_it_is_whole)
+TEST(large_message_is_announced_again_and_again_until_it_is_whole)
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
@@ -234,11 +234,14 @@ TEST(large_message_is_announced_once_before_it_is_whole)
     ck_assert_int_eq(t->ops->send(t, &send), 0);
     ends.end[1].deaf = false;
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert_uint_eq(ends.end[1].message_count, 2);
-    ck_assert(ends.end[1].messages[0].partial);
-    ck_assert_uint_eq(ends.end[1].messages[0].message.term, 9);
-    ck_assert_uint_eq(ends.end[1].messages[0].body_bytes, 0);
-    ck_assert_uint_eq(ends.end[1].messages[1].body_bytes, ENTRY_BYTES_MAX);
+    const unsigned last = ends.end[1].message_count - 1;
+    ck_assert_uint_ge(last, 2); /* an iteration reads only a part of such an entry */
+    for (unsigned i = 0; i < last; i++) {
+        ck_assert(ends.end[1].messages[i].partial);
+        ck_assert_uint_eq(ends.end[1].messages[i].message.term, 9);
+        ck_assert_uint_eq(ends.end[1].messages[i].body_bytes, 0);
+    }
+    ck_assert_uint_eq(ends.end[1].messages[last].body_bytes, ENTRY_BYTES_MAX);
     free(entries);
 }
 
