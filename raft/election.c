@@ -26,6 +26,8 @@
  * - A failover begins when the leader hangs up, or has been silent for the shortest timeout. It lasts until a leader is
  *   heard, at most for the shortest timeout. In a failover this node stops refusing, and the voters campaign in turns.
  *   If only this node lost its leader, all other nodes still refuse.
+ * - R13: an election needs two disk writes and a round trip, which may take longer than the configured timeout. So the
+ *   timeout doubles with each campaign that times out, and a node's own write does not count against it.
  * - Requests count even if the sender is no known voter, because the sender may have joined without our knowledge
  *   (T11). Answers count only from voters of our configuration (T12).
  * Source: thesis 3.4, 4.2.3, 9.6; etcd raft. */
@@ -77,11 +79,16 @@ static bool is_outranked(const struct raft *r)
     return false;
 }
 
+static uint64_t election_timeout_ns(const struct raft *r)
+{
+    return r->backoff_ns != 0 ? r->backoff_ns : r->options.election_timeout_ns_min;
+}
+
 /* Draws a timeout from [T, 2T), or from [2T, 3T) if any voter has a higher priority. More such voters cost no more
- * time. */
+ * time. T is the configured timeout, unless this node has backed off (R13). */
 static void restart_election_timer(struct raft *r)
 {
-    uint64_t shortest = r->options.election_timeout_ns_min;
+    uint64_t shortest = election_timeout_ns(r);
     r->election_deadline_ns =
         r->now_ns + shortest + (is_outranked(r) ? shortest : 0) + random_below(&r->random, shortest);
 }
@@ -152,6 +159,7 @@ static void set_term(struct raft *r, raft_term term, raft_member vote)
     r->ack = (struct ack_due){0};
     r->grant_to = 0;
     r->must_take = true;
+    r->hard_state_ns = r->now_ns;
 }
 
 static void set_role(struct raft *r, enum raft_role role, raft_member leader)
@@ -185,7 +193,11 @@ static void become_leader(struct raft *r)
     lk_assert(r->role == RAFT_CANDIDATE);
     lk_assert(r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->options.self);
     set_role(r, RAFT_LEADER, r->options.self);
-    r->quorum_due_ns = r->now_ns + r->options.election_timeout_ns_min;
+    r->backoff_ns = 0;
+
+    /* R13: the first acks may take as long as the votes did. */
+    uint64_t votes_took_ns = r->now_ns - r->hard_state_ns;
+    r->quorum_due_ns = r->now_ns + r->options.election_timeout_ns_min + votes_took_ns;
     raft_lead_start(r);
 }
 
@@ -209,6 +221,9 @@ void raft_campaign(struct raft *r, bool transfer)
 
 static void pre_vote_start(struct raft *r)
 {
+    /* R13: the votes may have needed more time. */
+    if (r->role == RAFT_CANDIDATE) r->backoff_ns = raft_timeout_limit(r, 2 * election_timeout_ns(r));
+
     set_role(r, RAFT_PRECANDIDATE, 0); /* this node forgets its leader (T5) */
     restart_election_timer(r);
     ask_all_voters(r);
@@ -272,8 +287,10 @@ static void answer_vote_request(struct raft *r, const struct raft_message *m, en
  * leaves the election to the asker. Of two precandidates that would vote for each other, the earlier turn goes on. */
 void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
 {
+    /* R13: a node that is still writing its vote takes part in an election, which a new term would abort. */
+    bool is_voting = r->hard_state.vote != 0 && !raft_hard_state_is_durable(r);
     bool granted = m->as.vote.campaign_term > r->hard_state.term && is_up_to_date(r, &m->as.vote) &&
-                   !has_leader_apart_from(r, m->from) && !r->abstains;
+                   !has_leader_apart_from(r, m->from) && !r->abstains && !is_voting;
     answer_vote_request(r, m, RAFT_PRE_VOTE_RESPONSE, granted);
     if (!granted || !is_failover(r)) return;
     if (r->role != RAFT_PRECANDIDATE || turn_of(r, m->from) < turn_of(r, r->options.self)) give_up_turn(r);
@@ -295,6 +312,7 @@ void raft_handle_request_vote(struct raft *r, const struct raft_message *m)
         if (r->hard_state.vote == 0) {
             set_role(r, RAFT_FOLLOWER, 0);
             r->hard_state.vote = m->from;
+            r->hard_state_ns = r->now_ns;
         }
         restart_election_timer(r);
         if (r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == m->from)
@@ -343,6 +361,7 @@ void raft_election_hear_leader(struct raft *r)
     uint64_t promise_ns = r->options.lease_ns != 0 ? r->now_ns + r->options.election_timeout_ns_min : 0;
     if (r->promise_ns < promise_ns) r->promise_ns = promise_ns;
     r->last_leader = r->leader;
+    r->backoff_ns = 0;
     if (r->grant_to != r->leader)
         r->grant_to = 0; /* a vote that still waits for the disk is for a loser of this term */
     r->election_deadline_ns = r->failover_ns + turn_of(r, r->options.self) * turn_ns(r);
@@ -377,13 +396,15 @@ void raft_election_time(struct raft *r)
         return;
     }
     if (r->now_ns >= r->election_deadline_ns) {
-        if (raft_may_campaign(r)) {
+        /* R13: a new campaign would only queue another write behind the one that is still running. */
+        if (raft_may_campaign(r) && raft_hard_state_is_durable(r)) {
             pre_vote_start(r);
             return;
         }
         if (r->role == RAFT_FOLLOWER) set_role(r, RAFT_FOLLOWER, 0); /* learners forget a silent leader, too */
         restart_election_timer(r);
-    } else if (r->role != RAFT_FOLLOWER && r->now_ns >= r->ask_again_ns) {
+    }
+    if (r->role != RAFT_FOLLOWER && r->now_ns >= r->ask_again_ns) {
         /* A refused vote is final for its term. A refused pre-vote is repeated: the asked node may have lost the leader
          * since. */
         for (uint32_t i = 0; i < r->configuration.count; i++)
@@ -394,9 +415,25 @@ void raft_election_time(struct raft *r)
     }
 }
 
+/* R13: the time of this node's own write does not count against the election. It also tells how long the other voters
+ * will need, whose disks are usually alike and may have to finish another write first. */
+static void allow_for_write(struct raft *r, uint64_t write_ns)
+{
+    uint64_t needed_ns = raft_timeout_limit(r, 2 * write_ns);
+
+    if (needed_ns > election_timeout_ns(r)) {
+        r->backoff_ns = needed_ns;
+        restart_election_timer(r);
+    } else {
+        r->election_deadline_ns += raft_timeout_limit(r, write_ns);
+    }
+}
+
 void raft_election_persisted(struct raft *r)
 {
-    if (r->persists.durable.term != r->hard_state.term) return;
+    if (r->leader == 0) allow_for_write(r, r->now_ns - r->hard_state_ns);
+    r->hard_state_ns = r->now_ns;
+
     if (r->grant_to != 0 && r->persists.durable.vote == r->grant_to) {
         struct raft_message m = raft_message_to(r, r->grant_to, RAFT_REQUEST_VOTE_RESPONSE);
         m.as.vote_response = (struct raft_request_vote_response){.campaign_term = r->hard_state.term, .granted = true};

@@ -41,6 +41,23 @@ void raft_follow_round(struct raft *r, uint64_t round)
     if (r->ack.round < round) r->ack.round = round;
 }
 
+/* On a slow link, heartbeats wait behind the entries, and the entries are acknowledged only when they are complete and
+ * durable. So a follower that has been receiving for a heartbeat interval answers anyway. Otherwise CheckQuorum would
+ * depose the leader in the middle of every large entry. */
+static void follow_keep_answering(struct raft *r)
+{
+    if (r->ack.receiving_since_ns == 0) r->ack.receiving_since_ns = r->now_ns;
+    if (r->now_ns - r->ack.receiving_since_ns >= r->options.heartbeat_ns) r->ack.due = true;
+}
+
+void raft_follow_contact(struct raft *r, raft_member from, raft_term term)
+{
+    if (r->role != RAFT_FOLLOWER || r->leader == 0 || from != r->leader || term != r->hard_state.term) return;
+
+    raft_election_hear_leader(r);
+    follow_keep_answering(r);
+}
+
 static bool is_well_formed(const struct raft_message *m, const struct raft_entry *entries, uint32_t count)
 {
     const struct raft_append_entries *a = &m->as.append;
@@ -139,6 +156,7 @@ int raft_handle_append_entries(struct raft *r, const struct raft_event *event, s
     raft_follow_commit(r, a->commit);
     /* accepted entries are acknowledged after their flush, everything else at once */
     if (ret->accept_first == 0 || r->ack.full) r->ack.due = true;
+    follow_keep_answering(r);
     return 0;
 }
 

@@ -19,7 +19,8 @@ enum {
     REPLIES_MAX = 2 * RAFT_MEMBERS_MAX, /* replies that wait for the next take */
     REPLIES_PER_STEP_MAX = 2,
     READ_ROUNDS_MAX = 8,
-    LEASE_ROUNDS = 64, /* so many rounds' begin times are kept for leases; the lease of an older round is over */
+    TIMEOUT_FACTOR_MAX = 16, /* R13: a timeout grows to at most so many times the configured one */
+    LEASE_ROUNDS = 64,       /* so many rounds' begin times are kept for leases; the lease of an older round is over */
 };
 
 /* The highest valid term and index. A higher number is corruption. Sums of a few valid numbers fit into 64 bits. */
@@ -38,7 +39,8 @@ struct ack_due {
     bool rejected, full;
     raft_index rejected_index, hint_index;
     raft_term hint_term;
-    uint64_t round; /* the newest round that this leader has sent; kept after the ack */
+    uint64_t round;              /* the newest round that this leader has sent; kept after the ack */
+    uint64_t receiving_since_ns; /* when the first entries since the previous ack began to arrive; 0 = none have */
 };
 
 /* Linearizable reads. A read waits for a heartbeat round that begins after the read came. Several rounds with reads run
@@ -57,6 +59,13 @@ struct reads {
     uint64_t round_trip_ns;         /* of the round with reads that was confirmed last */
     uint64_t sent_ns[LEASE_ROUNDS]; /* when round k began, at index k % LEASE_ROUNDS */
     bool lease_over;                /* this leader has sent TimeoutNow: no more leases in this term */
+};
+
+/* How long this leader needs to commit an entry. One entry is timed at a time. */
+struct commit_timing {
+    raft_index index; /* the entry that is being timed; 0 = none */
+    uint64_t proposed_ns;
+    uint64_t latency_ns; /* of the entry that was timed last */
 };
 
 struct transfer {
@@ -89,6 +98,8 @@ struct raft {
     uint64_t promise_ns;           /* R5, lease reads: until this time, this node votes only for last_leader */
     uint64_t election_deadline_ns; /* when a follower or candidate starts the next campaign */
     uint64_t ask_again_ns;         /* when a candidate repeats unanswered requests */
+    uint64_t backoff_ns;           /* R13: the grown election timeout, until a leader is known; 0 = it has not grown */
+    uint64_t hard_state_ns;        /* when the hard state last changed, or became durable */
     bool campaign_transfer;        /* the leader asked for this campaign */
     raft_member grant_to;          /* the candidate whose granted vote waits for the disk; 0 = none */
 
@@ -111,6 +122,7 @@ struct raft {
     uint64_t uncommitted_bytes;
     raft_index recent_index, recent_next_index; /* last_index at the last two heartbeats, older first */
     uint64_t recent_due_ns;
+    struct commit_timing commit_timing;
     struct reads reads;
     struct transfer transfer;
     struct handover handover;
@@ -155,7 +167,19 @@ void raft_election_far_term(struct raft *r, raft_member from);
 void raft_election_hear_leader(struct raft *r);
 void raft_election_hangup(struct raft *r, raft_member from);
 void raft_election_time(struct raft *r);
+/* Whether the current term and vote are on disk. */
+static inline bool raft_hard_state_is_durable(const struct raft *r)
+{
+    return r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->hard_state.vote;
+}
+/* The current term and vote have just become durable. */
 void raft_election_persisted(struct raft *r);
+/* R13: limits a timeout that has grown because the cluster is slow. */
+static inline uint64_t raft_timeout_limit(const struct raft *r, uint64_t timeout_ns)
+{
+    uint64_t timeout_ns_max = TIMEOUT_FACTOR_MAX * r->options.election_timeout_ns_min;
+    return timeout_ns < timeout_ns_max ? timeout_ns : timeout_ns_max;
+}
 void raft_election_take(struct raft *r, struct raft_effects *fx);
 uint64_t raft_election_deadline(const struct raft *r);
 
@@ -163,6 +187,8 @@ uint64_t raft_election_deadline(const struct raft *r);
 /* Follows the sender of m. The message's term is not below ours. Returns EPROTO if this term has another leader. */
 int raft_follow(struct raft *r, const struct raft_message *m);
 void raft_follow_round(struct raft *r, uint64_t round);
+/* More bytes of an incomplete AppendEntries have arrived. */
+void raft_follow_contact(struct raft *r, raft_member from, raft_term term);
 /* Whether a match at `index` would keep the entry that the snapshot being installed replaces (T14). */
 static inline bool raft_follow_contradicts_install(const struct raft *r, raft_index index)
 {

@@ -114,8 +114,10 @@ static int step_message(struct raft *r, const struct raft_event *event, struct r
 static void step_persisted(struct raft *r, uint64_t seq)
 {
     raft_index durable_before = r->persists.durable_index;
+    bool hard_state_was_durable = raft_hard_state_is_durable(r);
     raft_persists_done(&r->persists, seq);
-    raft_election_persisted(r);
+
+    if (!hard_state_was_durable && raft_hard_state_is_durable(r)) raft_election_persisted(r);
     raft_follow_persisted(r, durable_before);
     if (r->role == RAFT_LEADER) raft_advance_commit_index(r);
 }
@@ -169,11 +171,7 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
         break;
     case RAFT_EVENT_PERSISTED: step_persisted(r, event->as.persisted.seq); break;
     case RAFT_EVENT_LOADED: raft_lead_loaded(r, event); break;
-    case RAFT_EVENT_CONTACT:
-        if (r->role == RAFT_FOLLOWER && event->as.contact.term == r->hard_state.term &&
-            event->as.contact.from == r->leader && r->leader != 0)
-            raft_election_hear_leader(r);
-        break;
+    case RAFT_EVENT_CONTACT: raft_follow_contact(r, event->as.contact.from, event->as.contact.term); break;
     case RAFT_EVENT_COMMITTED:
         if (r->role == RAFT_FOLLOWER && event->as.committed.term == r->hard_state.term)
             raft_follow_commit(r, event->as.committed.index);

@@ -35,6 +35,7 @@ void raft_lead_start(struct raft *r)
     r->recent_due_ns = r->now_ns + r->options.heartbeat_ns;
     raft_transfer_lead_start(r);
     r->reads.lease_over = false;
+    r->commit_timing = (struct commit_timing){0};
     r->uncommitted_bytes = raft_lead_bytes_of(r, r->commit_index + 1, r->log.last_index);
     for (uint32_t i = 0; i < r->configuration.count; i++)
         raft_progress_open(&r->members[i].progress, r->log.last_index + 1, r->now_ns);
@@ -98,6 +99,10 @@ int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const st
     if (configuration != NULL) lk_assert(raft_membership_is_committed(r) && raft_lead_established(r)); /* T30 */
     raft_log_append(&r->log, r->hard_state.term);
     r->uncommitted_bytes += bytes;
+    if (r->commit_timing.index == 0) {
+        r->commit_timing.index = index;
+        r->commit_timing.proposed_ns = r->now_ns;
+    }
     if (configuration == NULL) return 0;
     raft_membership_append(r, index, configuration);
     raft_advance_commit_index(r); /* the new configuration may need fewer members (T28) */
@@ -118,6 +123,10 @@ void raft_advance_commit_index(struct raft *r)
     r->uncommitted_bytes -= bytes < r->uncommitted_bytes ? bytes : r->uncommitted_bytes;
     lk_assert(reached <= r->log.last_index && raft_log_term_at(&r->log, reached) == r->hard_state.term); /* R4 */
     r->commit_index = reached;
+
+    struct commit_timing *timing = &r->commit_timing;
+    if (timing->index != 0 && timing->index <= reached)
+        *timing = (struct commit_timing){.latency_ns = r->now_ns - timing->proposed_ns};
 }
 
 bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count)

@@ -16,7 +16,7 @@
  * - A leader hands over only after an entry of its own term is committed.
  * - The leader accepts no proposals during a transfer (T15). So it sends unacknowledged entries to the target again at
  *   once, because an AppendEntries may be lost.
- * - The transfer ends after an election timeout, so a dead target blocks nothing (T16).
+ * - The transfer ends after an election timeout and a few commit latencies, so a dead target blocks nothing (T16).
  * - The target campaigns without a pre-vote. The vote requests say so, and voters then ignore their promise to the
  *   leader. */
 #include "raft/internal.h"
@@ -78,6 +78,16 @@ static uint32_t preferred_target(const struct raft *r)
     return found ? best : r->configuration.count;
 }
 
+/* R13: the target must store the rest of the log and then its own vote. Each takes about as long as a commit, or twice
+ * as long behind another write. A leader that resumed too early would make the campaigning target's log outdated. */
+static uint64_t transfer_timeout_ns(const struct raft *r)
+{
+    enum { COMMITS_PER_TRANSFER = 4 };
+    uint64_t work_ns = COMMITS_PER_TRANSFER * r->commit_timing.latency_ns;
+
+    return raft_timeout_limit(r, r->options.election_timeout_ns_min + work_ns);
+}
+
 int raft_transfer_start(struct raft *r, raft_member target)
 {
     if (r->role != RAFT_LEADER) return LOCKSTEP_ENOTLEADER;
@@ -89,7 +99,7 @@ int raft_transfer_start(struct raft *r, raft_member target)
     if (raft_lead_is_silent(r, &r->members[i].progress)) return LOCKSTEP_EUNAVAILABLE;
     r->transfer = (struct transfer){
         .target = r->configuration.members[i].id,
-        .deadline_ns = r->now_ns + r->options.election_timeout_ns_min,
+        .deadline_ns = r->now_ns + transfer_timeout_ns(r),
         .done = r->transfer.done,
     };
     raft_transfer_acked(r);

@@ -98,7 +98,7 @@ static const struct setting settings[] = {
      "state."},
     {"raft.election_timeout", KIND_DURATION, FIELD(node.election_timeout_ns), 10 * MS, 60000 * MS, "300ms",
      "A follower that has not heard from a leader for at least this long starts an election. An idle leader sends five "
-     "heartbeats in this time."},
+     "heartbeats in this time. The election itself gets up to 16 times as long if disks or links are slow."},
     {"raft.lease_reads", KIND_SWITCH, FIELD(node.lease_reads), 0, 1, "false",
      "Let the leader answer linearizable queries under a lease, without asking a majority. This relies on clocks that "
      "drift apart by less than 5 %. Must be the same on all nodes; change it only while all nodes are stopped."},

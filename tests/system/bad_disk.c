@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* bad_disk.c - preloaded into a node (LD_PRELOAD) to make the disk slow, hang or fail. Environment variables:
  *   BAD_DISK_FLUSH_US   every fdatasync takes this many microseconds longer, always
+ *   BAD_DISK_SLOW       path: every fdatasync takes 700 ms longer while this file exists
  *   BAD_DISK_HANG       path: no fdatasync returns while this file exists
  *   BAD_DISK_FAIL       path: fdatasync fails with EIO while this file exists
  *   BAD_DISK_FAIL_WRITE path: writes at an offset fail likewise, except those of LMDB's meta pages
@@ -40,6 +41,7 @@ int fdatasync(int descriptor)
 {
     const char *text = getenv("BAD_DISK_FLUSH_US");
     sleep_us(text == NULL ? 0 : strtol(text, NULL, 10));
+    if (is_on("BAD_DISK_SLOW")) sleep_us(700000);
     while (is_on("BAD_DISK_HANG")) sleep_us(10000);
     if (is_on("BAD_DISK_FAIL")) {
         errno = EIO;

@@ -25,7 +25,7 @@ class BadDisks(Case):
         cluster = self.cluster(nodes=nodes)
         for node in cluster.nodes:
             node.environment["LD_PRELOAD"] = str(settings.BAD_DISK)
-            node.environment.update({f"BAD_DISK_{fault}": f"{node.data}.{fault}" for fault in ("HANG", *FAILURES)})
+            node.environment.update({f"BAD_DISK_{fault}": f"{node.data}.{fault}" for fault in ("SLOW", "HANG", *FAILURES)})
         return cluster.start()
 
     def check_exit(self, node, text):
@@ -49,6 +49,19 @@ class BadDisks(Case):
                 load.wait_acknowledged(100)
             until(lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200), settings.timeout(60), old.tail)
             load.wait_acknowledged(100)
+        self.judge(cluster, load)
+
+    def test_disks_that_are_all_slower_than_the_election_timeout_elect_a_leader(self):
+        cluster = self.make()
+        with self.load(cluster) as load:
+            load.wait_acknowledged(100)
+            old = cluster.leader()
+            first, second = cluster.followers(old)
+            with bad_disk(first, "SLOW"), bad_disk(second, "SLOW"):
+                old.kill()
+                cluster.leader(among=[first, second])
+                load.wait_acknowledged(1)
+            old.start()
         self.judge(cluster, load)
 
     def test_a_follower_whose_flush_hangs_says_so_and_comes_back(self):

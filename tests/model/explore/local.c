@@ -153,6 +153,10 @@ static void normalise(void)
     if (raft->transfer.target != 0) raft->transfer.deadline_ns = NOW_NS + raft->options.election_timeout_ns_min;
     raft->promise_ns = raft->last_leader = 0; /* only leases and failover turns use these; both need a clock */
     memset(raft->reads.sent_ns, 0, sizeof raft->reads.sent_ns);
+    /* R13 only moves deadlines, and the search lets a deadline pass at any step. */
+    raft->backoff_ns = raft->ack.receiving_since_ns = 0;
+    raft->hard_state_ns = NOW_NS;
+    raft->commit_timing = (struct commit_timing){0};
     raft->append_entries_inflight_max = 0;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) {
         normalise_progress(&raft->members[i].progress);
