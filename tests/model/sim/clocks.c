@@ -60,7 +60,8 @@ void clocks_check_leader(struct member *m, bool has_appended)
     /* While clocks are missing, only the leader's monotonic clock measures time. */
     int64_t drift_ns = (int64_t)((world->now_ns / 1000000 + 1) * world->plan.drift_ppm_max);
     if (last.next_position > m->seen.next_position &&
-        -log_offset_ns > world->clock_steps_ns + drift_ns + (int64_t)(world->plan.delay_ns_max + SIM_MS))
+        -log_offset_ns >
+            world->clock_steps_ns + drift_ns + (int64_t)(world->plan.delay_ns_max + world->slow_way_ns + SIM_MS))
         world_violated(world, "A31: n%u gives a command a log time that is %lld ms before the true time", m->i + 1,
                        (long long)(-log_offset_ns / (int64_t)SIM_MS));
     if (log_offset_ns > world->majority_offset_ns_max + drift_ns)

@@ -31,7 +31,7 @@ enum { SEED_CPU_SECONDS_MAX = 300, SEED_WALL_SECONDS_MAX = 3600 };
 struct options {
     const char *machine, *second, *commands, *queries;
     uint64_t first_seed, seeds, minutes;
-    bool one_seed, trace, verbose, keep_going;
+    bool one_seed, only_slow, trace, verbose, keep_going;
     unsigned jobs;
 };
 
@@ -68,6 +68,7 @@ static void usage(FILE *to)
         "  --commands FILE    lines, one of which is a command's payload; {1..9} becomes a number, {id} an unused one\n"
         "                     for entities, lines as for `lockstep propose`, and \"! \" before those of an operator\n"
         "  --queries FILE     the same for queries\n"
+        "  --slow             with kv: no faults, but slow disks, CPUs or links in every seed\n"
         "  --jobs N           processes (default: as many as there are processors)\n"
         "  --keep-going       after a failure too\n"
         "  --trace            print everything that happens\n"
@@ -104,11 +105,11 @@ static void died(int number)
     trace_tail(run_trace(), STDERR_FILENO);
     int used = snprintf(text, sizeof text,
                         "%sseed 0x%" PRIx64
-                        " failed. To replay it: lockstep-sim --machine %s%s%s%s%s%s%s --seed 0x%" PRIx64 " --trace\n",
+                        " failed. To replay it: lockstep-sim --machine %s%s%s%s%s%s%s%s --seed 0x%" PRIx64 " --trace\n",
                         death_reason(number), seed_now, options.machine, options.second != NULL ? " --second " : "",
                         options.second != NULL ? options.second : "", options.commands != NULL ? " --commands " : "",
                         options.commands != NULL ? options.commands : "", options.queries != NULL ? " --queries " : "",
-                        options.queries != NULL ? options.queries : "", seed_now);
+                        options.queries != NULL ? options.queries : "", options.only_slow ? " --slow" : "", seed_now);
     ssize_t written = write(STDERR_FILENO, text, (size_t)used);
     (void)written;
     raise(number);
@@ -133,6 +134,7 @@ static void seed_run(uint64_t seed)
     struct sim_plan plan;
     struct run_result result;
     plan_of_seed(&plan, seed);
+    if (options.only_slow) plan_only_slow(&plan);
     seed_now = seed;
     if (options.one_seed || options.trace) {
         plan_print(&plan, stdout);
@@ -315,6 +317,9 @@ static void summary(uint64_t real_us)
         [COUNT_TICKS] = "ticks",
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
         [COUNT_LAGS] = "transfers past a slow replica",
+        [COUNT_SLOW_ELECTIONS] = "elections on slow hardware",
+        [COUNT_SLOW_RETURNS] = "slow followers caught up",
+        [COUNT_SLOW_BACKLOGS] = "tests of may_fail with a backlog",
         [COUNT_WATCHED] = "items watched",
         [COUNT_CALLS] = "calls",
         [COUNT_KEYS] = "keys",
@@ -407,6 +412,17 @@ static bool service_is_idle(void)
     return idle;
 }
 
+/* The same for the checks of the slow phase. */
+static bool slowness_is_idle(void)
+{
+    enum { SEEDS_MIN = 48 };
+    bool idle = false;
+    if (shared->done < SEEDS_MIN) return false;
+    for (unsigned i = COUNT_SLOW_ELECTIONS; i <= COUNT_SLOW_BACKLOGS; i++) idle |= shared->counts[i] == 0;
+    if (idle) printf("a count of the slow phase is 0: nothing can be said of that case\n");
+    return idle;
+}
+
 static bool number(const char *text, uint64_t *ret)
 {
     char *end;
@@ -428,6 +444,7 @@ static bool read_options(int argc, char **argv)
         {"queries", required_argument, NULL, 'q'},
         {"jobs", required_argument, NULL, 'j'},
         {"keep-going", no_argument, NULL, 'k'},
+        {"slow", no_argument, NULL, 'S'},
         {"trace", no_argument, NULL, 'T'},
         {"verbose", no_argument, NULL, 'v'},
         {"help", no_argument, NULL, 'h'},
@@ -453,6 +470,7 @@ static bool read_options(int argc, char **argv)
         case 'q': options.queries = optarg; break;
         case 'j': good = number(optarg, &jobs); break;
         case 'k': options.keep_going = true; break;
+        case 'S': options.only_slow = true; break;
         case 'T':
             options.trace = true;
             setvbuf(stdout, NULL, _IOLBF, 0); /* keep the last lines even after a crash */
@@ -481,6 +499,10 @@ int main(int argc, char **argv)
     if (copies_open(options.machine, SIM_COPIES, &copies, why, sizeof why) != 0 ||
         (options.second != NULL && copies_open_second(copies, options.second, why, sizeof why) != 0)) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
+        return 2;
+    }
+    if (options.only_slow && (!runs_machine("kv") || options.commands != NULL)) {
+        fprintf(stderr, "lockstep-sim: --slow sets the load itself, so it needs --machine kv.so and no --commands\n");
         return 2;
     }
     workload = workload_open(copies_fresh(copies, 0), options.commands, options.queries, why, sizeof why);
@@ -512,5 +534,6 @@ int main(int argc, char **argv)
            copies_fresh(copies, 0)->name, copies_fresh(copies, 0)->version, found);
     run_all();
     summary(now_us(CLOCK_MONOTONIC) - begin_us);
+    if (options.only_slow) return shared->failed == 0 && !slowness_is_idle() ? 0 : 1;
     return shared->failed == 0 && !memory_is_idle() && !limits_are_idle() && !service_is_idle() ? 0 : 1;
 }

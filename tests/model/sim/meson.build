@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulator is a program of the machine's author, as the header is: it is installed with it.
 lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'clocks.c', 'copies.c', 'machine_changes.c', 'defects.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'incarnation.c', 'linearizable.c', 'lists.c', 'members.c', 'memory.c', 'notes.c', 'observers.c', 'plan.c',
-  'rot.c', 'run.c', 'service.c', 'trace.c', 'transfers.c', 'health.c', 'watchers.c', 'witness.c', 'workload.c', 'world.c',
+  'rot.c', 'run.c', 'service.c', 'slow.c', 'trace.c', 'transfers.c', 'health.c', 'watchers.c', 'witness.c', 'workload.c', 'world.c',
   dependencies: [dep_sim_host, dep_client], include_directories: inc)
 dep_simulator = declare_dependency(include_directories: inc, link_with: lib_simulator, dependencies: [dep_sim_host, dep_client])
 lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_simulator, install: true, export_dynamic: false)
@@ -15,6 +15,8 @@ endif
 
 test('sim', find_program('short.sh'), args: ['48', lockstep_sim, '--machine', machine_kv], suite: 'sim',
   env: cpu_limit['300s'], timeout: blocked_timeout)
+test('sim_slow', find_program('short.sh'), args: ['24', lockstep_sim, '--machine', machine_kv, '--slow'],
+  suite: ['sim', 'slow'], env: cpu_limit['300s'], timeout: blocked_timeout)
 # A plain machine; kv is a managed one.
 test('sim_counter', find_program('short.sh'), args: ['10', lockstep_sim, '--machine', machine_counter], suite: ['sim', 'slow'],
   env: cpu_limit['300s'], timeout: blocked_timeout)

@@ -229,11 +229,51 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
     plan->call_timeout_ns = spread(r, 1 * SIM_S, 7 * SIM_S);
 }
 
+/* One resource is always slow, and each of the others sometimes. Disks and links may be slower than the election
+ * timeout. A loop iteration may not: a node that is silent for that long cannot be told from a dead one. */
+static void plan_slowness(struct sim_plan *plan, struct random *r)
+{
+    enum { FLUSHES, DISK_BANDWIDTH, CPU, LINK_DELAY, LINK_BANDWIDTH, RESOURCES };
+    struct plan_slowness *slow = &plan->slow;
+    const uint64_t timeout_ns = plan->election_timeout_ns;
+
+    (void)random_chance(r, 1, 3);
+    slow->is_everywhere = random_chance(r, 1, 2);
+
+    bool is_slow[RESOURCES];
+    for (unsigned i = 0; i < RESOURCES; i++) is_slow[i] = random_chance(r, 1, 5);
+    is_slow[random_below(r, RESOURCES)] = true;
+
+    if (is_slow[FLUSHES]) slow->host.flush_ns = spread(r, timeout_ns / 2, 7 * timeout_ns);
+    if (is_slow[DISK_BANDWIDTH]) {
+        slow->host.read_ns = spread(r, SIM_MS, 50 * SIM_MS);
+        slow->host.disk_bytes_per_second = spread(r, plan->ring_bytes, 8 * plan->ring_bytes);
+    }
+    if (is_slow[CPU]) slow->host.cpu_ns = spread(r, timeout_ns / 64, timeout_ns / 4);
+    if (is_slow[LINK_DELAY]) slow->link.delay_ns = spread(r, timeout_ns / 8, 3 * timeout_ns / 2);
+    if (is_slow[LINK_BANDWIDTH]) slow->link.bytes_per_second = spread(r, plan->ring_bytes / 4, plan->ring_bytes);
+}
+
 void plan_spare_machine(struct sim_plan *plan)
 {
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan->fault_ns[kind] = 0;
     plan->troubles_machine = plan->gets_new_build = plan->stops_on_fault = false;
     plan->call_timeout_ns = 0;
+}
+
+void plan_only_slow(struct sim_plan *plan)
+{
+    plan_spare_machine(plan);
+    memset(plan->fault_ns, 0, sizeof plan->fault_ns);
+    plan->writes_wrong_snapshots = false;
+    plan->safety_ns = SIM_S;
+    plan->grow_ns = 0;
+    plan->listed = plan->nodes = plan->nodes < 5 ? 3 : 5;
+    plan->hears %= plan->listed;
+
+    plan->shares_memory = false; /* it would bypass the slow links */
+    plan->observers = 0;
+    plan->slow.happens = true;
 }
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
@@ -278,6 +318,18 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     if (plan->has_service) plan->sessions.keys_max = plan->evicts_keys ? (uint32_t)spread(&r, 2, 64) : 2048;
     plan->has_transfers = random_chance(&r, 1, 2);
     if (plan->has_transfers && !plan->has_service) plan->sessions.keys_max = 2048;
+    random_seed(&r, seed ^ UINT64_C(0x736c6f77));
+    plan_slowness(plan, &r);
+}
+
+static void plan_print_slowness(const struct plan_slowness *slow, FILE *to)
+{
+    fprintf(to,
+            " slow(%s: flush=%" PRIu64 "ms read=%" PRIu64 "ms disk=%" PRIu64 "KiB/s cpu=%" PRIu64 "ms delay=%" PRIu64
+            "ms link=%" PRIu64 "KiB/s)",
+            slow->is_everywhere ? "all" : "one", slow->host.flush_ns / SIM_MS, slow->host.read_ns / SIM_MS,
+            slow->host.disk_bytes_per_second / 1024, slow->host.cpu_ns / SIM_MS, slow->link.delay_ns / SIM_MS,
+            slow->link.bytes_per_second / 1024);
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)
@@ -299,6 +351,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
+    if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->has_transfers) fprintf(to, " transfers");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)

@@ -12,6 +12,7 @@
 #include "server/node/node_env.h"
 #include "statemachine/runner/sessions.h"
 #include "storage/configuration.h"
+#include "tests/support/sim_host.h"
 
 #define SIM_US UINT64_C(1000)
 #define SIM_MS UINT64_C(1000000)
@@ -54,6 +55,14 @@ enum plan_fault {
     FAULTS,
 };
 
+/* The hardware of the slow phase. */
+struct plan_slowness {
+    bool happens;
+    bool is_everywhere; /* false: only one voter and its links are slow */
+    struct sim_slowness host;
+    struct sim_net_shape link;
+};
+
 struct sim_plan {
     uint64_t seed;
     unsigned nodes;  /* the total */
@@ -87,6 +96,7 @@ struct sim_plan {
     unsigned clients;
     uint64_t think_ns_max;
     uint32_t large_per_1000; /* commands of up to command_bytes_max */
+    bool has_large_state;    /* with kv, these commands have many keys, and values that do not compress */
     uint32_t query_per_1000;
     uint32_t forward_per_1000; /* of the requests that reach a follower */
     uint32_t sessions_per_100; /* of the clients, those that have sessions */
@@ -110,12 +120,16 @@ struct sim_plan {
     bool stops_on_fault;
     uint64_t call_timeout_ns;
 
+    struct plan_slowness slow;
+
     bool lying_disk; /* the canary */
 };
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed);
 /* Take the faults of the machine and its operator out of a plan. */
 void plan_spare_machine(struct sim_plan *plan);
+/* Take all faults out of a plan, and make sure that it has the slow phase. */
+void plan_only_slow(struct sim_plan *plan);
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);
 

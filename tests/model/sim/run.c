@@ -7,6 +7,7 @@
  *   lag        in a quarter of the seeds, a follower's machine is slow
  *   release    in some of the seeds that trouble the machine, the operator rolls back a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
+ *   slow       in a third of the seeds with kv, disks, CPUs or links stay slow, and progress is still required
  *   drain      for the accounts and the locks, the limits are lifted, and no work and no caller may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     with durability "os", in half of the seeds instead: all hosts go down, and nothing may be deleted */
@@ -214,6 +215,18 @@ static void run_promise(struct world *world)
     run_until_progress(world, "the nodes");
 }
 
+static void run_slow(struct world *world)
+{
+    if (!workload_is_kv(world->workload)) return; /* the phase must control the size of the commands */
+    if (world->plan.seeks_stale_read || world->diverged != 0) return;
+
+    phase(world, "slow", 10);
+    run_wake_clients(world);
+    slow_run(world);
+    run_until_progress(world, "the nodes");
+    (void)health_settle(world, true, bound_ns(world));
+}
+
 static void run_drain(struct world *world)
 {
     enum {
@@ -325,6 +338,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->diverged == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
+    if (plan->slow.happens && !members_change_runs(world) && !checks_joint(world)) run_slow(world);
     if (world->audit.has_accounts || world->audit.has_locks) run_drain(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);

@@ -237,6 +237,11 @@ bool workload_has_transfers(const struct workload *workload)
     return workload->has_transfers;
 }
 
+bool workload_is_kv(const struct workload *workload)
+{
+    return workload->kv;
+}
+
 bool workload_has_entities(const struct workload *workload)
 {
     return workload->has_entities;
@@ -304,10 +309,12 @@ static void kv_large(struct workload *workload, struct random *r, const struct s
                      struct workload_operation *op)
 {
     size_t capacity = plan->command_bytes_max < sizeof workload->text ? plan->command_bytes_max : sizeof workload->text;
-    int used =
-        snprintf(workload->text, sizeof workload->text, "put large%" PRIu64 " %" PRIu32, random_below(r, 4), number);
+    uint64_t key = random_below(r, plan->has_large_state ? 32 : 4);
+    int used = snprintf(workload->text, sizeof workload->text, "put large%" PRIu64 " %" PRIu32, key, number);
     size_t bytes = (size_t)random_between(r, (uint64_t)used, capacity - 1);
     memset(workload->text + used, '.', bytes - (size_t)used);
+    for (size_t i = (size_t)used; plan->has_large_state && i < bytes; i++)
+        workload->text[i] = (char)('a' + random_u64(r) % 26);
     payload_set(op, workload->text, bytes);
 }
 

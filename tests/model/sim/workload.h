@@ -55,6 +55,7 @@ void workload_close(struct workload *workload); /* takes NULL */
 void workload_reset(struct workload *workload, bool has_transfers);
 bool workload_has_transfers(const struct workload *workload); /* only for sim-accounts */
 bool workload_has_entities(const struct workload *workload);
+bool workload_is_kv(const struct workload *workload); /* whether the built-in requests for kv are used */
 /* From now on, every operation is this command. The line is not copied. */
 void workload_repeat(struct workload *workload, const char *line);
 /* Make the operation with this number. Allocates its payload. */

@@ -23,6 +23,7 @@
  *   lists.c            compares the indexes of that machine with a scan
  *   notes.c            checks the timers and the jobs of machines/locks.c
  *   leases.c           checks the promises that reads by lease rely on
+ *   slow.c             slow hardware that does not heal, and the progress that is required on it
  *   run.c              one seed: bootstrap, safety phase, liveness phase, end
  *
  * No floating point, address or hash table order decides anything. So a seed gives the same run, byte for byte, on
@@ -296,6 +297,9 @@ enum count {
     COUNT_LARGE_STEPS,
     COUNT_PROMISES,
     COUNT_LAGS,
+    COUNT_SLOW_ELECTIONS,
+    COUNT_SLOW_RETURNS,
+    COUNT_SLOW_BACKLOGS,
     COUNT_OVER_QUOTA,
     /* Only for machines/accounts.c. */
     COUNT_WAITED,
@@ -376,6 +380,7 @@ struct world {
     struct client clients[SIM_CLIENTS_MAX];
     bool clients_rest;              /* no new operations */
     int64_t clock_steps_ns;         /* A31: the sum of all errors and steps of wall clocks */
+    uint64_t slow_way_ns;           /* A31: how much longer a message can take on slow hardware */
     int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
     uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
     struct operation *operations;
@@ -694,6 +699,10 @@ unsigned health_settle(struct world *world, bool works, uint64_t bound_ns);
 void health_take_voters(struct world *world, unsigned count);
 /* Check that no new entry is committed, and that every node says so. */
 void health_expect_refusal(struct world *world, uint64_t bound_ns);
+
+/* slow.c */
+/* L12, L13, A34: run the slow phase. The clients must be working, and nothing else may be broken. */
+void slow_run(struct world *world);
 
 /* run.c */
 struct run_result {
