@@ -25,6 +25,7 @@ void raft_progress_open(struct progress *p, raft_index next, uint64_t now_ns)
     p->heard_ns = p->active_since_ns = now_ns;
     p->round = p->first_round = 0;
     p->pause_until_ns = p->backoff_ns = p->install_due_ns = 0;
+    p->flow = (struct flow){0};
     /* A requested load will still be answered. */
     if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE;
     to_probe(p, next);
@@ -119,12 +120,18 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
                        const struct raft_options *options, uint64_t now_ns)
 {
     bool was_silent = now_ns - p->heard_ns >= options->election_timeout_ns_min;
+    /* On a thin link, a single large entry can take longer than an election timeout. */
+    bool was_away = was_silent && ack->validated_index <= p->match_index;
     lk_assert(p->match_index < p->next_index);
     lk_assert(ack->durable_index <= ack->validated_index && ack->validated_index <= log->last_index);
     p->heard_ns = now_ns;
     if (p->round < ack->round) p->round = ack->round;
     if (p->match_index < ack->durable_index) p->match_index = ack->durable_index; /* old and repeated acks are normal */
     window_release(p);
+
+    if (was_away) p->flow = (struct flow){0};
+    if (p->flow.timed_end != 0)
+        raft_flow_arrived(&p->flow, p->match_index, options->append_inflight_bytes_max, options->heartbeat_ns, now_ns);
 
     if (p->state == RAFT_PROGRESS_PROBE) {
         bool took = ack->validated_index >= p->next_index, fits = ack->validated_index >= p->next_index - 1;
@@ -141,7 +148,7 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
         progress_full(p, ack, options, now_ns);
     else if (ack->rejected)
         progress_refused(p, ack, log);
-    else if (was_silent && (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->next_index - 1))
+    else if (was_away && (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->next_index - 1))
         progress_lost(p, ack); /* the peer was away: AppendEntries sent in that time are lost */
     else if (p->mark_round != 0 && ack->round >= p->mark_round) {
         p->mark_round = 0;

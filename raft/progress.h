@@ -18,11 +18,12 @@
  * sent entry and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked
  * entry should have arrived. If not, an AppendEntries was lost; if so, only the peer's disk is slow. The leader waits
  * for the next round because a heartbeat may overtake an AppendEntries (T24). After a silence of an election timeout,
- * the first ack is enough.
+ * the first ack is enough, unless it shows that entries are still arriving.
  * Source: etcd raft's tracker; thesis 10.2.1. */
 #ifndef LOCKSTEP_RAFT_PROGRESS_H
 #define LOCKSTEP_RAFT_PROGRESS_H
 
+#include "raft/flow.h"
 #include "raft/log.h"
 #include "raft/raft.h"
 
@@ -60,6 +61,8 @@ struct progress {
         raft_index last_index;
         uint64_t bytes;
     } window[PROGRESS_WINDOW_MAX];
+
+    struct flow flow; /* limits the window further while the peer catches up */
 };
 
 /* Starts in PROBE at `next`: a new leader does not know the peer's log. */

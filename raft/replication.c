@@ -177,6 +177,21 @@ void raft_lead_loaded(struct raft *r, const struct raft_event *event)
                          r->now_ns + r->options.heartbeat_ns);
 }
 
+/* A peer that lacks committed entries is catching up, and gets them at the pace of its link. Other entries leave
+ * immediately, because clients wait for them. */
+static bool is_catching_up(const struct raft *r, const struct progress *p)
+{
+    return p->next_index <= r->commit_index && p->state == RAFT_PROGRESS_REPLICATE;
+}
+
+/* Each AppendEntries may cost a read and a flush, so it is not made as small as the flow control would allow. */
+static uint64_t catch_up_budget(const struct progress *p, uint64_t budget)
+{
+    uint64_t bytes = raft_flow_budget(&p->flow, p->window_bytes);
+    if (bytes != 0 && bytes < FLOW_WINDOW_BYTES_MIN / 2) bytes = FLOW_WINDOW_BYTES_MIN / 2;
+    return bytes < budget ? bytes : budget;
+}
+
 /* Sends AppendEntries with the entries from the peer's next index to `last`. */
 static void send_append_entries(struct raft *r, uint32_t i, raft_index last, uint64_t bytes, bool loaded,
                                 struct raft_effects *fx)
@@ -195,6 +210,7 @@ static void send_append_entries(struct raft *r, uint32_t i, raft_index last, uin
     s->first = p->next_index;
     s->last = last;
     s->loaded = loaded;
+    if (is_catching_up(r, p)) raft_flow_sent(&p->flow, last, bytes, p->window_bytes + bytes, r->now_ns);
     raft_progress_sent(p, last, bytes);
     if (r->append_entries_inflight_max < p->window_count) r->append_entries_inflight_max = p->window_count;
 }
@@ -214,10 +230,11 @@ static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
     for (uint32_t sent = 0; sent < RAFT_APPENDS_PER_PEER_MAX - 1 && p->next_index <= r->log.last_index; sent++) {
         if (!raft_progress_may_send(p, r->now_ns)) return;
         uint64_t budget = raft_progress_budget(p, &r->options);
-        if (budget == 0) return;
+        uint64_t paced = is_catching_up(r, p) ? catch_up_budget(p, budget) : budget;
+        if (paced == 0) return;
         raft_index last = 0;
         uint64_t bytes =
-            r->options.entries_batch(r->options.entries_context, p->next_index, r->log.last_index, budget, &last);
+            r->options.entries_batch(r->options.entries_context, p->next_index, r->log.last_index, paced, &last);
         if (bytes == 0) {
             lk_assert(p->next_index <= r->commit_index); /* an entry leaves the ring only when it is in the log store */
             p->load = PROGRESS_LOAD_ASKED;
@@ -226,7 +243,7 @@ static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
             fx->loads[fx->load_count++] = (struct raft_load){.peer = r->configuration.members[i].id,
                                                              .first = p->next_index,
                                                              .last = r->commit_index,
-                                                             .bytes_max = budget};
+                                                             .bytes_max = paced};
             return;
         }
         lk_assert(last >= p->next_index && last <= r->log.last_index);

@@ -694,7 +694,7 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
     /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
     s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
     s->frames = calloc(s->frame_capacity, sizeof *s->frames);
-    s->install.bytes = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
+    s->install.bytes = malloc(SNAPSHOT_INSTALL_BYTES_MAX);
     if (rc != 0 || s->frames == NULL || s->install.bytes == NULL ||
         !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)))
         return opening_refuse(o, LOCKSTEP_ENOMEM,

@@ -105,6 +105,7 @@ struct storage {
     uint32_t chunk_bytes; /* of snapshots that this node takes */
     uint64_t keep_bytes;  /* of entries to keep before a snapshot */
     _Atomic uint64_t keep_more_bytes;
+    _Atomic uint64_t retain_index, retain_bytes; /* storage_retain(); retain_bytes 0 = nothing is retained */
     uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
@@ -142,7 +143,7 @@ struct storage {
         struct storage_snapshot snapshot;
         uint64_t offset;
         size_t count;
-        uint8_t *bytes; /* SNAPSHOT_CHUNK_BYTES_MAX */
+        uint8_t *bytes; /* SNAPSHOT_INSTALL_BYTES_MAX */
         struct storage_install_configuration configuration;
         bool begun; /* loop only: true from storage_install to storage_install_done */
         struct entry_base base;

@@ -452,6 +452,36 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
     return rc;
 }
 
+int storage_pin_open(struct storage_reader *reader, struct storage_pin *ret)
+{
+    struct storage *s = reader->storage;
+    raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
+    if (storage_snapshot_is_corrupt(s, index)) return LOCKSTEP_ECORRUPT;
+
+    struct snapshot_file *file = NULL;
+    struct snapshot_file_header header;
+    int rc = newest_open(reader, &file, &header);
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_snapshot, index);
+    if (rc == 0) *ret = (struct storage_pin){file, header.is, header.chunk_bytes};
+    return rc;
+}
+
+int storage_pin_read(struct storage *s, const struct storage_pin *pin, uint64_t offset, void *to, size_t *ret_count)
+{
+    if (storage_snapshot_is_corrupt(s, pin->is.base.index)) return LOCKSTEP_ECORRUPT;
+
+    const struct snapshot_file_header header = {.is = pin->is, .chunk_bytes = pin->chunk_bytes};
+    int rc = snapshot_file_read(pin->file, &header, offset, to, ret_count);
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_snapshot, pin->is.base.index);
+    return rc;
+}
+
+void storage_pin_close(struct storage_pin *pin)
+{
+    snapshot_file_close(pin->file);
+    pin->file = NULL;
+}
+
 void storage_snapshot_uncache(struct storage_reader *reader)
 {
     struct snapshot_file *file = NULL;

@@ -132,8 +132,9 @@ struct transport_peer_status {
     /* Why there is no connection: the error of the attempt, or the text of the refusal. */
     char reason[TRANSPORT_REASON_BYTES_MAX];
     uint64_t sent_bytes, received_bytes, messages_dropped;
-    bool shared_memory; /* AppendEntries, heartbeats and acks go through shared memory */
-    uint64_t lag_bytes; /* bytes of the ring that the reader has not read yet; 0 without shared memory */
+    uint64_t unsent_bytes; /* copied by `send`, and not written yet */
+    bool shared_memory;    /* AppendEntries, heartbeats and acks go through shared memory */
+    uint64_t lag_bytes;    /* bytes of the ring that the reader has not read yet; 0 without shared memory */
     uint64_t read_to; /* the peer's position in our ring; it changes before the peer's node gets an entry from there */
     uint64_t lapped;  /* how often the reader was too slow for the ring and continued over TCP */
     /* Doorbells that were rung, and doorbells that were not needed because the peer was awake or already rung. */

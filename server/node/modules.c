@@ -13,6 +13,7 @@
     X(replication, configurations) X(replication, handshake) X(membership, bootstrap) X(membership, repair) \
     X(replication, leadership) X(apply, machine_changes) X(replication, clocks) X(common, telemetry) \
     X(health, alerts) X(replication, disk) X(replication, messages) X(replication, loads) X(replication, fetch) \
+    X(replication, retention) X(replication, donor) \
     X(requests, observers) X(apply, install) X(apply, snapshots) X(apply, watchdog) X(membership, stop) \
     X(requests, upgrade) X(membership, limits) X(membership, change) X(requests, proposals) X(apply, children) \
     X(apply, answers) X(requests, events) X(apply, replays) X(apply, machine) X(requests, skip_promises) \

@@ -222,12 +222,12 @@ static void step_tell_core(struct node *node)
     node_disk_step(&node->replication, node_install_progress(&node->apply));
     node_messages_receive(node);
     node_loads_step(&node->replication);
-    node_fetch_step(&node->replication, node_state_differs(&node->apply));
+    node_fetch_step(&node->replication);
+    node_donor_step(&node->replication, node_state_differs(&node->apply));
     node_observers_step(&node->requests);
     node_install_step(&node->apply);
     if (!node->skips_slow_steps) node_snapshots_step(&node->apply);
-    if (node_snapshots_plan(&node->apply, node_backups_keep_bytes(&node->requests),
-                            node_backups_hold_snapshot(&node->requests)))
+    if (node_snapshots_plan(&node->apply, node_backups_keep_bytes(&node->requests)))
         node_propose_snapshot(&node->requests);
     node_step(&node->replication, (struct raft_event){.type = RAFT_EVENT_TIME});
 }

@@ -105,7 +105,7 @@ struct node_options {
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
     uint64_t snapshot_work_ns;             /* also take the next snapshot after so much time of applying; 0 = never */
-    uint32_t chunk_bytes;                  /* size of a chunk of a snapshot, for tests; 0 = the default size */
+    uint32_t chunk_bytes;                  /* size of a chunk of a snapshot, for tests; 0 = the largest size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     uint64_t events_bytes;                 /* of the history for watchers; a power of two */

@@ -5,15 +5,6 @@
 
 enum { NODE_MESSAGES_PER_ITERATION_MAX = 256 };
 
-static int receive_chunk(void *listener, const struct fetch_chunk *chunk)
-{
-    struct node *node = listener;
-    if (chunk->head.request.kind == FETCH_ENTRY) return node_repair_entry(&node->membership, chunk);
-    if (chunk->head.request.kind == FETCH_FILE) return node_version_chunk(&node->apply, chunk);
-    return node_is_operational(node) ? node_install_chunk(&node->apply, chunk)
-                                     : node_repair_chunk(&node->membership, chunk);
-}
-
 static void receive_from_peer(struct node *node, const struct transport_message *message)
 {
     switch (message->type) {
@@ -23,8 +14,8 @@ static void receive_from_peer(struct node *node, const struct transport_message 
     case MESSAGE_BOOTSTRAP: node_bootstrap_message(&node->membership, message); break;
     case MESSAGE_FORWARD: node_forward_request_message(&node->requests, message); break;
     case MESSAGE_FORWARD_REPLY: node_forward_reply_message(&node->requests, message); break;
-    case MESSAGE_FETCH: node_fetch_request_message(&node->replication, message); break;
-    case MESSAGE_FETCH_REPLY: node_fetch_reply_message(&node->replication, message, receive_chunk); break;
+    case MESSAGE_FETCH: node_donor_request_message(&node->replication, message); break;
+    case MESSAGE_FETCH_REPLY: node_fetch_reply_message(&node->replication, message); break;
     case MESSAGE_REPORT: node_report_message(&node->health, message); break;
     default: lk_assert(false); /* rules[] calls the type known */
     }

@@ -131,6 +131,7 @@ int builder_snapshot(struct builder *b, const struct storage_snapshot *snapshot,
     struct storage_incoming held;
     if (!storage_incoming(b->storage, &held)) lk_assert(false); /* builder_work() has finished every command */
     uint64_t before = snapshot_same(&held.snapshot, snapshot) ? held.offset : 0;
+    uint32_t discarded = held.discarded;
     int rc = storage_install_chunk(b->storage, snapshot, before, bytes, count);
     if (rc != 0)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "byte %" PRIu64 " of the snapshot cannot have a chunk of %zu bytes",
@@ -139,7 +140,7 @@ int builder_snapshot(struct builder *b, const struct storage_snapshot *snapshot,
     if (rc != 0) return rc;
     if (!storage_incoming(b->storage, &held)) lk_assert(false);
     if (held.offset == before + count) return 0;
-    if (before + count == snapshot->bytes)
+    if (held.discarded != discarded)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot's bytes are not those that its record names");
     return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the snapshot of %" PRIu64 " bytes; free some",
                           snapshot->bytes);

@@ -5,7 +5,7 @@
  *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, state record
  *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
  *
- * The log thread handles one chunk, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
+ * The log thread handles one batch of chunks, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
  * never wait for long.
  * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
  *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the
@@ -14,7 +14,7 @@
  *   space for this entry, the log restarts after the snapshot (J8).
  * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes
  *   the newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none
- *   that is older than the snapshot by more than `keep_ns` of log time.
+ *   that is older than the snapshot by more than `keep_ns` of log time. Readers can delay compaction (J10).
  * - An install moves the base forward at once; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
  * - J7: a corrupt snapshot allows no entry to be removed. The next snapshot replaces it, even one of the same
@@ -25,6 +25,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/crc32c.h"
@@ -165,6 +166,16 @@ void storage_keep_more(struct storage *s, uint64_t bytes)
     s->keep_more_bytes = bytes;
 }
 
+void storage_retain(struct storage *s, raft_index index, uint64_t budget_bytes)
+{
+    raft_index index_before = atomic_exchange(&s->retain_index, index);
+    uint64_t bytes_before = atomic_exchange(&s->retain_bytes, budget_bytes);
+
+    bool may_have_stopped = index_before <= s->base_index;
+    if (may_have_stopped && (index > index_before || budget_bytes < bytes_before))
+        s->wake(s->wake_context, STORAGE_LOG);
+}
+
 /* --- installing: loop -------------------------------------------------------------------------------------------- */
 
 static bool command_runs(const struct storage *s)
@@ -188,7 +199,8 @@ int storage_install_chunk(struct storage *s, const struct storage_snapshot *snap
     uint64_t held_offset = same ? held->offset : 0;
     if (offset != held_offset || count == 0) return LOCKSTEP_EEXIST;
     uint64_t left = snapshot->bytes - offset, chunk_bytes = offset == 0 ? count : s->install.chunk_bytes;
-    if (count > SNAPSHOT_CHUNK_BYTES_MAX || count != (left < chunk_bytes ? left : chunk_bytes)) return LOCKSTEP_EINVAL;
+    if (chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX || count > SNAPSHOT_INSTALL_BYTES_MAX) return LOCKSTEP_EINVAL;
+    if (count > left || (count < left && count % chunk_bytes != 0)) return LOCKSTEP_EINVAL;
     if (snapshot->base.index == 0 || (snapshot->bytes - 1) / chunk_bytes > UINT32_MAX) return LOCKSTEP_EINVAL;
     s->install.chunk_bytes = (uint32_t)chunk_bytes;
     s->install.snapshot = *snapshot;
@@ -443,15 +455,16 @@ static int chunk_written(struct storage *s)
     return 0;
 }
 
-/* Write the next chunk. Without space, the chunk is dropped, and the leader sends it again. */
+/* Write the next chunks. Without space they are dropped, and fetched again. */
 static void command_chunk(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     bool other = in->file == NULL || !snapshot_same(&in->header.is, &s->install.snapshot);
     int rc = other ? incoming_begin(s) : 0;
-    if (rc == 0)
-        rc = snapshot_file_write(in->file, in->header.chunk_bytes, (uint32_t)(in->offset / in->header.chunk_bytes),
-                                 s->install.bytes, (uint32_t)s->install.count);
+    uint32_t chunk_bytes = in->header.chunk_bytes;
+    for (size_t at = 0; rc == 0 && at < s->install.count; at += chunk_bytes)
+        rc = snapshot_file_write(in->file, chunk_bytes, (uint32_t)((in->offset + at) / chunk_bytes),
+                                 s->install.bytes + at, (uint32_t)MIN(chunk_bytes, s->install.count - at));
     if (rc == 0)
         rc = chunk_written(s);
     else if (other)
@@ -557,6 +570,14 @@ struct compaction {
     raft_index corrupt; /* J7: remove all entries up to this index, whatever keep_bytes says; 0 = none */
 };
 
+/* J10: whether a reader needs the first entry of this log, and may have it. */
+static bool compaction_must_wait(const struct storage *s, const struct table_state *table)
+{
+    uint64_t budget_bytes = s->retain_bytes;
+    if (budget_bytes == 0 || atomic_load_explicit(&s->log_stalled, memory_order_relaxed)) return false;
+    return table->base.index >= s->retain_index && table->entries_bytes <= budget_bytes + s->keep_more_bytes;
+}
+
 /* Erase entries that the snapshot contains, and move the base. A corrupt entry cannot become the base; then compaction
  * continues to the next good entry, or to the snapshot's entry (J7). */
 static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
@@ -579,6 +600,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
             going->due = false;
             break;
         }
+        if (intact && follows && erased >= going->corrupt && compaction_must_wait(s, next)) break;
         going->bytes_due -= count < going->bytes_due ? count : going->bytes_due;
         next->entries_bytes -= count;
         rc = s->kv->erase(txn, TABLE_ENTRIES, ++erased);
@@ -607,6 +629,7 @@ static bool clean_up(struct storage *s)
     if (going.corrupt <= s->table.base.index || going.corrupt > s->table.snapshot.base.index) going.corrupt = 0;
     if ((!s->compact_due && going.corrupt == 0) || storage_snapshot_is_corrupt(s, s->table.snapshot.base.index))
         return false;
+    if (going.corrupt == 0 && compaction_must_wait(s, &s->table)) return false;
     if (transact(s, 0, fill_compact, &going) != 0) {
         show_snapshot(s); /* restores base_index */
         return false;

@@ -22,6 +22,8 @@ struct storage_reader;
 /* All chunks but the last have the same size. A chunk is also flushed at once, so the default size limits how long a
  * commit's flush has to wait. */
 enum { SNAPSHOT_CHUNK_BYTES = 128 << 10, SNAPSHOT_CHUNK_BYTES_MAX = 1 << 20 };
+/* The most bytes for one storage_install_chunk(). They share a flush, so that a slow disk can keep up with the network. */
+enum { SNAPSHOT_INSTALL_BYTES_MAX = 4 << 20 };
 /* The size of a storage_snapshot_write() call for callers that must return quickly. */
 enum { SNAPSHOT_STEP_BYTES = 16 << 10 };
 
@@ -50,6 +52,9 @@ bool storage_snapshot_busy(const struct storage *storage);
 
 /* From the next snapshot on, keep so many bytes in addition. They reduce no reserve of space (J8). Any thread. */
 void storage_keep_more(struct storage *storage, uint64_t bytes);
+/* J10: compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of
+ * storage_keep_more(), or a later entry is corrupt. It continues when the index rises. UINT64_MAX = no limit. Loop. */
+void storage_retain(struct storage *storage, raft_index index, uint64_t budget_bytes);
 
 /* --- reading --- */
 
@@ -64,6 +69,19 @@ enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE
  * it. */
 int storage_chunk_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
+
+/* J10: a snapshot that stays readable after a newer one has replaced it. The pin is an open file, so the space is freed
+ * when the pin is closed or the process ends. One thread. */
+struct storage_pin {
+    struct snapshot_file *file; /* NULL = closed */
+    struct storage_snapshot is;
+    uint32_t chunk_bytes;
+};
+/* Pin the newest snapshot, and read its chunks. Arguments and errors as for storage_chunk_read(). */
+int storage_pin_open(struct storage_reader *reader, struct storage_pin *ret);
+int storage_pin_read(struct storage *storage, const struct storage_pin *pin, uint64_t offset, void *to,
+                     size_t *ret_count);
+void storage_pin_close(struct storage_pin *pin); /* takes a closed pin */
 
 /* The configuration in force at the entry of a snapshot. If that is the bootstrap record's, *ret is unchanged.
  * ECORRUPT, EIO. */
@@ -84,7 +102,7 @@ int storage_content_read(struct storage_content *content, void *to, size_t capac
 /* --- installing: the loop --- */
 
 /* Take over a copy of a chunk from the leader. STORAGE_LOOP is woken, and storage_incoming() returns true, when it is
- * written.
+ * written. The chunk at offset 0 sets the size of all chunks; later calls may bring several whole chunks.
  * EEXIST: not the next chunk; storage_incoming() tells which snapshot is held, and up to where.
  * EFULL: the previous chunk is still being written, and this chunk is dropped. EINVAL: an impossible length. ENOMEM. */
 int storage_install_chunk(struct storage *storage, const struct storage_snapshot *snapshot, uint64_t offset,

@@ -321,7 +321,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .snapshot_work_ns = cluster->options.snapshot_work_ns,
         .snapshot_after_bytes = cluster->options.snapshot_after_bytes,
         .snapshot_look_ns = cluster->options.snapshot_look_ns,
-        .chunk_bytes = 256,
+        .chunk_bytes = cluster->options.chunk_bytes != 0 ? cluster->options.chunk_bytes : 256,
         .append_inflight_bytes_max = ring_bytes / 4,
         .proposals_max = 65536,
         .queries_max = 1024,
@@ -569,6 +569,11 @@ uint64_t cluster_warning_count(const struct cluster *cluster, unsigned i)
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     cluster->members[i].flush_ns = ns;
+}
+
+void cluster_flush_time(struct cluster *cluster, unsigned i, uint64_t ns)
+{
+    cluster->members[i].host.slow.flush_ns = ns;
 }
 
 void cluster_thread_late(struct cluster *cluster, enum node_thread thread, uint64_t ns)

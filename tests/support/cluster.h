@@ -45,6 +45,8 @@ struct cluster_options {
     uint32_t event_padding_bytes;     /* each command has two events: "rules" with a byte, and "padding" */
     uint64_t snapshot_after_bytes;    /* 0 = the log is kept */
     uint64_t snapshot_work_ns;        /* 0 = the time of applying causes no snapshot */
+    uint32_t snapshot_padding_bytes;  /* incompressible bytes in each snapshot */
+    uint32_t chunk_bytes;             /* of snapshots; 0 = 256 */
     uint64_t command_ns;              /* how long the machine needs for a command */
     uint64_t writer_delay_ns;         /* between snapshot_begin() and snapshot_write() */
     uint64_t snapshot_look_ns;        /* time between checks of the newest snapshot; 0 = the default */
@@ -163,6 +165,8 @@ void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_
 uint64_t cluster_warning_count(const struct cluster *cluster, unsigned i);
 /* Set how long the flushes of node i take. */
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns);
+/* Let each flush of any file of node i take this long (struct sim_slowness). */
+void cluster_flush_time(struct cluster *cluster, unsigned i, uint64_t ns);
 /* From now on, this thread of every node works only `ns` after it is woken. */
 void cluster_thread_late(struct cluster *cluster, enum node_thread thread, uint64_t ns);
 

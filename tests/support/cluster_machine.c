@@ -2,6 +2,7 @@
 /* cluster_machine.c - the machine of cluster.h, with its versions and its faults. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "server/node/layers.h"
@@ -225,12 +226,39 @@ static int machine_snapshot_begin(void *machine, void **ret_snapshot)
     return 0;
 }
 
+static int padding_write(const struct replica *replica, struct lockstep_writer *writer)
+{
+    struct random random;
+    random_seed(&random, 1);
+
+    int rc = 0;
+    for (size_t left = replica->member->cluster->options.snapshot_padding_bytes; rc == 0 && left > 0;) {
+        uint64_t words[512];
+        for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) words[i] = random_below(&random, UINT64_MAX);
+        size_t count = MIN(left, sizeof words);
+        rc = writer->write(writer, words, count);
+        left -= count;
+    }
+    return rc;
+}
+
+static int padding_skip(const struct replica *replica, struct lockstep_reader *reader)
+{
+    size_t count;
+    for (size_t left = replica->member->cluster->options.snapshot_padding_bytes; left > 0; left -= count) {
+        uint8_t bytes[4096];
+        if (reader->read(reader, bytes, MIN(left, sizeof bytes), &count) != 0 || count == 0) return -1;
+    }
+    return 0;
+}
+
 static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     const struct replica *replica = machine;
     const struct frozen_numbers *frozen = snapshot;
     int rc = replica->member->fault.in_writer ? machine_misbehave(replica->member, CALL_SNAPSHOT) : 0;
     if (rc < 0) return rc;
+    if (padding_write(replica, writer) != 0) return -1;
     if (replica->member->cluster->options.is_not_frozen)
         return writer->write(writer, replica->numbers, replica->count * sizeof replica->numbers[0]);
     return writer->write(writer, frozen->numbers, (frozen->count - (unsigned)rc) * sizeof frozen->numbers[0]);
@@ -259,6 +287,7 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
         reader->explain(reader, "the field\ncents is missing");
         return -1;
     }
+    if (padding_skip(machine, reader) != 0) return -1;
     do {
         int rc = reader->read(reader, bytes + held, sizeof bytes - held, &count);
         if (rc != 0) return rc;

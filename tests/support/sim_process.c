@@ -91,7 +91,7 @@ static void env_wait(void *context, enum runner_thread thread)
 {
     (void)context;
     (void)thread;
-    fprintf(stderr, "a snapshot of the machine is larger than 4 MiB, which cannot be simulated; use a smaller state\n");
+    fprintf(stderr, "a snapshot of the machine is larger than 1 MiB, which cannot be simulated; use a smaller state\n");
     abort();
 }
 

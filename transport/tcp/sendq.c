@@ -231,6 +231,11 @@ bool sendq_empty(const struct sendq *queue)
     return queue->head == queue->tail;
 }
 
+uint64_t sendq_copied_bytes(const struct sendq *queue)
+{
+    return queue->copied_tail - queue->copied_head;
+}
+
 uint64_t sendq_entries_queued_bytes(const struct sendq *queue)
 {
     return queue->entries_bytes;

@@ -31,6 +31,7 @@ void sendq_written(struct sendq *queue, struct ring *ring, size_t bytes);
 void sendq_clear(struct sendq *queue, struct ring *ring);
 
 bool sendq_empty(const struct sendq *queue);
+uint64_t sendq_copied_bytes(const struct sendq *queue);
 uint64_t sendq_entries_queued_bytes(const struct sendq *queue); /* entries from the ring and from memory */
 bool sendq_memory_idle(const struct sendq *queue);              /* no message refers to `entries` memory */
 

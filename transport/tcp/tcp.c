@@ -429,7 +429,9 @@ static void tcp_handshake_set(struct transport *t, const struct transport_handsh
 
 static void tcp_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
+    const struct sendq *queue = tcp_peer(t, peer)->queue;
     *ret = tcp_peer(t, peer)->status;
+    ret->unsent_bytes = queue != NULL ? sendq_copied_bytes(queue) : 0;
 }
 
 static uint64_t tcp_frames_refused(struct transport *t)

@@ -247,8 +247,6 @@ void node_dry_run_request(struct apply *apply, const struct node_machine_request
 /* --- install.c: this node takes the snapshot of another member, in place of its log or beside it. */
 /* The core has accepted this InstallSnapshot message, and the log lacks its entry. */
 void node_install_announced(struct apply *apply, const struct raft_message *message);
-/* See fetch_take. */
-int node_install_chunk(struct apply *apply, const struct fetch_chunk *chunk);
 /* Whether the leader's whole snapshot is stored and the install has not ended. */
 bool node_install_runs(const struct apply *apply);
 /* Whether the log thread is replacing the log. The storage's status may be ahead of the core meanwhile. */
@@ -511,8 +509,8 @@ bool node_machine_may_snapshot(const struct apply *apply);
 /* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
 bool node_snapshot_want(struct apply *apply);
 /* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
- * kept_bytes, is_held  BK6: backups need so many more bytes of the log; and the newest snapshot */
-bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held);
+ * kept_bytes  BK6: backups need so many more bytes of the log */
+bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes);
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct apply *apply);
 /* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
@@ -555,7 +553,5 @@ void node_version_lost(struct apply *apply, const struct machine_version *versio
 
 void node_version_store_request(struct apply *apply, const struct node_machine_request *request,
                                 struct node_machine_result *ret);
-/* See fetch_take. */
-int node_version_chunk(struct apply *apply, const struct fetch_chunk *chunk);
 
 #endif

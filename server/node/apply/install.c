@@ -9,7 +9,7 @@
  * - D3: a replica that is halted or differs fetches from a healthy member. Its log stays.
  * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its donor has confirmed the
  *   stored checksum, and a machine has read it completely with the right hash.
- * - The node goes on asking during RESTORE, so that the donor keeps the log after the snapshot (T63). */
+ * - The node goes on asking during RESTORE, so that the donor keeps the log after the snapshot (J10). */
 #include <inttypes.h>
 #include <string.h>
 
@@ -81,27 +81,29 @@ static void install_fail(struct apply *apply, const char *why)
     install_cancel(apply, is_blamed);
 }
 
-int node_install_chunk(struct apply *apply, const struct fetch_chunk *chunk)
+static void install_fetch(struct apply *apply, const struct storage_incoming *held)
 {
     struct node_install *in = apply->install;
-    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
-    struct storage_incoming held;
-    if (in->step != INSTALL_FETCH || is.base.index < in->needed || !storage_incoming(apply->storage, &held))
-        return LOCKSTEP_EFULL;
+    struct fetch_chunk chunk;
+    raft_member from = in->for_log ? in->announced.from : in->donor;
+    if (!node_fetch_snapshot(&apply->replication, held, in->needed, from, &chunk)) return;
+
+    struct storage_snapshot is = snapshot_from_bytes(&chunk.head.snapshot);
+    if (in->step != INSTALL_FETCH || is.base.index < in->needed) return;
     if (!snapshot_same(&in->snapshot, &is))
         node_log(apply, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64, is.base.index,
-                 is.bytes, chunk->head.offset);
+                 is.bytes, chunk.head.offset);
     in->snapshot = is;
     in->chunk_ns = apply->now_ns;
-    if (chunk->count == 0) {
-        if (held.complete && snapshot_same(&held.snapshot, &is))
+    if (chunk.count == 0) {
+        if (held->complete && snapshot_same(&held->snapshot, &is))
             in->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_INCOMING});
         if (in->child != NULL) in->step = INSTALL_RESTORE;
-        return 0;
+        return;
     }
-    int rc = storage_install_chunk(apply->storage, &is, chunk->head.offset, chunk->bytes, chunk->count);
+
+    int rc = storage_install_chunk(apply->storage, &is, chunk.head.offset, chunk.bytes, chunk.count);
     if (rc != 0) storage_install_drop(apply->storage); /* the chunk does not fit the chunks that are stored */
-    return rc;
 }
 
 /* Ask the core whether the snapshot may replace the log, and begin that. */
@@ -232,8 +234,7 @@ void node_install_step(struct apply *apply)
     if (in->step != INSTALL_IDLE && !install_is_useful(apply, for_log, needed))
         install_cancel(apply, needed == 0 && !install_log_lags(apply));
     if (in->step == INSTALL_IDLE && needed != 0) install_begin(apply, for_log, needed);
-    if (in->step != INSTALL_IDLE)
-        node_fetch_snapshot(&apply->replication, &held, in->needed, for_log ? in->announced.from : in->donor);
+    if (in->step != INSTALL_IDLE) install_fetch(apply, &held);
     if (in->step == INSTALL_RESTORE) install_restore(apply, &status);
 }
 

@@ -5,8 +5,7 @@
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
  *            ──> log thread moves the log's base ──> core gets COMPACTED
  *
- * - While a peer or a backup receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
- *   after it. If the log has meanwhile grown to HOLD_MAX snapshot intervals, it is not kept for the peer any longer (T63). */
+ * Readers never postpone a snapshot. They pin the one that they read (J10). */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -26,7 +25,7 @@ enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 };  /* N1: an idle machine may still apply a few ticks and KeepAlives */
 enum { TIME_PER_BUSY_WORK = 5 };     /* N8 */
 enum { INTERVAL_PER_KEPT_LOG = 16 }; /* J8 */
-enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
+enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
 #define LOOK_NS (3600 * 1000 * NODE_MS)
@@ -87,6 +86,7 @@ struct node_snapshots {
     struct node_look look;
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
     uint64_t kept_bytes;      /* BK6, as told to the storage */
+    uint64_t interval_bytes;  /* N1, by the last machine that ran */
     raft_index base_told;     /* the start of the log that the core knows */
     raft_index snapshot_told; /* the newest snapshot that a log line has named */
 };
@@ -459,19 +459,21 @@ void node_snapshots_step(struct apply *apply)
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 
-bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
+bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes)
 {
     struct child *child = apply->machine->child;
     struct storage_status status;
     storage_status_read(apply->storage, &status);
     if (kept_bytes != apply->snapshots->kept_bytes)
         storage_keep_more(apply->storage, apply->snapshots->kept_bytes = kept_bytes);
+
+    if (child_runs(child)) apply->snapshots->interval_bytes = child->status.snapshot_interval;
+    node_retention_step(&apply->replication,
+                        MAX(apply->snapshots->interval_bytes, apply->options.snapshot_after_bytes));
+
     if (!child_runs(child)) return false;
     node_machine_changes_forget(apply, MIN(status.snapshot, child->status.applied_index));
-    bool needed = (node_fetch_holds_snapshot(&apply->replication) || is_held) &&
-                  status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
-    bool allowed =
-        !needed && !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
+    bool allowed = !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
     bool pauses = snapshots_need_pause(apply);
     bool needs_marker = snapshots_schedule(apply, child);
     if (snapshots_suit_idle_machine(apply, child) && allowed && !pauses) (void)node_snapshot_want(apply);

@@ -178,6 +178,18 @@ void node_version_store_request(struct apply *apply, const struct node_machine_r
                   apply->identity.name, v->stored.count, lockstep_error_text(rc));
 }
 
+static void version_fetch(struct apply *apply, const struct version_id *id)
+{
+    const struct fetch_request request = {
+        .kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(apply->versions, id)};
+    struct fetch_chunk chunk;
+    if (!node_fetch(&apply->replication, &request, 0, &chunk) || chunk.count == 0) return;
+
+    const struct file_range range = {*id, chunk.head.offset, chunk.head.total_bytes};
+    int rc = arriving_add(apply, &range, chunk.bytes, chunk.count, apply->options.members[chunk.peer].name);
+    if (rc == LOCKSTEP_EINVAL) apply->counters.frames_refused++;
+}
+
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
 {
     const struct version_file *configured = &apply->options.plugin->file;
@@ -196,18 +208,10 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
                          "run `lockstep machine store FILE` with version %.12s on the computer of %s",
                          version_hex(id).text, apply->identity.name);
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
-    const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(v, id)};
-    if (apply->options.files_travel && is_next) node_fetch(&apply->replication, &request, 0); /* U8 */
+    if (apply->options.files_travel && is_next) version_fetch(apply, id); /* U8 */
     v->seeks = apply->options.trusts_directory != NULL && v->arriving.bytes == NULL;
     v->sought = *id;
     return LOCKSTEP_EUNAVAILABLE;
-}
-
-int node_version_chunk(struct apply *apply, const struct fetch_chunk *chunk)
-{
-    const struct file_range range = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
-    if (chunk->count == 0 || node_version_is_stored(apply, &range.id)) return 0;
-    return arriving_add(apply, &range, chunk->bytes, chunk->count, apply->options.members[chunk->peer].name);
 }
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */

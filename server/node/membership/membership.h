@@ -66,9 +66,6 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
                       size_t why_capacity);
 bool node_repair_runs(const struct membership *membership);
 void node_repair_step(struct membership *membership); /* during a repair */
-/* See fetch_take. */
-int node_repair_entry(struct membership *membership, const struct fetch_chunk *chunk);
-int node_repair_chunk(struct membership *membership, const struct fetch_chunk *chunk);
 /* The entries that other members have given, for storage_open(). The repair owns them until the node is operational. */
 const struct storage_patch *node_repair_patches(const struct membership *membership, uint32_t *ret_count);
 /* The number of entries and snapshots that were repaired since the start. */

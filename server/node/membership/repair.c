@@ -123,7 +123,8 @@ static bool next_name(const struct node_repair *repair, struct fetch_request *re
 {
     for (uint32_t i = 0; i < repair->missing_count; i++) {
         const struct storage_missing *missing = &repair->missing[i];
-        *ret = (struct fetch_request){.kind = FETCH_ENTRY, .index = missing->index, .crc = missing->crc};
+        *ret = (struct fetch_request){
+            .kind = FETCH_ENTRY, .index = missing->index, .crc = missing->crc, .needed = missing->first};
         while (ret->index >= missing->first) {
             const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->crc);
             struct entry_header header;
@@ -220,27 +221,17 @@ static void snapshot_place(struct membership *membership)
     open_again(membership);
 }
 
-static void snapshot_step(struct membership *membership)
-{
-    struct storage_incoming held = repair_incoming(membership);
-    if (held.complete && held.snapshot.base.index >= membership->repair->needed)
-        snapshot_place(membership);
-    else
-        node_fetch_snapshot(&membership->replication, &held, membership->repair->needed, 0);
-}
-
-int node_repair_chunk(struct membership *membership, const struct fetch_chunk *chunk)
+static void repair_chunk_take(struct membership *membership, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = membership->repair;
     struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
-    if (repair->builder == NULL || membership->failed != 0) return 0;
     if (chunk->count == 0) {
         snprintf(
             repair->why, sizeof repair->why,
             "the snapshot in %.512s is corrupt, and %s has none yet that reaches entry %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
             membership->options.data_directory, membership->options.members[chunk->peer].name, repair->needed);
-        return 0;
+        return;
     }
     int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
     if (rc == LOCKSTEP_EIO)
@@ -250,31 +241,26 @@ int node_repair_chunk(struct membership *membership, const struct fetch_chunk *c
     if (rc != 0) {
         node_log(membership, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
         if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
-        return 0;
+        return;
     }
     snprintf(repair->why, sizeof repair->why,
              "the snapshot in %.512s is corrupt: this node neither votes nor leads until %s has given it another one, "
              "%" PRIu64 " of %" PRIu64 " bytes have come",
              membership->options.data_directory, membership->options.members[chunk->peer].name,
              chunk->head.offset + chunk->count, is.bytes);
-    return 0;
+}
+
+static void snapshot_step(struct membership *membership)
+{
+    struct storage_incoming held = repair_incoming(membership);
+    struct fetch_chunk chunk;
+    if (held.complete && held.snapshot.base.index >= membership->repair->needed)
+        snapshot_place(membership);
+    else if (node_fetch_snapshot(&membership->replication, &held, membership->repair->needed, 0, &chunk))
+        repair_chunk_take(membership, &chunk);
 }
 
 /* --- the step, and entries ------------------------------------------------------------------------------------- */
-
-void node_repair_step(struct membership *membership)
-{
-    struct node_repair *repair = membership->repair;
-    struct fetch_request name;
-    repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
-    if (membership->failed != 0) return; /* after a disk error the builder cannot go on */
-    if (repair->builder != NULL)
-        snapshot_step(membership);
-    else if (!next_name(repair, &name))
-        open_again(membership);
-    else
-        node_fetch(&membership->replication, &name, 0);
-}
 
 static int add_patch(struct node_repair *repair, const uint8_t *entry, const struct entry_header *header)
 {
@@ -289,25 +275,53 @@ static int add_patch(struct node_repair *repair, const uint8_t *entry, const str
     return 0;
 }
 
-int node_repair_entry(struct membership *membership, const struct fetch_chunk *chunk)
+static void repair_entries_take(struct membership *membership, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = membership->repair;
     const struct fetch_request *name = &chunk->head.request;
-    struct entry_header header;
     if (chunk->count == 0) {
         snprintf(repair->why, sizeof repair->why,
                  "entry %" PRIu64 " in %.512s is corrupt and %s does not have it any more; if none has, give the node "
                  "an empty directory and run member replace",
                  name->index, membership->options.data_directory, membership->options.members[chunk->peer].name);
-        return 0;
+        return;
     }
-    if (entry_header_read(chunk->bytes, chunk->count, &header) != 0 || header.bytes != chunk->count ||
-        header.index != name->index || header.header_crc != name->crc || entry_body_check(chunk->bytes, &header) != 0)
-        return LOCKSTEP_EINVAL;
-    if (add_patch(repair, chunk->bytes, &header) != 0)
-        node_fail(membership, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
-                  membership->options.data_directory);
-    return 0;
+
+    /* Each entry names the one before it, which may follow. */
+    raft_index index = name->index;
+    uint32_t crc = name->crc;
+    struct entry_header header;
+    for (size_t at = 0; at < chunk->count; at += header.bytes) {
+        const uint8_t *entry = chunk->bytes + at;
+        if (entry_header_read(entry, chunk->count - at, &header) != 0 || header.bytes > chunk->count - at ||
+            header.index != index || header.header_crc != crc || entry_body_check(entry, &header) != 0) {
+            membership->counters.frames_refused++;
+            return;
+        }
+
+        if (add_patch(repair, entry, &header) != 0) {
+            node_fail(membership, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
+                      membership->options.data_directory);
+            return;
+        }
+        index--;
+        crc = header.previous_crc;
+    }
+}
+
+void node_repair_step(struct membership *membership)
+{
+    struct node_repair *repair = membership->repair;
+    struct fetch_request name;
+    struct fetch_chunk chunk;
+    repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
+    if (membership->failed != 0) return; /* after a disk error the builder cannot go on */
+    if (repair->builder != NULL)
+        snapshot_step(membership);
+    else if (!next_name(repair, &name))
+        open_again(membership);
+    else if (node_fetch(&membership->replication, &name, 0, &chunk))
+        repair_entries_take(membership, &chunk);
 }
 
 bool node_repair_runs(const struct membership *membership)

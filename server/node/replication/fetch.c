@@ -1,287 +1,452 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fetch.c - the one way to get bytes from another member, the donor: by their checksum, in chunks.
- * Thread: loop, except the functions that read. Owns: this node's open requests, and those of the other members.
+/* fetch.c - the one way to get bytes from another member, the donor (donor.c).
+ * Thread: loop. Owns: a stream for each kind of request, with its buffer.
  *
- *   requester  node_fetch() ── FETCH ──> donor  queue ──> find ──> read [control] ── FETCH_REPLY ──> requester  take
+ *   OPENING    a single request, repeated until a member replies with bytes. That member is the donor.
+ *   STREAMING  a window of requests for the next ranges (raft/flow.h)
  *
- * - Any member that holds the bytes gives them; no leader is needed. The requester checks them by their checksum.
- * - The requester has one open request of each kind, and repeats it. The donor needs no memory of earlier requests.
- * - The donor reads one chunk at a time, and a member's newer request replaces its older request of that kind. So
- *   members that ask often delay only each other. */
-#include <inttypes.h>
+ *   start ... given to the caller | taken ... in the buffer | received ... requested | requested ... total
+ *
+ * - Any member that holds the bytes gives them; no leader is needed. The caller checks them by their checksum.
+ * - A range is requested again only when a much later request has been answered. A timeout repeats a single request.
+ *   So a link that is merely slow carries few duplicates.
+ * - Below FETCH_RANGES_LEVEL the donor chooses the size of each reply, so only one request is in flight. */
+#include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
+#include "raft/flow.h"
 #include "server/node/replication/replication.h"
 
 enum {
-    FILE_CHUNK_BYTES = 32 << 10,
-    RETRY_TIMEOUTS_MAX = 4, /* the longest wait for a reply, in election timeouts */
-    HOLD_TIMEOUTS = 32, /* a leader keeps its snapshot for so many election timeouts without a follower's progress */
+    BUFFER_BYTES_MIN = 4 * SNAPSHOT_CHUNK_BYTES,
+    BUFFER_BYTES_MAX = 16 << 20, /* fills a link of 1 Gbit/s with a round trip of 100 ms */
+    REQUESTS_PER_REPLY_MAX = 2,  /* no heartbeat could pass between the replies to a burst of requests */
+    RETRY_TIMEOUTS_MAX = 4,      /* the longest back-off, in election timeouts */
 };
-#define HOLD_NS (2000 * NODE_MS) /* the same time if the peer has another reason than its log */
-static_assert((int)SNAPSHOT_CHUNK_BYTES_MAX <= (int)ENTRY_BYTES_MAX, "the buffer holds any chunk");
+#define LATENCY_NS_MAX (5000 * NODE_MS)  /* a longer wait was an outage, and says nothing about the link */
+#define ABANDONED_NS   (60000 * NODE_MS) /* without a call of node_fetch(), before the buffer is freed */
 
-/* This node's newest request of one kind. */
-struct fetch_asking {
-    struct fetch_request request;
+enum stream_state { STREAM_CLOSED, STREAM_OPENING, STREAM_STREAMING, STREAM_FINISHED };
+
+struct stream_range {
+    uint64_t offset, sent_ns;
+    uint32_t bytes;
+    bool has_arrived;
+};
+
+struct fetch_stream {
+    enum stream_state state;
+    struct fetch_request opening;  /* the first request */
+    struct fetch_request expected; /* the caller's next request, if it keeps all that it was given */
     raft_member from;
-    unsigned peer; /* was asked last */
-    bool is_open;  /* no bytes have come for the request */
-    uint64_t sent_ns, wait_ns;
-};
+    unsigned peer;           /* the donor, or the member that was asked last */
+    bool has_ranges;         /* FETCH_RANGES_LEVEL was in force at the opening */
+    bool has_no_bytes;       /* `head` came without bytes, and the caller does not know yet */
+    struct fetch_reply head; /* the newest reply to the first request */
+    unsigned head_peer;
 
-/* A request of another member, and its reply. */
-struct fetch_job {
-    unsigned peer;
-    raft_member member;
-    struct fetch_reply reply;
-    size_t count; /* of the bytes in the buffer */
+    uint64_t opened_ns, wanted_ns;
+    uint64_t waits_since_ns; /* the last reply or timeout */
+    uint64_t latency_ns, backoff_ns;
+
+    uint64_t taken, received, requested;
+    uint8_t *buffer; /* circular; begins with the byte at head.offset */
+    uint64_t capacity;
+
+    struct flow flow;
+    struct stream_range ranges[FETCH_REQUESTS_MAX]; /* from `received` to `requested` */
+    unsigned range_count;
 };
 
 struct node_fetch {
-    struct fetch_asking asking[FETCH_KINDS];
-    struct fetch_job queue[RAFT_MEMBERS_MAX * FETCH_KINDS]; /* the oldest first */
-    unsigned queued;
-    _Atomic int state; /* enum node_load_state. In state READING, job and buffer belong to the control thread. */
-    struct fetch_job job;
-    uint8_t *buffer; /* ENTRY_BYTES_MAX, allocated at the first request */
-    struct fetch_progress progress[RAFT_MEMBERS_MAX];
-    bool state_differs;
+    struct fetch_stream streams[FETCH_KINDS];
+    bool has_buffers;
 };
 
-/* --- the kinds -------------------------------------------------------------------------------------------------- */
-
-/* header_crc covers an entry's body, term and chain, so even an uncommitted entry may be given. */
-static bool fetch_entry_find(struct replication *replication, struct fetch_job *job)
+static uint32_t fetch_chunk_bytes(const struct replication *replication)
 {
-    const struct fetch_request *request = &job->reply.request;
-    struct ring_slot at;
-    if (ring_find(replication->ring, request->index, &at) != 0)
-        return request->index != 0 && request->index <= storage_stored(replication->storage);
-    if (at.header_crc == request->crc)
-        memcpy(replication->fetch->buffer, ring_at(replication->ring, at.pos), job->count = at.bytes);
+    return replication->options.chunk_bytes != 0 ? replication->options.chunk_bytes : SNAPSHOT_CHUNK_BYTES;
+}
+
+/* A node with a small ring has little memory. The buffer holds whole chunks, so that none of them wraps around. */
+static uint64_t fetch_buffer_bytes(const struct replication *replication)
+{
+    uint64_t bytes = MAX(BUFFER_BYTES_MIN, MIN(replication->options.ring_bytes, BUFFER_BYTES_MAX));
+    return bytes - bytes % fetch_chunk_bytes(replication);
+}
+
+static void fetch_stream_end(struct fetch_stream *stream, enum stream_state state)
+{
+    free(stream->buffer);
+    stream->buffer = NULL;
+    stream->state = state;
+}
+
+/* The request for this offset of what the donor has begun to send. */
+static struct fetch_request fetch_request_at(const struct fetch_stream *stream, uint64_t offset)
+{
+    struct fetch_request request = stream->opening;
+    request.offset = offset;
+    if (request.kind == FETCH_SNAPSHOT) {
+        request.index = stream->head.snapshot.base.index;
+        request.crc = stream->head.snapshot.checksum;
+    }
+    return request;
+}
+
+static bool fetch_request_same(const struct fetch_request *a, const struct fetch_request *b)
+{
+    return memcmp(a, b, sizeof *a) == 0;
+}
+
+/* --- requests --------------------------------------------------------------------------------------------------- */
+
+static int fetch_request_send(struct replication *replication, const struct fetch_stream *stream, unsigned peer,
+                              struct fetch_request request, uint32_t bytes)
+{
+    const struct fetch_range range = {.sent_ns = replication->now_ns, .bytes = bytes};
+    if (stream->has_ranges) request.kind |= FETCH_HAS_RANGE;
+    return node_send(replication, peer, MESSAGE_FETCH, &request, sizeof request, (const uint8_t *)&range,
+                     stream->has_ranges ? sizeof range : 0);
+}
+
+/* Send the first request to the first suitable member from this peer number on. Returns false if none is connected. */
+static bool fetch_opening_send(struct replication *replication, struct fetch_stream *stream, unsigned first_peer)
+{
+    uint32_t bytes = MIN(FLOW_MESSAGE_BYTES_MIN, fetch_chunk_bytes(replication));
+    stream->waits_since_ns = replication->now_ns;
+
+    for (unsigned k = 0; k < RAFT_MEMBERS_MAX; k++) {
+        unsigned peer = (first_peer + k) % RAFT_MEMBERS_MAX;
+        if (peer == replication->options.self || replication->options.members[peer].name[0] == 0) continue;
+        if (stream->from != 0 && node_peer_at(replication, peer)->id != stream->from) continue;
+        if (fetch_request_send(replication, stream, peer, stream->opening, bytes) != 0) continue;
+
+        stream->peer = peer;
+        return true;
+    }
     return false;
 }
 
-static size_t fetch_entry_read(struct replication *replication, struct fetch_reply *reply, uint8_t *to)
+static void fetch_range_send(struct replication *replication, struct fetch_stream *stream, struct stream_range *range)
 {
-    const uint8_t *entry;
-    struct entry_header header;
-    int rc = storage_read(replication->control_reader, reply->request.index, &entry, &header);
-    bool same = rc == 0 && header.header_crc == reply->request.crc;
-    if (same) memcpy(to, entry, header.bytes);
-    storage_read_end(replication->control_reader);
-    return same ? header.bytes : 0;
+    (void)fetch_request_send(replication, stream, stream->peer, fetch_request_at(stream, range->offset), range->bytes);
 }
 
-/* If the newest snapshot ends before the needed entry, this node takes a new one first. A replica that
- * differs gives nothing, except as the leader to a follower that could store no commands otherwise. */
-static bool fetch_snapshot_find(struct replication *replication, struct fetch_job *job)
+/* The size of the next range; 0 = the window or the buffer is full, or all is requested. */
+static uint64_t fetch_range_bytes(const struct replication *replication, const struct fetch_stream *stream)
 {
-    const struct fetch_request *request = &job->reply.request;
-    struct fetch_progress *before = &replication->fetch->progress[job->peer];
-    struct storage_status status;
-    storage_status_read(replication->storage, &status);
-    bool is_for_log = raft_peer_needs_snapshot(replication->raft, job->member);
-    if ((replication->fetch->state_differs && !is_for_log) || request->needed == 0) return false;
-    if (status.snapshot < request->needed) {
-        replication->on_snapshot_wanted(replication->listener, request->needed);
-        return false;
+    uint64_t bytes = stream->range_count == 0 ? SNAPSHOT_CHUNK_BYTES : 0;
+    if (stream->has_ranges) {
+        /* The donor reads whole chunks, so a range ends with its chunk. */
+        uint64_t chunk_left = fetch_chunk_bytes(replication) - stream->requested % fetch_chunk_bytes(replication);
+        bytes = MIN(raft_flow_budget(&stream->flow, stream->requested - stream->received), chunk_left);
     }
-    struct fetch_progress now = {status.snapshot,
-                                 request->index == status.snapshot ? request->offset : 0,
-                                 status.snapshot_bytes,
-                                 replication->now_ns,
-                                 is_for_log,
-                                 false};
-    now.has_failed = now.index == before->index && (before->has_failed || (now.offset == 0 && before->offset != 0));
-    if (now.index != before->index)
-        node_log(replication, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
-                 replication->options.members[job->peer].name, now.index, now.bytes);
-    /* A peer that holds all bytes is restoring them, which is progress, too. */
-    if (now.index == before->index && now.offset == before->offset && now.offset != now.bytes)
-        now.moved_ns = before->moved_ns;
-    *before = now;
+    bytes = MIN(bytes, stream->head.total_bytes - stream->requested);
+
+    bool fits = stream->requested + bytes - stream->taken <= stream->capacity;
+    return fits && stream->range_count < FETCH_REQUESTS_MAX ? bytes : 0;
+}
+
+static void fetch_window_fill(struct replication *replication, struct fetch_stream *stream)
+{
+    if (stream->range_count == 0) stream->waits_since_ns = replication->now_ns;
+
+    for (unsigned sent = 0; sent < REQUESTS_PER_REPLY_MAX; sent++) {
+        uint64_t bytes = fetch_range_bytes(replication, stream);
+        if (bytes == 0) return;
+
+        struct stream_range *range = &stream->ranges[stream->range_count++];
+        *range = (struct stream_range){
+            .offset = stream->requested, .sent_ns = replication->now_ns, .bytes = (uint32_t)bytes};
+        fetch_range_send(replication, stream, range);
+
+        stream->requested += bytes;
+        raft_flow_sent(&stream->flow, stream->requested, bytes, stream->requested - stream->received,
+                       replication->now_ns);
+    }
+}
+
+static void fetch_timeout_check(struct replication *replication, struct fetch_stream *stream)
+{
+    uint64_t timeout_ns = FETCH_RETRY_NS_MIN + stream->backoff_ns + 2 * stream->latency_ns;
+    if (replication->now_ns - stream->waits_since_ns < timeout_ns) return;
+
+    bool is_longest = stream->backoff_ns >= RETRY_TIMEOUTS_MAX / 2 * replication->options.election_timeout_ns;
+    if (stream->state == STREAM_OPENING) {
+        if (!fetch_opening_send(replication, stream, stream->peer + 1)) return;
+    } else if (is_longest && stream->from == 0) {
+        fetch_stream_end(stream, STREAM_CLOSED); /* try another donor */
+    } else {
+        fetch_range_send(replication, stream, &stream->ranges[0]);
+        stream->waits_since_ns = replication->now_ns;
+    }
+
+    if (!is_longest) stream->backoff_ns = 2 * stream->backoff_ns + FETCH_RETRY_NS_MIN;
+}
+
+/* After a finished stream, the next one begins immediately and at the same donor. A stream that starts over waits and
+ * goes to the next member, because the donor may be at fault. */
+static void fetch_stream_open(struct replication *replication, struct fetch_stream *stream,
+                              const struct fetch_request *request, raft_member from)
+{
+    bool advances = stream->state == STREAM_FINISHED && !fetch_request_same(request, &stream->opening);
+    bool is_due = replication->now_ns - stream->opened_ns >= FETCH_RETRY_NS_MIN + stream->backoff_ns;
+    if (!advances && !is_due && from == stream->from) return;
+
+    unsigned peer = stream->peer;
+    free(stream->buffer);
+    *stream = (struct fetch_stream){.state = STREAM_OPENING,
+                                    .opening = *request,
+                                    .expected = *request,
+                                    .from = from,
+                                    .peer = peer,
+                                    .has_ranges = node_format_level(replication) >= FETCH_RANGES_LEVEL,
+                                    .opened_ns = replication->now_ns,
+                                    .wanted_ns = replication->now_ns};
+
+    /* Without a range, the first reply is a whole chunk, and its duplicates are expensive. */
+    if (!stream->has_ranges) stream->latency_ns = replication->options.election_timeout_ns;
+    (void)fetch_opening_send(replication, stream, advances ? peer : peer + 1);
+}
+
+/* --- the caller ------------------------------------------------------------------------------------------------- */
+
+static bool fetch_stream_serves(const struct fetch_stream *stream, const struct fetch_request *request,
+                                raft_member from)
+{
+    if (from != stream->from || stream->state == STREAM_CLOSED || stream->state == STREAM_FINISHED) return false;
+
+    /* The caller needs a later entry whenever the leader compacts its log. The snapshot may still reach that entry. */
+    struct fetch_request expected = stream->expected;
+    if (request->kind == FETCH_SNAPSHOT && request->needed <= stream->head.snapshot.base.index)
+        expected.needed = request->needed;
+    return fetch_request_same(request, &expected);
+}
+
+/* How many of the received bytes the caller can take now; enum fetch_kind has the units. */
+static uint64_t fetch_ready_bytes(const struct replication *replication, const struct fetch_stream *stream, uint64_t at)
+{
+    uint64_t bytes = MIN(stream->received - stream->taken, stream->capacity - at);
+    if (stream->opening.kind == FETCH_FILE) return bytes;
+    if (stream->opening.kind == FETCH_ENTRY) return stream->received == stream->head.total_bytes ? bytes : 0;
+
+    uint32_t chunk_bytes = fetch_chunk_bytes(replication);
+    bytes = MIN(bytes, stream->taken == 0 ? chunk_bytes : SNAPSHOT_INSTALL_BYTES_MAX);
+    return stream->taken + bytes == stream->head.total_bytes ? bytes : bytes - bytes % chunk_bytes;
+}
+
+static bool fetch_stream_take(struct replication *replication, struct fetch_stream *stream, struct fetch_chunk *ret)
+{
+    uint64_t at = (stream->taken - stream->head.offset) % stream->capacity;
+    uint64_t bytes = fetch_ready_bytes(replication, stream, at);
+    if (bytes == 0) return false;
+
+    *ret = (struct fetch_chunk){stream->peer, stream->head, stream->buffer + at, bytes};
+    ret->head.offset = stream->taken;
+
+    stream->taken += bytes;
+    stream->expected = fetch_request_at(stream, stream->taken);
+    if (stream->taken == stream->head.total_bytes) stream->state = STREAM_FINISHED;
+    node_wake(replication, NODE_LOOP); /* the caller's next call may find more, without another message */
     return true;
 }
 
-static size_t fetch_snapshot_read(struct replication *replication, struct fetch_reply *reply, uint8_t *to)
+bool node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from,
+                struct fetch_chunk *ret)
 {
-    struct storage_snapshot is = {0};
-    size_t count = 0;
-    int rc = storage_chunk_read(replication->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset, &is, to, &count);
-    bool same = is.base.index == reply->request.index && is.checksum == reply->request.crc;
-    bool is_held = same && reply->offset == is.bytes;
-    if (reply->offset != 0 && !is_held && (rc == 0 ? !same : rc == LOCKSTEP_ENOTFOUND))
-        rc = storage_chunk_read(replication->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset = 0, &is, to,
-                                &count);
-    if (rc == 0 || is_held) reply->snapshot = snapshot_to_bytes(&is);
-    return rc == 0 ? count : 0; /* 0 also if the snapshot is corrupt: snapshots.c then has a new one taken */
-}
-
-static size_t fetch_file_read(struct replication *replication, struct fetch_reply *reply, uint8_t *to)
-{
-    size_t count = 0;
-    if (!replication->options.files_travel) return 0; /* U8 */
-    int rc = version_file_chunk(replication->options.disk, replication->options.data_directory, &reply->request.sha256,
-                                reply->offset, to, FILE_CHUNK_BYTES, &count, &reply->total_bytes);
-    return rc == 0 ? count : 0;
-}
-
-static const struct fetch_row {
-    /* Whether the chunk must be read from the disk; NULL = always. Otherwise the job is complete. */
-    bool (*find)(struct replication *replication, struct fetch_job *job);
-    /* Returns the size of the chunk; 0 = none. Thread: control. */
-    size_t (*read)(struct replication *replication, struct fetch_reply *reply, uint8_t *to);
-} kinds[] = {
-    [FETCH_ENTRY] = {fetch_entry_find, fetch_entry_read},
-    [FETCH_SNAPSHOT] = {fetch_snapshot_find, fetch_snapshot_read},
-    [FETCH_FILE] = {NULL, fetch_file_read},
-};
-static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
-
-/* --- asking ----------------------------------------------------------------------------------------------------- */
-
-/* A request for the next chunk goes at once to the member that gave the last chunk. A request that is repeated, or that
- * starts over, waits and goes to the next member. The wait doubles while the same member is asked, because the copies
- * of a large chunk would fill a slow link. */
-void node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from)
-{
-    struct fetch_asking *a = &replication->fetch->asking[request->kind];
-    struct transport_send send = {.type = MESSAGE_FETCH, .body = request, .body_bytes = sizeof *request};
-    bool repeats = memcmp(request, &a->request, sizeof *request) == 0;
-    bool advances = !repeats && !a->is_open && request->offset >= a->request.offset;
-    if (!advances && from == a->from && replication->now_ns - a->sent_ns < FETCH_RETRY_NS_MIN + a->wait_ns) return;
-    *a = (struct fetch_asking){*request, from, a->peer, true, replication->now_ns, from == a->from ? a->wait_ns : 0};
-    for (unsigned k = 0; k < RAFT_MEMBERS_MAX; k++) {
-        send.peer = (a->peer + !advances + k) % RAFT_MEMBERS_MAX;
-        if (send.peer == replication->options.self || replication->options.members[send.peer].name[0] == 0) continue;
-        if (from != 0 && node_peer_at(replication, send.peer)->id != from) continue;
-        if (replication->transport->ops->send(replication->transport, &send) != 0) continue;
-        if (repeats && send.peer == a->peer &&
-            a->wait_ns < RETRY_TIMEOUTS_MAX / 2 * replication->options.election_timeout_ns)
-            a->wait_ns = 2 * a->wait_ns + FETCH_RETRY_NS_MIN;
-        a->peer = send.peer;
-        return;
+    struct fetch_stream *stream = &replication->fetch->streams[request->kind];
+    if (!fetch_stream_serves(stream, request, from)) {
+        fetch_stream_open(replication, stream, request, from);
+        return false;
     }
+    stream->wanted_ns = replication->now_ns;
+
+    if (stream->has_no_bytes) {
+        stream->has_no_bytes = false;
+        *ret = (struct fetch_chunk){.peer = stream->head_peer, .head = stream->head};
+        return true;
+    }
+
+    if (stream->state == STREAM_STREAMING && stream->range_count == 0) fetch_window_fill(replication, stream);
+    fetch_timeout_check(replication, stream);
+    return stream->state == STREAM_STREAMING && fetch_stream_take(replication, stream, ret);
 }
 
-void node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
-                         raft_member from)
+bool node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
+                         raft_member from, struct fetch_chunk *ret)
 {
     const struct fetch_request request = {.kind = FETCH_SNAPSHOT,
                                           .crc = held->snapshot.checksum,
                                           .index = held->snapshot.base.index,
                                           .needed = needed,
                                           .offset = held->offset};
-    node_fetch(replication, &request, from);
+    return node_fetch(replication, &request, from, ret);
 }
 
-/* Copy the first `bytes` of a message, which begin with a request. False: the message is incomplete or malformed. */
-static bool fetch_head_read(struct replication *replication, const struct transport_message *message,
-                            struct fetch_reply *ret, size_t bytes)
+/* --- replies ---------------------------------------------------------------------------------------------------- */
+
+/* Returns false if the message is malformed. Every kind then has head.total_bytes. */
+static bool fetch_reply_read(const struct transport_message *message, struct fetch_chunk *ret,
+                             struct fetch_range *ret_range)
 {
-    if (message->partial) return false;
-    if (message->body_bytes >= bytes) memcpy(ret, message->body, bytes);
-    if (message->body_bytes >= bytes && ret->request.kind < FETCH_KINDS) return true;
-    replication->counters.frames_refused++;
-    return false;
+    struct fetch_reply *head = &ret->head;
+    size_t head_bytes = node_fetch_head_read(message, sizeof *head, head, ret_range);
+    if (head_bytes == 0) return false;
+
+    ret->peer = message->peer;
+    ret->bytes = message->body + head_bytes;
+    ret->count = message->body_bytes - head_bytes;
+    if (ret->count == 0) return true;
+    if (head->request.kind != FETCH_ENTRY && ret->count > SNAPSHOT_CHUNK_BYTES) return false;
+
+    if (head->request.kind == FETCH_SNAPSHOT) {
+        head->total_bytes = head->snapshot.bytes;
+        if (head->snapshot.base.index < head->request.needed) return false;
+    } else if (head->request.kind == FETCH_ENTRY) {
+        if (ret_range->bytes == 0) head->total_bytes = ret->count;
+        if (head->total_bytes > ENTRY_BYTES_MAX) return false;
+    }
+    return head->offset <= head->total_bytes && ret->count <= head->total_bytes - head->offset;
 }
 
-static bool fetch_snapshot_chunk_is_malformed(const struct fetch_chunk *chunk)
+static void fetch_buffer_put(struct fetch_stream *stream, const struct fetch_chunk *chunk)
+{
+    uint64_t at = (chunk->head.offset - stream->head.offset) % stream->capacity;
+    size_t before_wrap = MIN(chunk->count, stream->capacity - at);
+    memcpy(stream->buffer + at, chunk->bytes, before_wrap);
+    memcpy(stream->buffer, chunk->bytes + before_wrap, chunk->count - before_wrap);
+}
+
+static void fetch_reply_note(const struct replication *replication, struct fetch_stream *stream, uint64_t sent_ns)
+{
+    stream->latency_ns = MIN(replication->now_ns - sent_ns, LATENCY_NS_MAX);
+    stream->waits_since_ns = replication->now_ns;
+    stream->backoff_ns = 0;
+}
+
+static void fetch_opening_reply(struct replication *replication, struct fetch_stream *stream,
+                                const struct fetch_chunk *chunk, const struct fetch_range *echo)
+{
+    if (!fetch_request_same(&chunk->head.request, &stream->opening)) return;
+
+    stream->head = chunk->head;
+    stream->head_peer = chunk->peer;
+    stream->has_no_bytes = chunk->count == 0;
+    if (chunk->count == 0) {
+        stream->latency_ns = stream->backoff_ns = 0;
+        return;
+    }
+
+    stream->capacity = chunk->head.total_bytes - chunk->head.offset;
+    if (stream->opening.kind != FETCH_ENTRY) stream->capacity = MIN(stream->capacity, fetch_buffer_bytes(replication));
+    stream->buffer = malloc(stream->capacity);
+    if (stream->buffer == NULL) return; /* the request is repeated */
+    replication->fetch->has_buffers = true;
+
+    stream->state = STREAM_STREAMING;
+    stream->peer = chunk->peer;
+    stream->taken = chunk->head.offset;
+    stream->received = stream->requested = chunk->head.offset + chunk->count;
+    fetch_buffer_put(stream, chunk);
+    fetch_reply_note(replication, stream, stream->has_ranges ? echo->sent_ns : stream->opened_ns);
+}
+
+/* The donor answers in order. So requests that are much older than an answered one are lost, usually with their
+ * connection. */
+static void fetch_lost_ranges_send(struct replication *replication, struct fetch_stream *stream, uint64_t answered_ns)
+{
+    for (struct stream_range *range = stream->ranges; range < stream->ranges + stream->range_count; range++) {
+        if (range->has_arrived || range->sent_ns + FETCH_RETRY_NS_MIN > answered_ns) continue;
+        range->sent_ns = replication->now_ns;
+        fetch_range_send(replication, stream, range);
+    }
+}
+
+static void fetch_window_advance(const struct replication *replication, struct fetch_stream *stream)
+{
+    unsigned arrived = 0;
+    while (arrived < stream->range_count && stream->ranges[arrived].has_arrived)
+        stream->received += stream->ranges[arrived++].bytes;
+
+    stream->range_count -= arrived;
+    memmove(stream->ranges, stream->ranges + arrived, stream->range_count * sizeof stream->ranges[0]);
+    if (stream->range_count == 0) stream->requested = stream->received;
+
+    raft_flow_arrived(&stream->flow, stream->received, stream->capacity, replication->options.heartbeat_ns,
+                      replication->now_ns);
+}
+
+static void fetch_range_reply(struct replication *replication, struct fetch_stream *stream,
+                              const struct fetch_chunk *chunk, const struct fetch_range *echo)
 {
     const struct fetch_reply *head = &chunk->head;
-    return chunk->count > 0 &&
-           (head->snapshot.base.index < head->request.needed || head->offset > head->snapshot.bytes ||
-            chunk->count > head->snapshot.bytes - head->offset);
-}
+    const struct fetch_request request = fetch_request_at(stream, head->request.offset);
+    if (chunk->peer != stream->peer || !fetch_request_same(&head->request, &request)) return;
 
-void node_fetch_reply_message(struct replication *replication, const struct transport_message *message,
-                              fetch_take *take)
-{
-    struct fetch_chunk chunk = {.peer = message->peer};
-    if (!fetch_head_read(replication, message, &chunk.head, sizeof chunk.head)) return;
-    struct fetch_asking *a = &replication->fetch->asking[chunk.head.request.kind];
-    if (!a->is_open || memcmp(&chunk.head.request, &a->request, sizeof a->request) != 0) return;
-    if (a->from != 0 && message->member_id != a->from) return;
-    chunk.bytes = message->body + sizeof chunk.head;
-    chunk.count = message->body_bytes - sizeof chunk.head;
-    bool is_malformed = a->request.kind == FETCH_SNAPSHOT && fetch_snapshot_chunk_is_malformed(&chunk);
-    int rc = is_malformed ? LOCKSTEP_EINVAL : take(replication->listener, &chunk);
-    if (rc == LOCKSTEP_EINVAL) replication->counters.frames_refused++;
-    a->wait_ns = chunk.count > 0 ? a->wait_ns / 4 * 3 : 0;
-    if (rc != 0 || chunk.count == 0) return;
-    a->is_open = false;
-    a->peer = message->peer;
-}
+    struct stream_range *range = stream->ranges, *end = range + stream->range_count;
+    while (range < end && range->offset != request.offset) range++;
+    if (range == end || range->has_arrived || (stream->has_ranges && echo->bytes != range->bytes)) return;
 
-/* --- giving ----------------------------------------------------------------------------------------------------- */
-
-void node_fetch_request_message(struct replication *replication, const struct transport_message *message)
-{
-    struct node_fetch *f = replication->fetch;
-    struct fetch_job job = {.peer = message->peer, .member = message->member_id}, *at = f->queue;
-    if (!fetch_head_read(replication, message, &job.reply, sizeof job.reply.request)) return;
-    job.reply.offset = job.reply.request.offset;
-    while (at < f->queue + f->queued && (at->peer != job.peer || at->reply.request.kind != job.reply.request.kind))
-        at++;
-    if (at == f->queue + f->queued) f->queued++;
-    *at = job;
-}
-
-/* If the member is not connected or the transport has no space, the reply is lost and the member asks again. */
-static void fetch_reply_send(struct replication *replication, const struct fetch_job *job)
-{
-    if (node_peer_at(replication, job->peer)->id != job->member) return;
-    (void)node_send(replication, job->peer, MESSAGE_FETCH_REPLY, &job->reply, sizeof job->reply,
-                    replication->fetch->buffer, job->count);
-}
-
-void node_fetch_step(struct replication *replication, bool state_differs)
-{
-    struct node_fetch *f = replication->fetch;
-    f->state_differs = state_differs;
-    /* acquire and release: pair with those in fetch_control_work() */
-    int state = atomic_load_explicit(&f->state, memory_order_acquire);
-    if (state == NODE_LOAD_READING) return;
-    if (state == NODE_LOAD_DONE) fetch_reply_send(replication, &f->job);
-    if (f->queued > 0 && f->buffer == NULL) f->buffer = node_reserve(&replication->common, ENTRY_BYTES_MAX);
-    bool reads = false;
-    while (!reads && f->queued > 0 && f->buffer != NULL) {
-        f->job = f->queue[0];
-        memmove(f->queue, f->queue + 1, --f->queued * sizeof f->job);
-        const struct fetch_row *kind = &kinds[f->job.reply.request.kind];
-        reads = kind->find == NULL || kind->find(replication, &f->job);
-        if (!reads) fetch_reply_send(replication, &f->job);
+    bool is_same = head->offset == range->offset && head->total_bytes == stream->head.total_bytes &&
+                   memcmp(&head->snapshot, &stream->head.snapshot, sizeof head->snapshot) == 0;
+    size_t count_min = stream->has_ranges ? range->bytes : 1;
+    if (!is_same || chunk->count < count_min || chunk->count > range->bytes) {
+        fetch_stream_end(stream, STREAM_CLOSED); /* the donor no longer has these bytes */
+        return;
     }
-    atomic_store_explicit(&f->state, reads ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
-    if (reads) node_wake(replication, NODE_CONTROL);
+
+    range->has_arrived = true;
+    range->bytes = (uint32_t)chunk->count;
+    fetch_buffer_put(stream, chunk);
+    fetch_reply_note(replication, stream, stream->has_ranges ? echo->sent_ns : range->sent_ns);
+
+    fetch_lost_ranges_send(replication, stream, echo->sent_ns);
+    fetch_window_advance(replication, stream);
+    fetch_window_fill(replication, stream); /* also while the caller waits for its disk */
 }
 
-static void fetch_control_work(struct replication *replication)
+void node_fetch_reply_message(struct replication *replication, const struct transport_message *message)
 {
-    struct node_fetch *f = replication->fetch;
-    if (atomic_load_explicit(&f->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    f->job.count = kinds[f->job.reply.request.kind].read(replication, &f->job.reply, f->buffer);
-    atomic_store_explicit(&f->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(replication, NODE_LOOP);
-}
-
-const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer)
-{
-    return &replication->fetch->progress[peer];
-}
-
-bool node_fetch_holds_snapshot(const struct replication *replication)
-{
-    for (unsigned peer = 0; peer < replication->peers_used; peer++) {
-        const struct fetch_progress *p = &replication->fetch->progress[peer];
-        uint64_t hold_ns = p->is_for_log ? HOLD_TIMEOUTS * replication->options.election_timeout_ns : HOLD_NS;
-        if (p->index == 0 || p->has_failed || replication->now_ns - p->moved_ns >= hold_ns) continue;
-        if (!p->is_for_log || raft_peer_needs_snapshot(replication->raft, node_peer_at(replication, peer)->id))
-            return true;
+    struct fetch_chunk chunk;
+    struct fetch_range echo;
+    if (message->partial) return;
+    if (!fetch_reply_read(message, &chunk, &echo)) {
+        replication->counters.frames_refused++;
+        return;
     }
-    return false;
+
+    struct fetch_stream *stream = &replication->fetch->streams[chunk.head.request.kind];
+    if (stream->from != 0 && message->member_id != stream->from) return;
+
+    if (stream->state == STREAM_OPENING)
+        fetch_opening_reply(replication, stream, &chunk, &echo);
+    else if (stream->state == STREAM_STREAMING)
+        fetch_range_reply(replication, stream, &chunk, &echo);
 }
 
-const struct replication_module node_fetch_module = {NODE_STATE(fetch), .control_work = fetch_control_work};
+/* --- the module ------------------------------------------------------------------------------------------------- */
+
+void node_fetch_step(struct replication *replication)
+{
+    struct node_fetch *fetch = replication->fetch;
+    if (!fetch->has_buffers) return;
+
+    fetch->has_buffers = false;
+    for (struct fetch_stream *stream = fetch->streams; stream < fetch->streams + FETCH_KINDS; stream++) {
+        if (stream->state == STREAM_FINISHED)
+            fetch_stream_end(stream, STREAM_FINISHED);
+        else if (replication->now_ns - stream->wanted_ns >= ABANDONED_NS)
+            fetch_stream_end(stream, STREAM_CLOSED);
+
+        if (stream->buffer != NULL) fetch->has_buffers = true;
+    }
+}
+
+static void fetch_close(struct replication *replication)
+{
+    for (unsigned kind = 0; kind < FETCH_KINDS; kind++) free(replication->fetch->streams[kind].buffer);
+}
+
+const struct replication_module node_fetch_module = {NODE_STATE(fetch), .close = fetch_close};

@@ -61,6 +61,7 @@ struct replication {
     struct node_clocks *clocks;
     struct node_configurations *configurations;
     struct node_disk *disk;
+    struct node_donor *donor;
     struct node_fetch *fetch;
     struct node_handshake *handshake;
     struct node_holds *holds;
@@ -69,16 +70,17 @@ struct replication {
     struct node_messages *messages;
     struct node_peers *peers;
     struct node_promise *promise;
+    struct node_retention *retention;
 };
 
 NODE_MODULE_TYPE(replication);
 extern const struct replication_module node_clocks_module, node_configurations_module, node_disk_module,
     node_fetch_module, node_handshake_module, node_holds_module, node_leadership_module, node_loads_module,
-    node_messages_module, node_peers_module, node_promise_module;
+    node_messages_module, node_peers_module, node_promise_module, node_donor_module, node_retention_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void replication_step(struct replication *replication);
-replication_step node_loads_step, node_promise_step, node_holds_step;
+replication_step node_loads_step, node_fetch_step, node_promise_step, node_holds_step;
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 void replication_transport_handshake(const struct replication *replication, struct transport_handshake *ret);
@@ -193,30 +195,43 @@ bool node_disk_abstains(const struct replication *replication);
 /* The present trouble as a sentence, valid until the next iteration; NULL = the disk works. */
 const char *node_disk_trouble(const struct replication *replication);
 
-/* --- fetch.c: the one way to get bytes from another member, the donor: by their checksum, in chunks. */
+/* --- fetch.c: the one way to get bytes from another member, the donor: by their checksum, as a stream. */
 #define FETCH_RETRY_NS_MIN (100 * NODE_MS)
+enum { FETCH_REQUESTS_MAX = 256 }; /* in flight to one donor */
 
-/* These numbers are sent to peers. Each kind is a row of the table in fetch.c. */
+/* These numbers are sent to peers. Each kind is a row of the table in donor.c. */
 enum fetch_kind {
-    FETCH_ENTRY,    /* J7: by index and header_crc, in one chunk */
-    FETCH_SNAPSHOT, /* the donor's newest snapshot, if it reaches entry `needed`. index and crc name the part that is
-                     * held; if the donor has another snapshot, it sends the first chunk of that snapshot */
-    FETCH_FILE,     /* U5: a version's file, by sha256 */
+    /* J7: an entry, by index and header_crc. With a range, some entries before it follow in descending order, at most
+     * down to `needed`. The caller gets them all at once. */
+    FETCH_ENTRY,
+    /* A snapshot that reaches entry `needed`. index and crc name the part that is held; if the donor does not have that
+     * snapshot, it sends its newest one from the beginning. The caller gets what storage_install_chunk() takes. */
+    FETCH_SNAPSHOT,
+    FETCH_FILE, /* U5: a version's file, by sha256 */
     FETCH_KINDS,
+};
+
+/* From this format level on, `kind` has this flag on the wire, and a struct fetch_range follows the struct fetch_request
+ * or fetch_reply. A reply repeats the range of its request. */
+enum { FETCH_RANGES_LEVEL = 400, FETCH_HAS_RANGE = 0x100 };
+struct fetch_range {
+    uint64_t sent_ns; /* by the requester's clock */
+    uint32_t bytes;   /* wanted, from `offset` on; at most SNAPSHOT_CHUNK_BYTES_MAX */
+    uint32_t zero;
 };
 
 /* The body of MESSAGE_FETCH. Fields that the kind does not use are zero. */
 struct fetch_request {
     uint32_t kind, crc;
     raft_index index, needed;
-    uint64_t offset; /* the requester holds so many bytes */
+    uint64_t offset; /* of the first byte that is wanted */
     struct version_id sha256;
 };
 
 /* The body of MESSAGE_FETCH_REPLY begins with this struct, and the chunk follows. */
 struct fetch_reply {
     struct fetch_request request;
-    uint64_t offset, total_bytes;   /* of the chunk; of the whole file */
+    uint64_t offset, total_bytes;   /* of the chunk; of the whole file, or of all entries */
     struct snapshot_bytes snapshot; /* the donor's snapshot; base.index 0 = it has none to give */
 };
 static_assert(sizeof(struct fetch_reply) == 64 + 16 + 48, "no padding on the wire");
@@ -228,35 +243,32 @@ struct fetch_chunk {
     size_t count; /* 0 = the donor lacks the bytes, or the requester holds the donor's whole snapshot */
 };
 
-/* Check and copy the reply to the newest request of a kind. Returns 0; EINVAL: the reply is malformed, and is counted;
- * or another error: the chunk is not taken now. */
-typedef int fetch_take(void *listener, const struct fetch_chunk *chunk);
+/* Get the next bytes. Call this in every iteration while they are wanted, also before the node is operational. If the
+ * next request does not continue after the returned bytes, the stream starts over there after a pause.
+ * from  the member to ask; 0 = all members in turn
+ * ret   valid until the next call or iteration; the bytes are not checked
+ * Returns false if nothing new has arrived. */
+bool node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from,
+                struct fetch_chunk *ret);
+/* The same for the chunks after `held`. Chunks that were stored before a restart are not fetched again (T40). */
+bool node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
+                         raft_member from, struct fetch_chunk *ret);
+void node_fetch_reply_message(struct replication *replication, const struct transport_message *message);
 
-/* Ask for a chunk. Call this in every iteration while the chunk is wanted: the request is sent when it is due, and the
- * reply goes to a fetch_take. Also before the node is operational.
- * from  the member to ask; 0 = all members in turn */
-void node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from);
-/* The same for the chunk after `held`. Chunks that were stored before a restart are not fetched again (T40). */
-void node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
-                         raft_member from);
-
-/* How much of which snapshot of this node a peer held at its last request. */
+/* --- donor.c: answers the members that fetch. */
+/* Up to where a peer has requested which snapshot of this node. */
 struct fetch_progress {
     raft_index index;
     uint64_t offset, bytes;
-    uint64_t moved_ns; /* when the peer last made progress */
-    bool is_for_log;   /* the peer lagged behind this leader's log */
-    bool has_failed;   /* the peer has begun this snapshot again, so the snapshot is no longer kept for the peer */
 };
 const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer);
-/* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer start over. */
-bool node_fetch_holds_snapshot(const struct replication *replication);
-
-void node_fetch_request_message(struct replication *replication, const struct transport_message *message);
-void node_fetch_reply_message(struct replication *replication, const struct transport_message *message,
-                              fetch_take *take);
-/* Answer the requests of other members. state_differs: D2, of this replica. */
-void node_fetch_step(struct replication *replication, bool state_differs);
+/* Copy the first `bytes` of a request or reply, and its range (all zero = none). Returns the size of both; 0 = the message
+ * is malformed. */
+size_t node_fetch_head_read(const struct transport_message *message, size_t bytes, struct fetch_reply *ret,
+                            struct fetch_range *ret_range);
+void node_donor_request_message(struct replication *replication, const struct transport_message *message);
+/* state_differs: D2, of this replica. */
+void node_donor_step(struct replication *replication, bool state_differs);
 
 /* --- handshake.c: checks of the peer handshake with which every connection between nodes begins (I1). */
 /* Refuse a handshake, and log why. The peer receives the reason and may be an outsider, so the text reveals nothing
@@ -406,5 +418,25 @@ uint64_t node_promise_ns(const struct replication *replication);
 /* Take over the promise of the previous process, which had node_promise_ns() = previous_ns. Returns for how many ns
  * from now the core must grant no vote; 0 = the present setting covers that promise. */
 uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns);
+
+/* --- retention.c: J10: what this node keeps for members and backups that read from it. */
+/* Tell the storage which entries the readers need. interval_bytes: the log between two snapshots (N1). */
+void node_retention_step(struct replication *replication, uint64_t interval_bytes);
+/* Whether the disk has lacked space lately. */
+bool node_retention_is_frugal(const struct replication *replication);
+
+/* Thread: control, for all functions below. A pin is valid until the next node_pin_newest(), a failed read, or the end of
+ * the module's control_work. */
+enum { PIN_READER_BACKUP = RAFT_MEMBERS_MAX }; /* any other `reader` is a peer number */
+/* Pin the newest snapshot for a new reader. Errors as for storage_pin_open(). */
+int node_pin_newest(struct replication *replication, unsigned reader, const struct storage_pin **ret);
+/* NULL: this snapshot is not pinned. is_progress: the reader has advanced, which renews the pin. */
+const struct storage_pin *node_pin_find(struct replication *replication, unsigned reader, raft_index index,
+                                        uint32_t checksum, bool is_progress);
+/* As storage_pin_read(). A corrupt snapshot loses its pin. */
+int node_pin_read(struct replication *replication, const struct storage_pin *pin, uint64_t offset, void *to,
+                  size_t *ret_count);
+/* A backup has advanced to this entry of the log. Renew the pin that keeps the entry. */
+void node_pin_renew(struct replication *replication, raft_index index);
 
 #endif

@@ -7,7 +7,7 @@
  *   NEWEST   the leader's read index ──> committed here ──> answer
  *   others   queue ──> ring [loop], or disk [control] ──> answer
  *
- * A request says where to begin, so the node keeps no state for a backup. An answer has about a megabyte, and the control
+ * A request says where to begin, so the node only pins the snapshot (J10). An answer has about a megabyte, and the control
  * thread reads one at a time, in turns with its work for peers. */
 #include <string.h>
 #include <sys/param.h>
@@ -24,9 +24,8 @@ enum {
     STALLED_MS = 300000,     /* a continuous backup of this age is a problem, */
     FORGOTTEN_MS = 86400000, /* up to this age */
 };
-#define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)    /* then the client had better ask another member */
-#define BACKUP_HOLD_NS       (30000 * NODE_MS)   /* BK6: after a request */
-#define BACKUP_SPARE_NS      (3600000 * NODE_MS) /* BK6: after a lack of space, no more log is kept for so long */
+#define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)  /* then the client had better ask another member */
+#define BACKUP_KEEP_NS       (30000 * NODE_MS) /* BK6: after a request */
 #define BACKUP_MARK_NS       (60000 * NODE_MS)
 
 struct backup_job {
@@ -49,7 +48,7 @@ struct node_backups {
     struct backup_job job;
     struct backup_head head;
     uint8_t *buffer; /* allocated at the first request */
-    uint64_t hold_until_ns, keep_until_ns, spare_until_ns, mark_again_ns;
+    uint64_t keep_until_ns, mark_again_ns;
     bool has_read_mark;
     struct backup_age own[2], known[2]; /* any backup; a continuous backup */
 };
@@ -129,17 +128,12 @@ static void backups_write_mark(const struct requests *requests, bool is_continuo
 
 /* --- what the node keeps --- */
 
-bool node_backups_hold_snapshot(const struct requests *requests)
-{
-    return requests->now_ns < requests->backups->hold_until_ns;
-}
-
 uint64_t node_backups_keep_bytes(const struct requests *requests)
 {
     const struct node_backups *b = requests->backups;
     uint64_t age_ms = backup_age_ms(requests, &b->known[1]);
     bool is_wanted = requests->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
-    if (!is_wanted || requests->now_ns < b->spare_until_ns) return 0;
+    if (!is_wanted || node_retention_is_frugal(&requests->replication)) return 0;
     return MIN(KEEP_INTERVALS * requests->options.snapshot_after_bytes,
                requests->options.map_bytes / KEEP_PARTS_OF_MAP);
 }
@@ -162,6 +156,8 @@ static int backup_read_entries(struct requests *requests, struct backup_job *job
 {
     const uint8_t *entry;
     struct entry_header header;
+    if (!job->request.is_continuous) node_pin_renew(&requests->replication, job->request.index);
+
     int rc = 0;
     for (raft_index index = job->request.index; rc == 0 && index <= job->request.last; index++) {
         rc = storage_read(requests->control_reader, index, &entry, &header);
@@ -174,8 +170,9 @@ static int backup_read_entries(struct requests *requests, struct backup_job *job
 static int backup_read_snapshot_head(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
     struct backup_head *head = &requests->backups->head;
-    size_t count;
-    int rc = storage_chunk_read(requests->control_reader, STORAGE_SNAPSHOT_NEWEST, 0, &head->snapshot, buffer, &count);
+    const struct storage_pin *pin;
+    int rc = node_pin_newest(&requests->replication, PIN_READER_BACKUP, &pin);
+    if (rc == 0) head->snapshot = pin->is;
     head->last = head->snapshot.base.index;
     if (rc == 0) rc = storage_configuration_at(requests->control_reader, head->last, &head->configuration);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
@@ -186,12 +183,19 @@ static int backup_read_snapshot_head(struct requests *requests, struct backup_jo
 static int backup_read_chunks(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
     struct backup_answer *a = &job->answer;
-    struct storage_snapshot is = {.bytes = UINT64_MAX};
-    while (a->count < BACKUP_ANSWER_BYTES && job->request.offset + a->count < is.bytes) {
+    const struct backup_request *request = &job->request;
+
+    /* After a long pause or a restart the pin is gone, but the snapshot may still be the newest. */
+    const struct storage_pin *pin =
+        node_pin_find(&requests->replication, PIN_READER_BACKUP, request->index, request->checksum, true);
+    if (pin == NULL && node_pin_newest(&requests->replication, PIN_READER_BACKUP, &pin) != 0) return LOCKSTEP_EGONE;
+    if (pin->is.base.index != request->index || pin->is.checksum != request->checksum ||
+        request->offset >= pin->is.bytes)
+        return LOCKSTEP_EGONE;
+
+    while (a->count < BACKUP_ANSWER_BYTES && request->offset + a->count < pin->is.bytes) {
         size_t count = 0;
-        int rc = storage_chunk_read(requests->control_reader, STORAGE_SNAPSHOT_NEWEST, job->request.offset + a->count,
-                                    &is, buffer + a->count, &count);
-        if (rc != 0 || is.base.index != job->request.index || is.checksum != job->request.checksum)
+        if (node_pin_read(&requests->replication, pin, request->offset + a->count, buffer + a->count, &count) != 0)
             return LOCKSTEP_EGONE;
         if (a->count == 0) a->chunk_bytes = (uint32_t)count;
         a->count += count;
@@ -288,16 +292,13 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
         job->error = node_state_differs(&requests->apply) ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EGONE;
         return false;
     }
-    b->keep_until_ns = requests->now_ns + BACKUP_HOLD_NS;
-    if (!request->is_continuous || request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT)
-        b->hold_until_ns = b->keep_until_ns;
+    b->keep_until_ns = requests->now_ns + BACKUP_KEEP_NS;
     if (request->part == BACKUP_HEAD) {
         b->head =
             (struct backup_head){.member_id = requests->identity.member_id, .bootstrap = requests->identity.bootstrap};
         memcpy(b->head.node, requests->identity.name, sizeof b->head.node);
-        if (node_snapshots_busy(&requests->apply)) job->error = LOCKSTEP_EFULL;
     }
-    if (request->part != BACKUP_ENTRIES) return job->error == 0;
+    if (request->part != BACKUP_ENTRIES) return true;
     request->last = MIN(request->last, raft_commit_index(requests->raft));
     if (request->index <= MIN(request->last, storage_stored(requests->storage))) return true;
     backup_copy_from_ring(requests, job);
@@ -351,11 +352,6 @@ void node_backups_step(struct requests *requests)
         node_wake(requests, NODE_LOOP);
     }
     backups_read_mark(requests);
-    if (node_backups_keep_bytes(requests) != 0) {
-        struct storage_status status;
-        storage_status_read(requests->storage, &status);
-        if (status.log_stalled || status.snapshot_failed) b->spare_until_ns = requests->now_ns + BACKUP_SPARE_NS;
-    }
 }
 
 static void backups_status(const struct requests *requests, struct node_status *ret)

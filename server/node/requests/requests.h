@@ -51,8 +51,6 @@ void requests_machine_request(struct requests *requests, const struct node_machi
 /* --- backups.c: gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. */
 /* The answer to a question for the leader's index. */
 void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer);
-/* Whether a backup needs the newest snapshot, which a newer snapshot would replace. */
-bool node_backups_hold_snapshot(const struct requests *requests);
 /* BK6: how many more bytes of the log this node keeps for backups. */
 uint64_t node_backups_keep_bytes(const struct requests *requests);
 

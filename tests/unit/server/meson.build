@@ -20,7 +20,7 @@ test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_
   suite: 'unit', env: node_env, timeout: 600)
 node_tests = {'node': 'node/test_node.c'}
 foreach layer, names : {
-    'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
+    'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
     'apply': ['events', 'faults', 'in_place', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
     'requests': ['backups', 'clocks', 'doubts', 'forwards', 'observers', 'sessions', 'ticks'],
     'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],

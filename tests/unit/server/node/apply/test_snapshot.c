@@ -207,10 +207,11 @@ TEST_LOOP(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_
     ck_assert(cluster_start(cluster, away));
     ck_assert_uint_gt(run_until_more_is_held(cluster, leader, away, 0), 0);
     cluster_pause(cluster, away, _i == 0);
-    cluster_run(cluster, _i == 0 ? 3 * SECOND : 12 * SECOND); /* less and more than 32 election timeouts */
-    propose_many(cluster, leader, 300, 4);                    /* a snapshot is due */
+    cluster_run(cluster, _i == 0 ? 3 * SECOND : 12 * SECOND);
+    propose_many(cluster, leader, 300, 4); /* a snapshot is due */
     cluster_run(cluster, SECOND);
-    ck_assert_uint_eq(status_of(cluster, leader).storage.snapshot, kept);
+    ck_assert_uint_gt(status_of(cluster, leader).storage.snapshot, kept);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.base, kept);
 
     cluster_pause(cluster, away, false);
     cluster_machine_fault(cluster, away, (struct cluster_fault){0});
@@ -218,7 +219,7 @@ TEST_LOOP(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_
     check_level(cluster);
     ck_assert_uint_eq(status_of(cluster, away).storage.installs, 1);
     propose_many(cluster, leader, 2000, 4);
-    ck_assert_uint_gt(status_of(cluster, leader).storage.snapshot, kept);
+    ck_assert_uint_gt(status_of(cluster, leader).storage.base, kept);
     cluster_close(cluster);
 }
 

@@ -219,7 +219,7 @@ TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
     struct transport_message message;
     unsigned copies = 0;
     for (unsigned ms = 0; ms < 3000; ms++) {
-        node_fetch(&node->replication, &request, node_peer_at(&node->replication, ASKER)->id);
+        node_fetch(&node->replication, &request, node_peer_at(&node->replication, ASKER)->id, &(struct fetch_chunk){0});
         cluster_run(a->cluster, CLUSTER_MS);
         for (; a->transport->ops->next(a->transport, &message); a->transport->ops->consume(a->transport))
             copies += message.type == MESSAGE_FETCH;

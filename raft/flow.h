@@ -1,0 +1,34 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* flow.h - flow control for bulk data: how many bytes may be in flight to one peer, and in messages of which size.
+ * Thread: the owner's. A computation, without a clock.
+ *
+ * Bulk data shares a connection with heartbeats. A small window leaves a long link idle, and a large one queues seconds
+ * of data before each heartbeat on a thin link. So one message in each window is timed, and the window is scaled until
+ * a round trip takes twice as long as on the idle link, plus a heartbeat interval.
+ * Source: Wei et al., "FAST TCP" (2006). */
+#ifndef LOCKSTEP_RAFT_FLOW_H
+#define LOCKSTEP_RAFT_FLOW_H
+
+#include <stdint.h>
+
+enum { FLOW_WINDOW_BYTES_MIN = 32 << 10, FLOW_MESSAGE_BYTES_MIN = 4 << 10 };
+
+/* All zero = nothing is known about the link. */
+struct flow {
+    uint64_t window_bytes;
+    uint64_t idle_round_trip_ns;
+    uint64_t sent_bytes;          /* since the window was last scaled */
+    uint64_t timed_end, timed_ns; /* the message that is being timed, and when it was sent; timed_end 0 = none */
+};
+
+/* The size limit of the next message; 0 = the window is full. */
+uint64_t raft_flow_budget(const struct flow *flow, uint64_t inflight_bytes);
+/* A message was sent.
+ * end             where it ends in the stream, as an index or an offset; not 0
+ * inflight_bytes  including this message */
+void raft_flow_sent(struct flow *flow, uint64_t end, uint64_t bytes, uint64_t inflight_bytes, uint64_t now_ns);
+/* The stream has arrived up to `end`. The window does not grow beyond window_bytes_max. */
+void raft_flow_arrived(struct flow *flow, uint64_t end, uint64_t window_bytes_max, uint64_t heartbeat_ns,
+                       uint64_t now_ns);
+
+#endif

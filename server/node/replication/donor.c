@@ -1,0 +1,348 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* donor.c - answers the requests of members that fetch entries, a snapshot or a plugin (fetch.c).
+ * Thread: loop, except the functions that read. Owns: a queue of requests for each peer, and the batch that is read.
+ *
+ *   FETCH ──> the peer's queue ──> find ──> batch: read [control] ──> FETCH_REPLY
+ *
+ * - Each request says all that it wants, and the requester repeats it. So a request or a reply may be dropped.
+ * - The peers take turns, and a peer whose connection is congested waits. So a slow member delays no other. */
+#include <inttypes.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "server/node/replication/replication.h"
+
+enum {
+    FILE_CHUNK_BYTES = 32 << 10, /* for a request without a range */
+    ENTRIES_BYTES_MAX = 1 << 20, /* of the entries for one stream; a single entry may be larger */
+    BATCH_JOBS_MAX = 32,
+    BATCH_BYTES = 1 << 20,      /* a batch ends with the job that reaches this size */
+    UNSENT_BYTES_MAX = 2 << 20, /* leaves space in the transport's queue for a batch and for Raft's messages */
+};
+static_assert((int)SNAPSHOT_CHUNK_BYTES_MAX <= (int)ENTRY_BYTES_MAX, "the buffer holds any chunk");
+
+struct donor_queue {
+    raft_member member;
+    unsigned count;
+    struct donor_request {
+        struct fetch_request request;
+        struct fetch_range range;
+    } requests[FETCH_REQUESTS_MAX]; /* the oldest first */
+};
+
+struct donor_job {
+    unsigned peer;
+    raft_member member;
+    struct fetch_reply reply;
+    struct fetch_range range;
+    bool is_progress; /* of the peer's snapshot transfer */
+    uint8_t *bytes;
+    size_t capacity, count;
+};
+
+struct donor_memory {
+    struct donor_queue queues[RAFT_MEMBERS_MAX];
+    struct donor_job jobs[BATCH_JOBS_MAX];
+    uint8_t bytes[BATCH_BYTES + ENTRY_BYTES_MAX];
+    uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
+};
+
+struct node_donor {
+    /* enum node_load_state. In state READING, the jobs and their bytes belong to the control thread. */
+    _Atomic int state;
+    struct donor_memory *memory; /* allocated at the first request */
+    unsigned queued, job_count;
+    unsigned peer; /* was served last */
+    struct fetch_progress progress[RAFT_MEMBERS_MAX];
+    bool state_differs;
+};
+
+/* Copy what the job wants of these bytes, which are at `offset` in the whole. Call with ascending offsets. */
+static void donor_job_copy(struct donor_job *job, uint64_t offset, const uint8_t *bytes, size_t count)
+{
+    uint64_t next = job->reply.offset + job->count;
+    if (next < offset || next - offset >= count) return;
+
+    size_t copied = MIN(count - (next - offset), job->capacity - job->count);
+    memcpy(job->bytes + job->count, bytes + (next - offset), copied);
+    job->count += copied;
+}
+
+/* --- the kinds -------------------------------------------------------------------------------------------------- */
+
+/* Add an entry to the reply. Returns whether the entry before it is wanted, too. */
+static bool donor_entry_add(struct donor_job *job, raft_index index, uint32_t crc, const uint8_t *entry, size_t bytes)
+{
+    struct fetch_reply *reply = &job->reply;
+    bool is_first = index == reply->request.index;
+    if (is_first ? crc != reply->request.crc : reply->total_bytes + bytes > ENTRIES_BYTES_MAX) return false;
+
+    donor_job_copy(job, reply->total_bytes, entry, bytes);
+    reply->total_bytes += bytes;
+    return job->range.bytes != 0 && index > reply->request.needed;
+}
+
+/* header_crc covers an entry's body, term and chain, so even an uncommitted entry may be given. */
+static bool donor_entries_find(struct replication *replication, struct donor_job *job)
+{
+    raft_index index = job->reply.request.index;
+    struct ring_slot at;
+    if (ring_find(replication->ring, index, &at) != 0)
+        return index != 0 && index <= storage_stored(replication->storage);
+
+    while (donor_entry_add(job, index, at.header_crc, ring_at(replication->ring, at.pos), at.bytes))
+        if (ring_find(replication->ring, --index, &at) != 0) break;
+    return false;
+}
+
+static void donor_entries_read(struct replication *replication, struct donor_job *job)
+{
+    const uint8_t *entry;
+    struct entry_header header;
+    raft_index index = job->reply.request.index;
+
+    while (storage_read(replication->control_reader, index, &entry, &header) == 0 &&
+           donor_entry_add(job, index, header.header_crc, entry, header.bytes))
+        index--;
+    storage_read_end(replication->control_reader);
+}
+
+/* If the newest snapshot ends before the needed entry, this node takes a new one first. A replica that
+ * differs gives nothing, except as the leader to a follower that could store no commands otherwise. */
+static bool donor_snapshot_find(struct replication *replication, struct donor_job *job)
+{
+    const struct fetch_request *request = &job->reply.request;
+    bool is_for_log = raft_peer_needs_snapshot(replication->raft, job->member);
+    if ((replication->donor->state_differs && !is_for_log) || request->needed == 0) return false;
+
+    struct storage_status status;
+    storage_status_read(replication->storage, &status);
+    if (status.snapshot < request->needed) {
+        replication->on_snapshot_wanted(replication->listener, request->needed);
+        return false;
+    }
+
+    /* A peer that holds all bytes is restoring them, which is progress, too. */
+    const struct fetch_progress *before = &replication->donor->progress[job->peer];
+    bool restores = request->offset == before->bytes;
+    job->is_progress = request->index != before->index || request->offset > before->offset || restores;
+    return true;
+}
+
+/* The job gets no bytes if the snapshot is corrupt. snapshots.c then has a new one taken. */
+static void donor_snapshot_read(struct replication *replication, struct donor_job *job)
+{
+    struct fetch_reply *reply = &job->reply;
+    const struct fetch_request *request = &reply->request;
+    const struct storage_pin *pin = NULL;
+    if (request->index >= request->needed)
+        pin = node_pin_find(replication, job->peer, request->index, request->crc, job->is_progress);
+    if (pin == NULL && node_pin_newest(replication, job->peer, &pin) != 0) return;
+
+    bool is_same = pin->is.base.index == request->index && pin->is.checksum == request->crc;
+    bool is_aligned = reply->offset % pin->chunk_bytes == 0 || reply->offset == pin->is.bytes;
+    if (!is_same || reply->offset > pin->is.bytes || (job->range.bytes == 0 && !is_aligned)) reply->offset = 0;
+    if (job->range.bytes == 0) job->capacity = pin->chunk_bytes;
+
+    uint8_t *chunk = replication->donor->memory->chunk;
+    uint64_t offset = reply->offset - reply->offset % pin->chunk_bytes;
+    while (job->count < job->capacity && reply->offset + job->count < pin->is.bytes) {
+        size_t count;
+        if (node_pin_read(replication, pin, offset, chunk, &count) != 0) {
+            job->count = 0;
+            return;
+        }
+        donor_job_copy(job, offset, chunk, count);
+        offset += count;
+    }
+    reply->snapshot = snapshot_to_bytes(&pin->is);
+}
+
+static void donor_file_read(struct replication *replication, struct donor_job *job)
+{
+    const struct node_options *options = &replication->options;
+    struct fetch_reply *reply = &job->reply;
+    if (!options->files_travel) return; /* U8 */
+
+    int rc = version_file_chunk(options->disk, options->data_directory, &reply->request.sha256, reply->offset,
+                                job->bytes, job->capacity, &job->count, &reply->total_bytes);
+    if (rc != 0) job->count = 0;
+}
+
+static const struct donor_kind {
+    /* Whether the bytes must be read from the disk; NULL = always. Otherwise the job is complete. */
+    bool (*find)(struct replication *replication, struct donor_job *job);
+    void (*read)(struct replication *replication, struct donor_job *job); /* thread: control */
+    size_t bytes_max;                                                     /* for a request without a range */
+} kinds[] = {
+    [FETCH_ENTRY] = {donor_entries_find, donor_entries_read, ENTRY_BYTES_MAX},
+    [FETCH_SNAPSHOT] = {donor_snapshot_find, donor_snapshot_read, SNAPSHOT_CHUNK_BYTES_MAX},
+    [FETCH_FILE] = {NULL, donor_file_read, FILE_CHUNK_BYTES},
+};
+static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
+
+/* --- requests --------------------------------------------------------------------------------------------------- */
+
+size_t node_fetch_head_read(const struct transport_message *message, size_t bytes, struct fetch_reply *ret,
+                            struct fetch_range *ret_range)
+{
+    if (message->body_bytes < bytes) return 0;
+    memcpy(ret, message->body, bytes);
+    *ret_range = (struct fetch_range){0};
+
+    bool has_range = ret->request.kind & FETCH_HAS_RANGE;
+    ret->request.kind &= ~(uint32_t)FETCH_HAS_RANGE;
+    if (ret->request.kind >= FETCH_KINDS) return 0;
+    if (!has_range) return bytes;
+
+    if (message->body_bytes < bytes + sizeof *ret_range) return 0;
+    memcpy(ret_range, message->body + bytes, sizeof *ret_range);
+    bool is_valid = ret_range->bytes != 0 && ret_range->bytes <= SNAPSHOT_CHUNK_BYTES_MAX && ret_range->zero == 0;
+    return is_valid ? bytes + sizeof *ret_range : 0;
+}
+
+static bool donor_memory_reserve(struct replication *replication)
+{
+    struct node_donor *donor = replication->donor;
+    if (donor->memory != NULL) return true;
+
+    donor->memory = node_reserve(&replication->common, sizeof *donor->memory);
+    if (donor->memory == NULL) return false;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) donor->memory->queues[peer].count = 0;
+    return true;
+}
+
+void node_donor_request_message(struct replication *replication, const struct transport_message *message)
+{
+    struct node_donor *donor = replication->donor;
+    struct fetch_reply head;
+    struct fetch_range range;
+    if (message->partial) return;
+    if (node_fetch_head_read(message, sizeof head.request, &head, &range) == 0) {
+        replication->counters.frames_refused++;
+        return;
+    }
+    if (!donor_memory_reserve(replication)) return;
+
+    /* A request is repeated while this node's disk is slow. One reply is enough. */
+    struct donor_queue *queue = &donor->memory->queues[message->peer];
+    for (const struct donor_request *at = queue->requests; at < queue->requests + queue->count; at++)
+        if (memcmp(&at->request, &head.request, sizeof head.request) == 0 && at->range.bytes == range.bytes) return;
+    if (queue->count == FETCH_REQUESTS_MAX) return;
+
+    queue->member = message->member_id;
+    queue->requests[queue->count++] = (struct donor_request){head.request, range};
+    donor->queued++;
+}
+
+/* --- replies ---------------------------------------------------------------------------------------------------- */
+
+static void donor_progress_note(struct replication *replication, const struct donor_job *job)
+{
+    struct fetch_progress *progress = &replication->donor->progress[job->peer];
+    const struct fetch_progress now = {job->reply.snapshot.base.index, job->reply.offset, job->reply.snapshot.bytes};
+    if (now.index == 0) return;
+
+    if (now.index != progress->index)
+        node_log(replication, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
+                 replication->options.members[job->peer].name, now.index, now.bytes);
+    if (now.index != progress->index || job->is_progress) *progress = now;
+}
+
+/* If the member is not connected or the transport has no space, the reply is lost and the member asks again. */
+static void donor_reply_send(struct replication *replication, const struct donor_job *job)
+{
+    if (node_peer_at(replication, job->peer)->id != job->member) return;
+    donor_progress_note(replication, job);
+
+    struct {
+        struct fetch_reply reply;
+        struct fetch_range range;
+    } head = {job->reply, job->range};
+    bool has_range = job->range.bytes != 0;
+    if (has_range) head.reply.request.kind |= FETCH_HAS_RANGE;
+    (void)node_send(replication, job->peer, MESSAGE_FETCH_REPLY, &head, has_range ? sizeof head : sizeof head.reply,
+                    job->bytes, job->count);
+}
+
+/* Take the oldest request of the next peer that can be sent a reply. Returns false if there is none. */
+static bool donor_job_take(struct replication *replication, struct donor_job *ret)
+{
+    struct node_donor *donor = replication->donor;
+    for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
+        unsigned peer = (donor->peer + k) % RAFT_MEMBERS_MAX;
+        struct donor_queue *queue = &donor->memory->queues[peer];
+        if (queue->count == 0 || node_peer_link(replication, peer).unsent_bytes > UNSENT_BYTES_MAX) continue;
+
+        const struct donor_request *oldest = &queue->requests[0];
+        *ret = (struct donor_job){.peer = peer,
+                                  .member = queue->member,
+                                  .reply = {.request = oldest->request, .offset = oldest->request.offset},
+                                  .range = oldest->range};
+        ret->capacity = ret->range.bytes != 0 ? ret->range.bytes : kinds[oldest->request.kind].bytes_max;
+
+        queue->count--;
+        memmove(queue->requests, queue->requests + 1, queue->count * sizeof *oldest);
+        donor->queued--;
+        donor->peer = peer;
+        return true;
+    }
+    return false;
+}
+
+/* Collect the next jobs for the control thread, and answer those that need no disk. */
+static void donor_batch_fill(struct replication *replication)
+{
+    struct node_donor *donor = replication->donor;
+    size_t used_bytes = 0;
+    donor->job_count = 0;
+
+    while (donor->job_count < BATCH_JOBS_MAX && used_bytes < BATCH_BYTES) {
+        struct donor_job *job = &donor->memory->jobs[donor->job_count];
+        if (!donor_job_take(replication, job)) return;
+        job->bytes = donor->memory->bytes + used_bytes;
+
+        const struct donor_kind *kind = &kinds[job->reply.request.kind];
+        if (kind->find == NULL || kind->find(replication, job)) {
+            used_bytes += job->capacity;
+            donor->job_count++;
+        } else {
+            donor_reply_send(replication, job);
+        }
+    }
+}
+
+void node_donor_step(struct replication *replication, bool state_differs)
+{
+    struct node_donor *donor = replication->donor;
+    /* acquire and release: pair with those in donor_control_work() */
+    int state = atomic_load_explicit(&donor->state, memory_order_acquire);
+    if (state == NODE_LOAD_READING || (state == NODE_LOAD_IDLE && donor->queued == 0)) return;
+
+    for (unsigned i = 0; i < donor->job_count; i++) donor_reply_send(replication, &donor->memory->jobs[i]);
+
+    donor->state_differs = state_differs;
+    donor_batch_fill(replication);
+    bool reads = donor->job_count > 0;
+    atomic_store_explicit(&donor->state, reads ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
+    if (reads) node_wake(replication, NODE_CONTROL);
+}
+
+static void donor_control_work(struct replication *replication)
+{
+    struct node_donor *donor = replication->donor;
+    if (atomic_load_explicit(&donor->state, memory_order_acquire) != NODE_LOAD_READING) return;
+
+    for (struct donor_job *job = donor->memory->jobs; job < donor->memory->jobs + donor->job_count; job++)
+        kinds[job->reply.request.kind].read(replication, job);
+
+    atomic_store_explicit(&donor->state, NODE_LOAD_DONE, memory_order_release);
+    node_wake(replication, NODE_LOOP);
+}
+
+const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer)
+{
+    return &replication->donor->progress[peer];
+}
+
+const struct replication_module node_donor_module = {NODE_STATE(donor), .control_work = donor_control_work};

@@ -1,0 +1,225 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* retention.c - J10: keeps the snapshots and the log that lagging members, transfers and backups still need.
+ * Thread: the pins belong to the control thread, and the rest to the loop.
+ *
+ *   a transfer or a backup  pins its snapshot, and with it the log after that snapshot
+ *   a follower              needs the log after its match index
+ *
+ * Snapshots are taken as usual meanwhile; only compaction waits. A reader loses its claim when it stops making progress,
+ * or when compaction passes it because the log has outgrown its budget. */
+#include <sys/param.h>
+
+#include "server/node/replication/replication.h"
+
+enum {
+    PINS_MAX = 4,         /* each pin can keep a replaced snapshot on the disk */
+    BUDGET_INTERVALS = 4, /* a snapshot interval grows with the state (N1), and so does the budget */
+};
+#define STALLED_NS (30000 * NODE_MS)   /* without progress */
+#define FRUGAL_NS  (3600000 * NODE_MS) /* for so long a lack of space lowers the budget */
+
+struct retention_pin {
+    struct storage_pin pin; /* file NULL = the slot is free */
+    uint64_t progress_ns;
+    uint32_t readers;  /* a bit for each peer number, and for PIN_READER_BACKUP */
+    uint64_t installs; /* the storage's count when the pin was opened */
+};
+
+struct retention_follower {
+    raft_index match;
+    uint64_t progress_ns;
+    bool needs_snapshot;
+};
+
+struct node_retention {
+    struct retention_pin pins[PINS_MAX];
+    _Atomic raft_index pinned;  /* the entry of the oldest pinned snapshot; UINT64_MAX = none */
+    _Atomic uint32_t installed; /* the readers that have installed their snapshot since the last pins_review() */
+
+    struct retention_follower followers[RAFT_MEMBERS_MAX];
+    raft_index pinned_seen;
+    uint64_t due_ns;
+    bool lacked_space;                      /* at the last step */
+    uint64_t frugal_bytes, frugal_until_ns; /* the budget after a lack of space */
+};
+
+static bool retention_lacks_space(const struct storage_status *status)
+{
+    return status->log_stalled || status->snapshot_failed;
+}
+
+/* --- pins: thread control --------------------------------------------------------------------------------------- */
+
+/* Close the pins that are no longer useful, and tell the loop about the others. */
+static void pins_review(struct replication *replication)
+{
+    struct node_retention *retention = replication->retention;
+    struct storage_status status;
+    storage_status_read(replication->storage, &status);
+
+    uint32_t installed = atomic_exchange(&retention->installed, 0);
+    raft_index oldest = UINT64_MAX;
+    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++) {
+        if (at->pin.file == NULL) continue;
+
+        at->readers &= ~installed;
+        raft_index index = at->pin.is.base.index;
+        bool is_stalled = node_clock_ns(replication) - at->progress_ns >= STALLED_NS;
+        bool costs_space = index != status.snapshot && retention_lacks_space(&status);
+        bool may_be_wrong = at->installs != status.installs; /* D3: another member's state has replaced ours */
+        if (at->readers == 0 || is_stalled || costs_space || may_be_wrong || index < status.base)
+            storage_pin_close(&at->pin);
+        else
+            oldest = MIN(oldest, index);
+    }
+    retention->pinned = oldest;
+}
+
+const struct storage_pin *node_pin_find(struct replication *replication, unsigned reader, raft_index index,
+                                        uint32_t checksum, bool is_progress)
+{
+    struct node_retention *retention = replication->retention;
+    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++) {
+        if (at->pin.file == NULL || at->pin.is.base.index != index || at->pin.is.checksum != checksum) continue;
+
+        at->readers |= 1u << reader;
+        if (is_progress) at->progress_ns = node_clock_ns(replication);
+        return &at->pin;
+    }
+    return NULL;
+}
+
+int node_pin_newest(struct replication *replication, unsigned reader, const struct storage_pin **ret)
+{
+    struct node_retention *retention = replication->retention;
+    struct storage_status status;
+    struct storage_pin pin;
+    storage_status_read(replication->storage, &status);
+    int rc = storage_pin_open(replication->control_reader, &pin);
+    if (rc != 0) return rc;
+
+    /* Take the slot of the same snapshot, or a free one, or the one that was idle for longest. */
+    struct retention_pin *slot = retention->pins;
+    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++) {
+        bool is_same = at->pin.file != NULL && snapshot_same(&at->pin.is, &pin.is);
+        bool is_better = slot->pin.file != NULL && (at->pin.file == NULL || at->progress_ns < slot->progress_ns);
+        if (is_same || is_better) slot = at;
+        if (is_same) break;
+    }
+
+    /* A peer reads one snapshot at a time, but there may be many backups. */
+    uint32_t readers = 1u << reader;
+    for (unsigned i = 0; i < PINS_MAX && reader != PIN_READER_BACKUP; i++) retention->pins[i].readers &= ~readers;
+    if (slot->pin.file != NULL && snapshot_same(&slot->pin.is, &pin.is)) readers |= slot->readers;
+
+    storage_pin_close(&slot->pin);
+    *slot = (struct retention_pin){pin, node_clock_ns(replication), readers, status.installs};
+    if (pin.is.base.index < retention->pinned) retention->pinned = pin.is.base.index;
+    *ret = &slot->pin;
+    return 0;
+}
+
+int node_pin_read(struct replication *replication, const struct storage_pin *pin, uint64_t offset, void *to,
+                  size_t *ret_count)
+{
+    struct node_retention *retention = replication->retention;
+    int rc = storage_pin_read(replication->storage, pin, offset, to, ret_count);
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) return rc;
+
+    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++)
+        if (&at->pin == pin) storage_pin_close(&at->pin);
+    return rc;
+}
+
+void node_pin_renew(struct replication *replication, raft_index index)
+{
+    struct node_retention *retention = replication->retention;
+    struct retention_pin *nearest = NULL;
+    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++) {
+        if (at->pin.file == NULL || at->pin.is.base.index >= index) continue;
+        if ((at->readers & 1u << PIN_READER_BACKUP) == 0) continue;
+        if (nearest == NULL || at->pin.is.base.index > nearest->pin.is.base.index) nearest = at;
+    }
+
+    if (nearest != NULL) nearest->progress_ns = node_clock_ns(replication);
+}
+
+/* --- the log: thread loop --------------------------------------------------------------------------------------- */
+
+/* The lowest match index of the followers that make progress in this leader's log; UINT64_MAX = there is none. */
+static raft_index retention_followers_match(struct replication *replication, raft_index base)
+{
+    struct raft_status raft;
+    raft_status_read(replication->raft, &raft);
+
+    raft_index lowest = UINT64_MAX;
+    for (uint32_t i = 0; i < raft.peer_count; i++) {
+        unsigned peer = node_peer_of(replication, raft.peers[i].id);
+        if (peer == RAFT_MEMBERS_MAX) continue;
+
+        struct retention_follower *follower = &replication->retention->followers[peer];
+        raft_index match = raft.peers[i].match;
+        if (match != follower->match || match == raft.last_index) follower->progress_ns = replication->now_ns;
+        follower->match = match;
+
+        /* From now on the match index keeps the log, and the pin is not needed. */
+        bool needs_snapshot = raft.peers[i].state == RAFT_PROGRESS_SNAPSHOT;
+        if (follower->needs_snapshot && match >= base) replication->retention->installed |= 1u << peer;
+        follower->needs_snapshot = needs_snapshot;
+
+        bool is_stalled = replication->now_ns - follower->progress_ns >= STALLED_NS;
+        if (!is_stalled && match >= base && node_peer_link(replication, peer).connected_in) lowest = MIN(lowest, match);
+    }
+    return lowest;
+}
+
+/* J8: readers get nothing while space is lacking, and afterwards half of the log that has filled the disk. */
+static uint64_t retention_budget_bytes(struct replication *replication, const struct storage_status *status,
+                                       uint64_t interval_bytes)
+{
+    struct node_retention *retention = replication->retention;
+    bool lacks_space = retention_lacks_space(status);
+    if (lacks_space && !retention->lacked_space) retention->frugal_bytes = status->log_bytes / 2;
+    if (lacks_space) retention->frugal_until_ns = replication->now_ns + FRUGAL_NS;
+    retention->lacked_space = lacks_space;
+    if (lacks_space) return 0;
+
+    uint64_t budget_bytes = BUDGET_INTERVALS * MIN(interval_bytes, replication->options.map_bytes / NODE_MAP_PER_LOG);
+    return node_retention_is_frugal(replication) ? MIN(budget_bytes, retention->frugal_bytes) : budget_bytes;
+}
+
+bool node_retention_is_frugal(const struct replication *replication)
+{
+    return replication->now_ns < replication->retention->frugal_until_ns;
+}
+
+void node_retention_step(struct replication *replication, uint64_t interval_bytes)
+{
+    struct node_retention *retention = replication->retention;
+    raft_index pinned = retention->pinned;
+    if (replication->now_ns < retention->due_ns && pinned == retention->pinned_seen) return;
+    retention->due_ns = replication->now_ns + replication->options.heartbeat_ns;
+    retention->pinned_seen = pinned;
+
+    struct storage_status status;
+    storage_status_read(replication->storage, &status);
+    raft_index match = retention_followers_match(replication, status.base);
+    storage_retain(replication->storage, MIN(pinned, match),
+                   retention_budget_bytes(replication, &status, interval_bytes));
+
+    if (pinned != UINT64_MAX) node_wake(replication, NODE_CONTROL); /* for pins_review() */
+}
+
+static int retention_open(struct replication *replication)
+{
+    replication->retention->pinned = UINT64_MAX;
+    return 0;
+}
+
+static void retention_close(struct replication *replication)
+{
+    for (unsigned i = 0; i < PINS_MAX; i++) storage_pin_close(&replication->retention->pins[i].pin);
+}
+
+const struct replication_module node_retention_module = {NODE_STATE(retention), .open = retention_open,
+                                                         .close = retention_close, .control_work = pins_review};
