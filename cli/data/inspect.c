@@ -171,6 +171,7 @@ static const char *offline_entry_type_name(uint16_t type)
     case ENTRY_COMMANDS: return "commands";
     case ENTRY_TERM: return "term";
     case ENTRY_SNAPSHOT: return "snapshot";
+    case ENTRY_REPLY_RESET: return "reply-reset";
     case ENTRY_SILENCE: return "silence";
     case ENTRY_CONFIGURATION: return "configuration";
     default: return "unknown";

@@ -112,6 +112,7 @@ int entry_body_check(const uint8_t *entry, const struct entry_header *header)
     switch (header->type) {
     case ENTRY_COMMANDS: return commands_check(body, body_bytes, header->count);
     case ENTRY_SNAPSHOT:
+    case ENTRY_REPLY_RESET:
     case ENTRY_TERM: return header->count == 0 && body_bytes == 0 ? 0 : LOCKSTEP_ECORRUPT;
     case ENTRY_SILENCE: return header->count == 0 && body_bytes == sizeof(raft_member) ? 0 : LOCKSTEP_ECORRUPT;
     case ENTRY_CONFIGURATION: return header->count == 0 ? 0 : LOCKSTEP_ECORRUPT;

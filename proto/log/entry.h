@@ -41,12 +41,15 @@ enum entry_type {
     ENTRY_TERM = 2,          /* starts a term. Holds no commands. */
     ENTRY_CONFIGURATION = 3, /* the body is a membership configuration */
     ENTRY_SNAPSHOT = 4,      /* N1: every replica takes a snapshot after this entry. Holds no commands. */
+    ENTRY_REPLY_RESET = 5,   /* D6: the reply hash starts a new chain. Holds no commands. */
     /* A node may ignore an unknown type with this bit. After any other unknown type the machine applies nothing more
      * (M5). */
     ENTRY_TYPE_IGNORABLE = 0x80,
     /* X5: the leader does not wait for a silent member at later commands. The body is that member's id. */
     ENTRY_SILENCE = ENTRY_TYPE_IGNORABLE | 0x10,
 };
+
+enum { ENTRY_REPLY_RESET_LEVEL = 400 }; /* U9: the first format level that has this type */
 
 enum entry_flag {
     ENTRY_RESUMES = 1, /* M8: an outage may have ended, so every lease restarts. Log time may leap. */

@@ -228,7 +228,7 @@ static void step_tell_core(struct node *node)
     node_install_step(&node->apply);
     if (!node->skips_slow_steps) node_snapshots_step(&node->apply);
     if (node_snapshots_plan(&node->apply, node_backups_keep_bytes(&node->requests)))
-        node_propose_snapshot(&node->requests);
+        node_propose_marker(&node->requests, ENTRY_SNAPSHOT);
     node_step(&node->replication, (struct raft_event){.type = RAFT_EVENT_TIME});
 }
 
@@ -295,6 +295,8 @@ static void step_finish(struct node *node)
     if (node_report_make(&node->apply, node_verification_report(&node->apply), node_dry_run_report(&node->apply))) {
         node_reports_send(&node->health);
         node_divergence_check(&node->apply);
+        node_dispute_hand_over(&node->health);
+        if (node_reports_plan_reply_reset(&node->apply)) node_propose_marker(&node->requests, ENTRY_REPLY_RESET);
     }
     node_update_peers(node);
 }

@@ -198,7 +198,7 @@ static void channel_mark_skipped(uint8_t *copy, const uint8_t *entry, const stru
 bool channel_entry_is_unknown(uint16_t type)
 {
     return type != ENTRY_COMMANDS && type != ENTRY_TERM && type != ENTRY_CONFIGURATION && type != ENTRY_SNAPSHOT &&
-           (type & ENTRY_TYPE_IGNORABLE) == 0;
+           type != ENTRY_REPLY_RESET && (type & ENTRY_TYPE_IGNORABLE) == 0;
 }
 
 static bool channel_skip_reaches(const struct skipped_command *skip, const struct entry_header *header)
@@ -287,6 +287,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .hash_index = hashes.index,
         .state_hash = hashes.state,
         .reply_hash = hashes.replies,
+        .reply_reset_index = board->reply_reset_index,
         .checkpoint = checkpoint,
         .replayed = hash_board_read(&board->replayed),
         .call = {.kind = (enum machine_call)(board->call % CALL_KINDS),

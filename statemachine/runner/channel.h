@@ -150,6 +150,7 @@ struct channel_board {
     _Atomic uint32_t served_epochs[BUCKETS];
     _Atomic uint64_t snapshot_interval, apply_ns;
     struct hash_board hashes, checkpoint, replayed;
+    _Atomic raft_index reply_reset_index;
     _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
     _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
     _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
@@ -324,6 +325,7 @@ struct runner_status {
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */
     struct lockstep_hash state_hash, reply_hash;
+    raft_index reply_reset_index;    /* D6: the last ENTRY_REPLY_RESET that this runner has applied; 0 = none */
     struct runner_hashes checkpoint; /* H3: the newest; index 0 = this runner has reached none yet */
     struct runner_hashes replayed;   /* at setup.replay_goal; index 0 = not reached */
     struct runner_call call;

@@ -239,10 +239,21 @@ static void fold_entry(struct runner *runner)
     runner->reply_hash = (struct lockstep_hash){hash.low64, hash.high64};
 }
 
+/* D6: start a new chain, which is equal on all replicas whatever they have replied before. */
+static void reset_reply_hash(struct runner *runner, raft_index index)
+{
+    const XXH128_hash_t seed = XXH3_128bits(&index, sizeof index);
+    runner->reply_hash = (struct lockstep_hash){seed.low64, seed.high64};
+    board_set(&runner->board->reply_reset_index, index);
+}
+
 static void leave_entry(struct runner *runner)
 {
     struct run *run = &runner->run;
-    if (run->header.count > 0) fold_entry(runner);
+    if (run->header.count > 0)
+        fold_entry(runner);
+    else if (run->header.type == ENTRY_REPLY_RESET)
+        reset_reply_hash(runner, run->header.index);
     mailbox_pass(&runner->channel.inbox);
     run->in_entry = false;
     run->at_checkpoint =

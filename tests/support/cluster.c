@@ -602,6 +602,11 @@ void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew)
     cluster->members[i].replica->hash_skew = skew;
 }
 
+void cluster_reply_skew(struct cluster *cluster, unsigned i, uint32_t skew)
+{
+    cluster->members[i].replica->reply_skew = skew;
+}
+
 void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_fault fault)
 {
     cluster->members[i].fault = fault;

@@ -186,6 +186,8 @@ void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns);
 void cluster_clock_set(struct cluster *cluster, uint32_t number, bool in_replies);
 /* The running machine of node i adds this number to the hash of its state, until its process ends. */
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
+/* The same for its replies to commands for CLUSTER_CLOCK. */
+void cluster_reply_skew(struct cluster *cluster, unsigned i, uint32_t skew);
 
 /* The timer that all machines share. A node sees a change after the next command. */
 struct cluster_timer {

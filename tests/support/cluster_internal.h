@@ -18,7 +18,7 @@ struct replica {
     struct replica *next; /* of the member's open replicas */
     const struct node_process *process;
     enum cluster_version rules;
-    uint64_t hash_skew;
+    uint64_t hash_skew, reply_skew;
     uint32_t *numbers;
     uint64_t count, capacity;
     uint64_t time_ns;                      /* log time of the newest command */

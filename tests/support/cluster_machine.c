@@ -178,6 +178,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         strcpy(replica->client, command->client);
         if (meaning == CLUSTER_CLOCK)
             *(m->cluster->clock_in_replies ? &number : &replica->hash_skew) += m->cluster->clock_number;
+        if (meaning == CLUSTER_CLOCK) number += replica->reply_skew;
         bool refuses = meaning == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
         replies->answer(replies, refuses ? LOCKSTEP_REJECT : LOCKSTEP_OK, refuses ? 4 : 0, &number, sizeof number);
         static uint8_t padding[128 << 10];

@@ -84,6 +84,7 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         if (IS("leak")) allocate_or_crash(8 * MIB);
         for (void *volatile block = faulty; IS("fill") && block != NULL;) block = malloc(sizeof *faulty);
         if (IS("differ") && is_on("differ")) faulty->head.count++;
+        if (IS("pid")) replies->answer(replies, LOCKSTEP_OK, 0, &(pid_t){getpid()}, sizeof(pid_t));
         static char burst[MIB];
         for (int left = IS("burst") ? atoi(text + strlen("burst")) : 0; left > 0; left--)
             replies->event(replies, "burst", 5, burst, sizeof burst);

@@ -7,11 +7,34 @@ import time
 from harness import network, settings
 from harness.case import Case, main, say
 from harness.cluster import until
+from test_machine import start_faulty, switched_on
 
 ROUNDS = settings.by_length(1, 1, 10)
 
 
 class Links(Case):
+    def test_a_wrong_replica_is_repaired_despite_a_partition_and_a_nondeterministic_reply(self):  # D2, D6
+        links = network.Network(["n1", "n2", "n3"])
+        self.addCleanup(links.close)
+        cluster = start_faulty(self.cluster(network=links, machine="./faulty.so"))
+        leader = cluster.ready()
+        wrong, other = cluster.followers(leader)
+        links.partition_both(wrong.name, other.name)
+
+        def replies_disagree():
+            return any("replies to commands" in warning for warning in leader.warnings())
+
+        leader.write(b"pid")
+        until(replies_disagree, settings.timeout(30), leader.tail)
+        with switched_on("differ", wrong):
+            leader.write(b"differ")
+            until(lambda: wrong.metric("state_transfers_total") == 1, settings.timeout(30), wrong.tail)
+
+        if settings.FULL:
+            until(lambda: not replies_disagree(), settings.timeout(60), leader.tail)
+            cluster.wait_equal()
+            cluster.wait_hashes()
+
     def test_a_partitioned_leader_is_replaced_and_follows_when_the_links_are_back(self):
         links = network.Network(["n1", "n2", "n3"])
         self.addCleanup(links.close)

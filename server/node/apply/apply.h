@@ -18,6 +18,7 @@ struct apply {
     NODE_LAYER_BELOW(replication);
     uint64_t lag_ns;        /* lag.c; O7, as of the last iteration */
     raft_index diverged_at; /* divergence.c: the entry at which this replica differs; 0 = it does not differ */
+    uint64_t disputed_ns;   /* reports.c, D7: since when states differ without a majority; 0 = they do not */
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
@@ -386,7 +387,9 @@ raft_index node_replay_goal(const struct apply *apply);
 raft_index node_replay_differs(const struct apply *apply);
 /* The same entry, until all members agree: a state that was copied from a member is no second opinion. */
 raft_index node_replay_abstains(const struct apply *apply);
-/* This replica has the state of another member, or of all members. The alarm stays. */
+/* D7: this replica has copied a disputed state at this entry, so it abstains in the same way. */
+void node_replay_abstain(struct apply *apply, raft_index index);
+/* This replica has the state of another member, or of all members. The alert stays for PROBLEM_INCIDENT_NS. */
 void node_replay_settle(struct apply *apply, bool all_agree);
 /* U14: whether the directory was last run by another build, and this build's replica has not agreed with a member yet. */
 bool node_build_is_new(const struct apply *apply);
@@ -431,7 +434,14 @@ enum report_flag {
     REPORT_ALLOWS_SHARDS = 64,
     REPORT_WAS_WATCHED = 128, /* W10 */
     REPORT_NEW_BUILD = 256,   /* U14: node_build_is_new() */
+
+    REPORT_REPLIES_COPIED = 1 << 20,    /* D7: the reply hash came with a snapshot, so it counts for no majority */
+    REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* D7: the newest snapshot may hold a state that another member contradicts */
 };
+/* D2: two fields of the flags, one for the state and one for state and replies. A value n says that a majority of the
+ * voters has hashes[n - 1], too. 0 = the member knows of no majority, or runs release 0.3. */
+enum { REPORT_CONFIRMED_SHIFT = 22, REPORT_CONFIRMED_BITS = 4 };
+static_assert(REPORT_HASHES < 1 << REPORT_CONFIRMED_BITS, "a field can name each of the hashes");
 enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
 
@@ -472,6 +482,10 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
+/* D6: whether this node leads and should append an ENTRY_REPLY_RESET. Returns true only once for each such entry. */
+bool node_reports_plan_reply_reset(struct apply *apply);
+/* D2: whether another member's replica contradicts a majority. That member may not know it yet. */
+bool node_member_is_outvoted(const struct apply *apply, raft_member id);
 /* U14: whether this node's build is new, and it has heard of a member with which it can be compared. */
 bool node_reports_await_agreement(const struct apply *apply);
 /* Send a report in this iteration or the next, because other members wait for the news. */

@@ -18,9 +18,10 @@ enum { EVIDENCE_FOLDERS_MAX = 3 };
 struct node_divergence {
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
     uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
+    raft_index version;   /* the machine-change entry of the version that has diverged last */
     bool stays;           /* D4 */
     _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
-    /* For the thread "snapshots". These two change once an hour at most. */
+    /* For the thread "snapshots". These two change only when a repair begins. */
     raft_index evidence_index;
     char hashes[DIVERGENCE_TEXT_BYTES];
     char why[NODE_WHY_BYTES_MAX];
@@ -31,9 +32,26 @@ bool node_divergence_wants_state(const struct apply *apply)
     return node_state_differs(apply) && !apply->divergence->stays && apply->machine->child == NULL;
 }
 
+/* D4: an upgrade may have fixed the state machine, so its earlier divergences no longer count. */
+static void divergence_follow_upgrade(struct apply *apply)
+{
+    struct node_divergence *d = apply->divergence;
+    const raft_index version = node_record(apply)->active_index;
+    if (d->version == version) return;
+
+    if (d->stays)
+        snprintf(d->why, sizeof d->why,
+                 "%s's state diverged before the upgrade; it refuses requests until a state transfer",
+                 apply->identity.name);
+    d->stays = false;
+    d->repaired_ns = 0;
+    if (!node_state_differs(apply)) d->version = version;
+}
+
 void node_divergence_check(struct apply *apply)
 {
     struct difference found;
+    divergence_follow_upgrade(apply);
     if (node_state_differs(apply) || !node_reports_judge(apply, &found)) return;
     struct node_divergence *d = apply->divergence;
     apply->diverged_at = found.index;
@@ -45,14 +63,13 @@ void node_divergence_check(struct apply *apply)
         d->evidence_index = found.index;
         snprintf(d->hashes, sizeof d->hashes, "%s", found.hashes);
     }
-    snprintf(
-        d->why, sizeof d->why,
-        "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/%s",
-        apply->identity.name, found.names, found.index,
-        d->stays
-            ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
-            : "; it refuses requests until a state transfer, and keeps the evidence in",
-        d->evidence_index, node_build_suspicion(apply));
+    snprintf(d->why, sizeof d->why,
+             "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/%s",
+             apply->identity.name, found.names, found.index,
+             d->stays ? " again within an hour, so it stays stopped; upgrade to a deterministic machine, or restart "
+                        "this node; see"
+                      : "; it refuses requests until a state transfer, and keeps the evidence in",
+             d->evidence_index, node_build_suspicion(apply));
     node_log(apply, NODE_LOG_ERROR, "%s", d->why);
     node_reports_soon(apply);
 }

@@ -27,6 +27,7 @@ struct node_install {
     enum install_step step;
     bool for_log; /* the snapshot is the leader's, and is to replace the log */
     raft_member donor;
+    bool is_disputed;                 /* D7: by the donor's last report */
     raft_index needed;                /* the snapshot must contain this entry */
     struct storage_snapshot snapshot; /* that the newest chunk belongs to */
     uint64_t chunk_ns;                /* when that chunk came; for D3 also when FETCH began */
@@ -188,6 +189,7 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
                  in->snapshot.base.index);
         apply->counters.state_transfers++;
     }
+    if (in->is_disputed) node_replay_abstain(apply, in->snapshot.base.index);
     apply->on_state_replaced(apply->listener, in->child->base.next_position, in->for_log);
     node_machine_adopt(apply, &in->child);
     in->step = INSTALL_IDLE;
@@ -235,6 +237,9 @@ void node_install_step(struct apply *apply)
         install_cancel(apply, needed == 0 && !install_log_lags(apply));
     if (in->step == INSTALL_IDLE && needed != 0) install_begin(apply, for_log, needed);
     if (in->step != INSTALL_IDLE) install_fetch(apply, &held);
+
+    const struct report *donor = in->step != INSTALL_IDLE ? node_report_of(apply, in->donor) : NULL;
+    if (donor != NULL) in->is_disputed = (donor->flags & REPORT_SNAPSHOT_DISPUTED) != 0;
     if (in->step == INSTALL_RESTORE) install_restore(apply, &status);
 }
 

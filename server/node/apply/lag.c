@@ -62,6 +62,7 @@ bool node_lag_is_worse(const struct apply *apply, uint64_t lag_ns, uint64_t othe
 static uint64_t lag_of_member_ns(const struct apply *apply, raft_member id, uint64_t unknown)
 {
     if (id == apply->identity.member_id) return node_lag_as_leader_ns(apply);
+    if (node_member_is_outvoted(apply, id)) return UINT64_MAX;
     const struct report *report = node_report_of(apply, id);
     return report != NULL ? report->lag_ns : unknown;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply
- * hash is a chain (M6), so the newest hashes cover all earlier answers.
+ * hash is a chain (M6), so the newest hashes cover all answers since its last reset (D6).
  * U14: also remembers the build whose replica has last agreed with another member.
  * Owns: the file `hashes`, a struct replay_record. It is never flushed: an older record is still true, and a missing record only costs a comparison. */
 #include <inttypes.h>
@@ -23,7 +23,9 @@ struct node_replays {
     _Atomic bool stores;
     uint64_t store_ns;
     raft_index alarm; /* the last replay that differed in this process */
-    uint64_t build;   /* of this process */
+    uint64_t alarm_until_ns;
+    raft_index alarm_version; /* the machine-change entry of the version that was active then */
+    uint64_t build;           /* of this process */
     bool build_has_differed;
 };
 
@@ -46,6 +48,11 @@ raft_index node_replay_differs(const struct apply *apply)
 raft_index node_replay_abstains(const struct apply *apply)
 {
     return apply->replays->is.abstains;
+}
+
+void node_replay_abstain(struct apply *apply, raft_index index)
+{
+    apply->replays->is.abstains = index;
 }
 
 void node_replay_settle(struct apply *apply, bool all_agree)
@@ -83,6 +90,8 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
     if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->is.newest)) {
         r->alarm = r->is.differs = r->is.abstains = index;
+        r->alarm_until_ns = apply->now_ns + PROBLEM_INCIDENT_NS;
+        r->alarm_version = node_record(apply)->active_index;
         r->is.newest = status->replayed;
         apply->counters.state_differs++;
         node_log(apply, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
@@ -134,7 +143,9 @@ static void replays_control_work(struct apply *apply)
 
 static void replays_status(const struct apply *apply, struct node_status *ret)
 {
-    raft_index index = apply->replays->alarm != 0 ? apply->replays->alarm : node_replay_differs(apply);
+    const struct node_replays *r = apply->replays;
+    const bool is_recent = apply->now_ns < r->alarm_until_ns && r->alarm_version == node_record(apply)->active_index;
+    const raft_index index = is_recent ? r->alarm : node_replay_differs(apply);
     if (index != 0)
         node_warn(ret, PROBLEM_REPLAY_DIFFERS,
                   "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state%s",

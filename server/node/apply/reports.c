@@ -4,6 +4,8 @@
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
  *     their checkpoints (H3), so a report also carries the last few of those.
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
+ *   - A report says which of its hashes a majority shares. So a replica learns from any one member that it is outvoted.
+ *   - All reply hashes of a report are of one chain (D6), so an agreement also covers the report's older hashes.
  *   - A replica reports no hash from before the newest machine change that it knows. So equal indexes mean equal
  *     versions and equal skipped commands (U3, X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
@@ -11,6 +13,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
@@ -18,6 +21,10 @@
 #define REPORT_NS        (1000 * NODE_MS)
 #define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine is halted, or hashes differ */
 #define REPORT_VALID_NS  (3000 * NODE_MS)
+#define REPLY_RESET_NS   (10000 * NODE_MS) /* D6: time for a majority to form, and for the alert to be seen */
+
+/* What two replicas are compared in. D6: a majority for a state needs no agreement about replies. */
+enum scope { SCOPE_STATE, SCOPE_STATE_AND_REPLIES, SCOPES };
 
 /* D2: on which side of a difference a majority of the voters is. With several differences, the highest value counts. */
 enum majority { MAJORITY_NOWHERE, MAJORITY_HERE, MAJORITY_ELSEWHERE };
@@ -33,11 +40,17 @@ struct report_peer {
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
     enum majority majority;
-    bool agreed; /* D5: at the last comparison before this node's replay differed */
+    bool agreed;                  /* D5: at the last comparison before this node's replay differed */
+    raft_index confirmed[SCOPES]; /* the member knows that a majority shares report.hashes up to this entry */
+    raft_index state_agreed_index;
+    /* The replies were equal up to the first of these commands, and differed by the second. */
+    log_position agreed_position, differed_position;
 };
 
 struct node_reports {
     struct report own;
+    log_position positions[REPORT_HASHES];      /* the last command that each of own.hashes covers; 0 = unknown */
+    raft_index confirmed[SCOPES];               /* as in struct report_peer */
     struct report_peer peers[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t due_ns;                            /* when to report and compare again */
     uint64_t forgot_ns; /* the time of the last node_reports_forget(), and the commit index then */
@@ -47,7 +60,61 @@ struct node_reports {
     uint32_t differing; /* a bit for each peer that differs from this node; 0 = no alarm */
     enum majority majority;
     char why[NODE_WHY_BYTES_MAX];
+
+    /* D6: the peers that differ only in their replies, with no majority on either side. They are not in `differing`. */
+    uint32_t replies_differing;
+    bool has_copied_replies; /* since node_reports_forget(), until all members agree or the hash is reset */
+    uint64_t reply_reset_ns; /* when the leader resets the reply hash */
+    char replies_why[NODE_WHY_BYTES_MAX];
 };
+
+/* A hash of zero is missing (X8, D6). It contradicts nothing. */
+static bool report_hash_is_known(struct lockstep_hash hash)
+{
+    return (hash.low | hash.high) != 0;
+}
+
+static bool report_hash_differs(struct lockstep_hash a, struct lockstep_hash b)
+{
+    return report_hash_is_known(a) && report_hash_is_known(b) && memcmp(&a, &b, sizeof a) != 0;
+}
+
+static bool report_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b, enum scope scope)
+{
+    return report_hash_differs(a->state, b->state) ||
+           (scope != SCOPE_STATE && report_hash_differs(a->replies, b->replies));
+}
+
+/* A member without a state hash contradicts nobody, but cannot vouch for a state either. */
+static bool report_hashes_match(const struct runner_hashes *a, const struct runner_hashes *b, enum scope scope)
+{
+    return memcmp(&a->state, &b->state, sizeof a->state) == 0 &&
+           (scope == SCOPE_STATE || memcmp(&a->replies, &b->replies, sizeof a->replies) == 0);
+}
+
+static bool report_peer_differs(const struct report_peer *peer)
+{
+    return report_hashes_differ(&peer->ours, &peer->theirs, SCOPE_STATE_AND_REPLIES);
+}
+
+/* The scope in which a majority must agree to decide the difference with this member. */
+static enum scope report_peer_scope(const struct report_peer *peer)
+{
+    return report_hashes_differ(&peer->ours, &peer->theirs, SCOPE_STATE) ? SCOPE_STATE : SCOPE_STATE_AND_REPLIES;
+}
+
+static unsigned report_confirmed_shift(enum scope scope)
+{
+    return REPORT_CONFIRMED_SHIFT + REPORT_CONFIRMED_BITS * (unsigned)scope;
+}
+
+static void report_read_confirmed(const struct report *report, raft_index ret[SCOPES])
+{
+    for (enum scope scope = 0; scope < SCOPES; scope++) {
+        const uint32_t field = (report->flags >> report_confirmed_shift(scope)) % (1u << REPORT_CONFIRMED_BITS);
+        ret[scope] = field >= 1 && field <= REPORT_HASHES ? report->hashes[field - 1].index : 0;
+    }
+}
 
 /* Whether this node's machine is behind all checkpoints of the new report, and has yet to pass those of the old report.
  * Then the old hashes must stay, or a replica that always lags would never be compared. A machine that has just started
@@ -79,6 +146,8 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
                    strnlen(report.dry_run.why, sizeof report.dry_run.why));
     if (report_comes_too_early(apply, &peer->report, &report))
         memcpy(report.hashes, peer->report.hashes, sizeof report.hashes);
+    else
+        report_read_confirmed(&report, peer->confirmed);
     apply->was_watched |= (report.flags & REPORT_WAS_WATCHED) != 0;
     peer->report = report;
     peer->heard_ns = apply->now_ns;
@@ -109,7 +178,9 @@ void node_reports_forget(struct apply *apply)
     node_reports_soon(apply);
     r->forgot_ns = apply->now_ns;
     r->forgot_commit = raft_commit_index(apply->raft);
-    r->differing = 0;
+    r->differing = r->replies_differing = 0;
+    r->has_copied_replies = true;
+    apply->disputed_ns = 0;
     r->majority = MAJORITY_NOWHERE;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         r->peers[peer].ours = r->peers[peer].theirs = (struct runner_hashes){.index = 0};
@@ -167,10 +238,19 @@ bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *
  * difference counts only while the member still reports those hashes. */
 static bool report_is_outvoted(const struct report_peer *peer)
 {
-    if (!runner_hashes_differ(&peer->ours, &peer->theirs) || peer->majority != MAJORITY_HERE) return false;
+    if (!report_peer_differs(peer) || peer->majority != MAJORITY_HERE) return false;
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (memcmp(&peer->report.hashes[i], &peer->theirs, sizeof peer->theirs) == 0) return true;
     return false;
+}
+
+bool node_member_is_outvoted(const struct apply *apply, raft_member id)
+{
+    const struct node_reports *r = apply->reports;
+    if (r->differing == 0) return false;
+
+    const unsigned number = node_peer_of(&apply->replication, id);
+    return number < RAFT_MEMBERS_MAX && r->peers[number].from == id && report_is_outvoted(&r->peers[number]);
 }
 
 raft_member node_member_past(struct apply *apply, struct log_point point, bool to_lead)
@@ -207,33 +287,88 @@ static const struct runner_hashes *report_common(const struct report *a, const s
     return newest;
 }
 
-/* The oldest index at which the two reports have different hashes; UINT64_MAX = there is none. */
-static raft_index report_first_difference(const struct report *a, const struct report *b)
+/* The oldest hashes of `a` that differ from those of `b` at the same index; NULL = there are none. */
+static const struct runner_hashes *report_first_difference(const struct report *a, const struct report *b,
+                                                           enum scope scope)
 {
-    raft_index first = UINT64_MAX;
-    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++)
+    const struct runner_hashes *first = NULL;
+    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++) {
+        if (x->index == 0 || (first != NULL && x->index >= first->index)) continue;
         for (const struct runner_hashes *y = b->hashes; y < b->hashes + REPORT_HASHES; y++)
-            if (x->index != 0 && x->index == y->index && x->index < first && runner_hashes_differ(x, y))
-                first = x->index;
+            if (x->index == y->index && report_hashes_differ(x, y, scope)) first = x;
+    }
     return first;
 }
 
-/* Whether most voters agree with this report at the index `from` or later. A member that agreed before a difference
- * began proves nothing. In a joint configuration, old and new voters count alike. */
-static bool report_has_majority(const struct apply *apply, const struct report *report, raft_index from)
+/* The newest index that both reports have, if they agree there; otherwise 0. */
+static raft_index report_agreed_index(const struct report *a, const struct report *b, enum scope scope)
+{
+    const struct runner_hashes *common = report_common(a, b);
+    return common != NULL && report_hashes_match(common, report_common(b, a), scope) ? common->index : 0;
+}
+
+/* The newest index up to which most voters agree with this report, by their own reports; 0 = none. In a joint
+ * configuration, old and new voters count alike. */
+static raft_index report_majority_index(const struct apply *apply, const struct report *report, enum scope scope)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
-    unsigned voters = 0, agreeing = 0;
+    const uint32_t abstains = REPORT_ABSTAINS | (scope != SCOPE_STATE ? REPORT_REPLIES_COPIED : 0u);
+    raft_index agreed[RAFT_MEMBERS_MAX];
+    unsigned voters = 0;
     for (uint32_t i = 0; i < c->member_count; i++) {
         if (c->members[i].role == CONFIGURATION_LEARNER) continue;
-        voters++;
         const struct report *other = report_of(apply, c->members[i].id);
-        const struct runner_hashes *common = report_common(report, other);
-        /* A member without a state hash contradicts nobody, but cannot vouch for a state either. */
-        agreeing += common != NULL && common->index >= from && (other->flags & REPORT_ABSTAINS) == 0 &&
-                    memcmp(common, report_common(other, report), sizeof *common) == 0;
+        agreed[voters++] = (other->flags & abstains) == 0 ? report_agreed_index(report, other, scope) : 0;
     }
-    return agreeing > voters / 2;
+
+    raft_index newest = 0;
+    for (unsigned i = 0; i < voters; i++) {
+        unsigned agreeing = 0;
+        for (unsigned k = 0; k < voters; k++) agreeing += agreed[k] >= agreed[i];
+        if (agreeing > voters / 2) newest = MAX(newest, agreed[i]);
+    }
+    return newest;
+}
+
+/* The index up to which this member says that a majority agrees with it. Only a running, healthy replica is believed. */
+static raft_index report_relayed_index(const struct apply *apply, const struct report_peer *peer, enum scope scope)
+{
+    if ((peer->report.flags & REPORT_HEALTHY) == 0 || node_report_of(apply, peer->from) != &peer->report) return 0;
+    return peer->confirmed[scope];
+}
+
+/* D2: note in this node's report how far a majority agrees with it. A member that agrees with this node passes its own
+ * majority on, so the result crosses any number of links. */
+static void report_confirm(struct apply *apply)
+{
+    struct node_reports *r = apply->reports;
+    for (enum scope scope = 0; scope < SCOPES; scope++) {
+        raft_index confirmed = report_majority_index(apply, &r->own, scope);
+        for (const struct report_peer *peer = r->peers; peer < r->peers + RAFT_MEMBERS_MAX; peer++) {
+            const raft_index relayed = report_relayed_index(apply, peer, scope);
+            if (relayed <= confirmed) continue;
+            const raft_index agreed = report_agreed_index(&r->own, &peer->report, scope);
+            confirmed = MAX(confirmed, MIN(relayed, agreed));
+        }
+        r->confirmed[scope] = confirmed;
+
+        for (uint32_t i = 0; i < REPORT_HASHES; i++) {
+            if (r->own.hashes[i].index == 0 || r->own.hashes[i].index > confirmed) continue;
+            r->own.flags |= (i + 1) << report_confirmed_shift(scope);
+            break;
+        }
+    }
+}
+
+/* Whether a majority sides with this member in a difference that shows from the index `from` on. A voter that agreed
+ * before then proves nothing. */
+static bool report_has_majority(const struct apply *apply, const struct report_peer *peer, raft_index from)
+{
+    const enum scope scope = report_peer_scope(peer);
+    if (report_majority_index(apply, &peer->report, scope) >= from) return true;
+
+    /* A relayed majority may be outdated. If it could overrule this node's own majority, all replicas might stop. */
+    return report_relayed_index(apply, peer, scope) >= from && apply->reports->confirmed[scope] < from;
 }
 
 /* Whether this node must give in if its hashes differ from those of the member.
@@ -242,30 +377,53 @@ static bool report_has_majority(const struct apply *apply, const struct report *
 static bool report_prevails(const struct apply *apply, const struct report_peer *peer, raft_index from)
 {
     const struct node_reports *r = apply->reports;
-    if (node_replay_differs(apply) == 0) return report_has_majority(apply, &peer->report, from);
+    if (node_replay_differs(apply) == 0) return report_has_majority(apply, peer, from);
     if (peer->heard_ns <= r->forgot_ns || peer->report.applied_index < r->forgot_commit ||
         (peer->report.flags & REPORT_REPLAY_DIFFERS) != 0)
         return false;
-    return peer->agreed || memcmp(&peer->ours.replies, &peer->theirs.replies, sizeof peer->ours.replies) != 0 ||
-           report_has_majority(apply, &peer->report, from);
+    return peer->agreed || report_hash_differs(peer->ours.replies, peer->theirs.replies) ||
+           report_has_majority(apply, peer, from);
+}
+
+/* Review the last comparison with a member that may have stopped since, and then shares no newer index. */
+static void report_review(const struct apply *apply, struct report_peer *peer)
+{
+    if (peer->majority != MAJORITY_NOWHERE) return;
+
+    /* D6: nothing can decide about the replies of a chain that has ended. */
+    if (peer->ours.index < node_machine_status(apply)->reply_reset_index)
+        peer->ours.replies = peer->theirs.replies = (struct lockstep_hash){0, 0};
+
+    /* The reports that make a majority may have come later. */
+    if (report_peer_differs(peer) && apply->reports->confirmed[report_peer_scope(peer)] >= peer->ours.index)
+        peer->majority = MAJORITY_HERE;
 }
 
 static void report_compare(const struct apply *apply, struct report_peer *peer)
 {
-    const struct report *own = &apply->reports->own;
-    const struct runner_hashes *ours = report_common(own, &peer->report);
-    /* A replica that differs stops, so its last comparison may come before the reports that make a majority. */
-    if (peer->majority == MAJORITY_NOWHERE && report_has_majority(apply, own, peer->ours.index))
-        peer->majority = MAJORITY_HERE;
+    const struct node_reports *r = apply->reports;
+    const struct runner_hashes *ours = report_common(&r->own, &peer->report);
     if (ours == NULL || ours->index < peer->ours.index) return;
+
     peer->ours = *ours;
-    peer->theirs = *report_common(&peer->report, own);
-    raft_index from = report_first_difference(own, &peer->report);
-    if (node_replay_differs(apply) == 0) peer->agreed = !runner_hashes_differ(&peer->ours, &peer->theirs);
-    if (report_prevails(apply, peer, from))
+    peer->theirs = *report_common(&peer->report, &r->own);
+    peer->majority = MAJORITY_NOWHERE;
+    if (node_replay_differs(apply) == 0) peer->agreed = !report_peer_differs(peer);
+    if (report_hashes_match(ours, &peer->theirs, SCOPE_STATE)) peer->state_agreed_index = ours->index;
+    if (!report_peer_differs(peer)) {
+        peer->agreed_position = MAX(peer->agreed_position, r->positions[ours - r->own.hashes]);
+        return;
+    }
+
+    const enum scope scope = report_peer_scope(peer);
+    const struct runner_hashes *first = report_first_difference(&r->own, &peer->report, scope);
+    const log_position position = r->positions[first - r->own.hashes];
+    peer->differed_position = position != 0 ? position : r->own.applied_position;
+
+    if (report_prevails(apply, peer, first->index))
         peer->majority = MAJORITY_ELSEWHERE;
-    else
-        peer->majority = report_has_majority(apply, own, from) ? MAJORITY_HERE : MAJORITY_NOWHERE;
+    else if (r->confirmed[scope] >= first->index)
+        peer->majority = MAJORITY_HERE;
 }
 
 /* Log the evidence: the hashes that `name` reported at the index in question. */
@@ -309,32 +467,104 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     node_log(apply, NODE_LOG_ERROR, "%s", r->why);
 }
 
+static bool reports_have_alarm(const struct node_reports *r)
+{
+    return r->differing != 0 || r->replies_differing != 0;
+}
+
+/* D6: the alert names the commands among which the replies began to differ from those of these peers. */
+static void reports_set_replies_differing(struct apply *apply, uint32_t peers)
+{
+    struct node_reports *r = apply->reports;
+    const bool begins = r->replies_differing == 0 && peers != 0;
+    apply->changed |= r->replies_differing != peers;
+    r->replies_differing = peers;
+    if (!begins) return;
+
+    const struct report_peer *peer = &r->peers[__builtin_ctz(peers)];
+    const log_position last = peer->differed_position;
+    const log_position first = MIN(peer->agreed_position + 1, last);
+    snprintf(r->replies_why, sizeof r->replies_why,
+             "this node's replies to commands %" PRIu64 " to %" PRIu64
+             " differ from those of other members, and no majority agrees%s",
+             first, last, node_build_suspicion(apply));
+    node_log(apply, NODE_LOG_WARN, "%s", r->replies_why);
+    r->reply_reset_ns = apply->now_ns + REPLY_RESET_NS;
+}
+
+bool node_reports_plan_reply_reset(struct apply *apply)
+{
+    struct node_reports *r = apply->reports;
+    if (r->replies_differing == 0 || apply->now_ns < r->reply_reset_ns) return false;
+    if (!raft_is_leader(apply->raft) || apply_machine_refuses(apply)) return false;
+    if (node_format_level(&apply->replication) < ENTRY_REPLY_RESET_LEVEL) return false;
+
+    r->reply_reset_ns = apply->now_ns + REPLY_RESET_NS;
+    return true;
+}
+
+/* D5: whether this member agrees with a replica that abstains. After a reset, the replies in question are history. */
+static bool report_ends_abstention(const struct apply *apply, const struct report_peer *peer)
+{
+    const raft_index index = node_replay_abstains(apply);
+    const enum scope scope =
+        node_machine_status(apply)->reply_reset_index > index ? SCOPE_STATE : SCOPE_STATE_AND_REPLIES;
+    return peer->ours.index >= MAX(index, 1) && report_hashes_match(&peer->ours, &peer->theirs, scope);
+}
+
+/* U14: whether the comparison with this member speaks for this node's build. Replies do not count if other members
+ * disagree about them, too. Otherwise a single nondeterministic reply could block a rolling upgrade. */
+static bool report_approves_build(const struct apply *apply, const struct report_peer *peer)
+{
+    const struct node_reports *r = apply->reports;
+    if (peer->ours.index == 0 || peer->ours.index < peer->first_applied) return false;
+    if (!report_peer_differs(peer)) return true;
+    if (!report_hashes_match(&peer->ours, &peer->theirs, SCOPE_STATE)) return false;
+
+    for (const struct report_peer *other = r->peers; other < r->peers + RAFT_MEMBERS_MAX; other++)
+        if (other->theirs.index == peer->theirs.index &&
+            report_hash_differs(other->theirs.replies, peer->theirs.replies))
+            return true;
+    return false;
+}
+
 bool node_reports_judge(struct apply *apply, struct difference *ret)
 {
     struct node_reports *r = apply->reports;
-    uint32_t differing = 0, agreeing = 1;
+    uint32_t differing = 0, replies_differing = 0, agreeing = 1;
     enum majority majority = MAJORITY_NOWHERE;
     const uint32_t members = node_configuration(&apply->replication)->configuration.member_count;
     bool has_agreed = members == 1; /* U14 */
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(&apply->replication, number)->id) continue;
+        report_review(apply, peer);
         report_compare(apply, peer);
-        /* D5: a member without a state hash cannot vouch for a state. */
-        agreeing += peer->ours.index >= node_replay_abstains(apply) &&
-                    memcmp(&peer->ours, &peer->theirs, sizeof peer->ours) == 0;
-        has_agreed |= peer->ours.index != 0 && peer->ours.index >= peer->first_applied &&
-                      !runner_hashes_differ(&peer->ours, &peer->theirs);
-        if (!runner_hashes_differ(&peer->ours, &peer->theirs)) continue;
-        differing |= 1u << number;
-        if (peer->majority > majority) majority = peer->majority;
+        agreeing += report_ends_abstention(apply, peer);
+        has_agreed |= report_approves_build(apply, peer);
+        if (!report_peer_differs(peer)) continue;
+
+        if (peer->majority == MAJORITY_NOWHERE && report_peer_scope(peer) != SCOPE_STATE)
+            replies_differing |= 1u << number;
+        else
+            differing |= 1u << number;
+        majority = MAX(majority, peer->majority);
     }
+
     if (differing == 0 && agreeing >= members) node_replay_settle(apply, true);
+    const bool is_unanimous = replies_differing == 0 && agreeing >= members;
+    if (is_unanimous || node_machine_status(apply)->reply_reset_index > r->forgot_commit) r->has_copied_replies = false;
     if (has_agreed && (differing == 0 || majority == MAJORITY_HERE)) node_build_compared(apply, true);
+    if (!reports_have_alarm(r) && (differing | replies_differing) != 0) {
+        apply->counters.state_differs++;
+        node_reports_soon(apply); /* a wrong replica answers until the members have exchanged their results */
+    }
+    reports_set_replies_differing(apply, replies_differing);
     if (differing == r->differing && majority == r->majority) return false;
-    if (r->differing == 0) apply->counters.state_differs++;
+
     r->differing = differing;
     r->majority = majority;
+    apply->disputed_ns = differing != 0 && majority == MAJORITY_NOWHERE ? apply->now_ns : 0;
     apply->changed = true;
     if (differing != 0)
         reports_alarm(apply, ret);
@@ -354,6 +584,30 @@ bool node_reports_await_agreement(const struct apply *apply)
     return false;
 }
 
+/* The last command up to this entry; 0 = the entry has left the ring. */
+static log_position report_position_at(const struct apply *apply, raft_index index)
+{
+    struct entry_header header;
+    struct ring_slot slot;
+    if (index == 0 || ring_find(apply->ring, index, &slot) != 0) return 0;
+
+    memcpy(&header, ring_at(apply->ring, slot.pos), sizeof header);
+    return entry_base_after(&header).next_position - 1;
+}
+
+/* D7: whether the newest snapshot was taken after the last agreement with a member that now has another state. */
+static bool report_snapshot_is_disputed(const struct apply *apply)
+{
+    const struct node_reports *r = apply->reports;
+    if (node_state_differs(apply)) return true;
+    if (apply->disputed_ns == 0) return false;
+
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++)
+        if ((r->differing >> number & 1) != 0 && r->peers[number].state_agreed_index < node_snapshot_index(apply))
+            return true;
+    return false;
+}
+
 static void report_fill(struct apply *apply, struct report *own)
 {
     const struct runner_status *runner = node_machine_status(apply);
@@ -364,6 +618,9 @@ static void report_fill(struct apply *apply, struct report *own)
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (own->hashes[i].index < own->change_index || node_replay_goal(apply) != 0)
             own->hashes[i] = (struct runner_hashes){.index = 0};
+    for (unsigned i = 0; i < REPORT_HASHES; i++)
+        if (own->hashes[i].index < runner->reply_reset_index) own->hashes[i].replies = (struct lockstep_hash){0, 0};
+    apply->reports->positions[0] = report_position_at(apply, own->hashes[0].index);
     own->applied_position = runner->applied_position;
     own->applied_index = runner->applied_index;
     own->format_level = apply->options.build.levels.max;
@@ -371,10 +628,12 @@ static void report_fill(struct apply *apply, struct report *own)
                  (node_replay_differs(apply) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
                  (node_replay_abstains(apply) != 0 ? REPORT_ABSTAINS : 0u) |
                  (node_machine_lacks_memory(apply) ? REPORT_LACKS_MEMORY : 0u) |
-                 (apply->reports->differing != 0 ? REPORT_ALARM : 0u) | (apply->was_watched ? REPORT_WAS_WATCHED : 0u) |
-                 (node_build_is_new(apply) ? REPORT_NEW_BUILD : 0u) |
+                 (reports_have_alarm(apply->reports) ? REPORT_ALARM : 0u) |
+                 (apply->was_watched ? REPORT_WAS_WATCHED : 0u) | (node_build_is_new(apply) ? REPORT_NEW_BUILD : 0u) |
                  (apply->options.allows_shards ? REPORT_ALLOWS_SHARDS : 0u) |
                  (node_version_is_stored(apply, &node_record(apply)->active.id) ? REPORT_HAS_ACTIVE : 0u);
+    own->flags |= apply->reports->has_copied_replies ? REPORT_REPLIES_COPIED : 0u;
+    own->flags |= report_snapshot_is_disputed(apply) ? REPORT_SNAPSHOT_DISPUTED : 0u;
     own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;
     own->lag_ns = node_lag_as_leader_ns(apply);
     own->boot = apply->boot;
@@ -392,12 +651,15 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
     if (checkpoint.index > hashes[1].index) {
         memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
         hashes[1] = checkpoint;
+        memmove(&r->positions[2], &r->positions[1], (REPORT_HASHES - 2) * sizeof *r->positions);
+        r->positions[1] = report_position_at(apply, checkpoint.index);
     }
     if (!node_report_is_due(apply)) return false; /* peers.c asks for several iterations a second */
     report_fill(apply, &r->own);
+    report_confirm(apply);
     r->own.snapshot = *snapshot;
     r->own.dry_run = *dry_run;
-    r->due_ns = apply->now_ns + (r->own.halted_at.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
+    r->due_ns = apply->now_ns + (r->own.halted_at.index != 0 || reports_have_alarm(r) ? REPORT_URGENT_NS : REPORT_NS);
     return true;
 }
 
@@ -406,9 +668,11 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
     const struct node_reports *r = apply->reports;
     uint32_t differing = node_state_differs(apply) ? 0 : r->differing;
     if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
+    if (r->replies_differing != 0 && !node_state_differs(apply))
+        node_warn(ret, PROBLEM_REPLIES_DISAGREE, "%s", r->replies_why);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
         if ((differing >> peer & 1) == 0) continue;
-        /* D2: a replica stops only when it has the majority's reports itself. */
+        /* D2: a replica stops only when a report has told it of the majority. */
         const struct report *report = node_report_of(apply, r->peers[peer].from);
         const bool answers = report != NULL && (report->flags & REPORT_HEALTHY) != 0;
         node_warn_about(ret, peer, answers ? PROBLEM_STATES_DISAGREE : PROBLEM_STATE_DIVERGED,

@@ -25,6 +25,7 @@ enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 };  /* N1: an idle machine may still apply a few ticks and KeepAlives */
 enum { TIME_PER_BUSY_WORK = 5 };     /* N8 */
 enum { INTERVAL_PER_KEPT_LOG = 16 }; /* J8 */
+enum { DISPUTE_INTERVALS_MAX = 4 };  /* D7 */
 enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -35,7 +36,7 @@ struct node_heal {
     bool is_snapshot;  /* true: the snapshot is corrupt; false: an entry of the log */
     raft_index index;  /* the corrupt entry, or the last entry of the corrupt snapshot; 0 = no corruption is left */
     uint64_t again_ns; /* no new snapshot is requested before then */
-    /* For people, kept until the process ends; "" = there was no corruption. */
+    uint64_t shown_until_ns; /* the alert outlasts the repair */
     char why[TRANSPORT_REASON_BYTES_MAX];
 };
 
@@ -365,6 +366,7 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
     node_log(apply, NODE_LOG_WARN, "%s", heal->why);
     heal->is_snapshot = is_snapshot;
     heal->index = healed ? 0 : index;
+    heal->shown_until_ns = healed ? apply->now_ns + PROBLEM_INCIDENT_NS : UINT64_MAX;
     apply->changed = true;
 }
 
@@ -473,7 +475,12 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes)
 
     if (!child_runs(child)) return false;
     node_machine_changes_forget(apply, MIN(status.snapshot, child->status.applied_index));
-    bool allowed = !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
+
+    /* D7: a voter that returns can decide a dispute only from an undisputed snapshot and the log after it. */
+    bool is_postponed = apply->disputed_ns != 0 &&
+                        status.log_bytes < kept_bytes + DISPUTE_INTERVALS_MAX * child->status.snapshot_interval;
+    bool allowed =
+        !is_postponed && !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
     bool pauses = snapshots_need_pause(apply);
     bool needs_marker = snapshots_schedule(apply, child);
     if (snapshots_suit_idle_machine(apply, child) && allowed && !pauses) (void)node_snapshot_want(apply);
@@ -537,7 +544,8 @@ bool node_snapshots_healing(const struct apply *apply)
 
 static void snapshots_status(const struct apply *apply, struct node_status *ret)
 {
-    if (apply->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_CORRUPT, "%s", apply->snapshots->heal.why);
+    const struct node_heal *heal = &apply->snapshots->heal;
+    if (apply->now_ns < heal->shown_until_ns) node_warn(ret, PROBLEM_DISK_CORRUPT, "%s", heal->why);
 }
 
 static void snapshots_close(struct apply *apply)

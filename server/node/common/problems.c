@@ -154,11 +154,11 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "disk corrupt",
             .sentence = "NODE could not read data back from its disk.",
-            .advice = "Check that disk, then restart NODE.",
+            .advice = "Check that disk.",
             .meaning = "The running node has found a corrupt log entry or snapshot on its disk.",
             .by_itself = "The machine still has the state, so the node replaces the corrupt data by a new snapshot. "
-                         "The problem is shown until the node restarts, because the disk may fail again.",
-            .to_do = "Check the disk, and replace it if it reports errors. Then restart the node.",
+                         "The problem is shown for another hour, because the disk may fail again.",
+            .to_do = "Check the disk, and replace it if it reports errors.",
         },
     [PROBLEM_APPLY_LAG_HIGH] =
         {
@@ -294,8 +294,8 @@ const struct problem_kind problem_kinds[] = {
                 "The node stops its machine, keeps the evidence in its data directory, and gets the state of another "
                 "member by a state transfer. After a second difference within an hour, the machine stays "
                 "stopped.",
-            .to_do = "Read the evidence in the folder divergence-N, make the machine deterministic, and restart the "
-                     "node.",
+            .to_do = "Read the evidence in the folder divergence-N, and upgrade to a deterministic machine. If the "
+                     "host was at fault, restart the node.",
         },
     [PROBLEM_STATES_DISAGREE] =
         {
@@ -304,12 +304,29 @@ const struct problem_kind problem_kinds[] = {
             .cell = "states disagree",
             .sentence = "The states of the members differ, and no majority agrees.",
             .advice = "Check that the machine and its hash() are deterministic.",
-            .meaning = "After the same commands, members have different hashes, and no majority of the voters shares "
-                       "one hash, or the member that differs cannot hear that majority. Clients may get different "
-                       "answers from different nodes.",
+            .meaning =
+                "After the same commands, members have different states, and no majority of the voters shares "
+                "one hash, or the member that differs hears nobody who knows that majority. Clients may get different "
+                "answers from different nodes.",
             .by_itself = "All members continue, because none can tell which state is right.",
             .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
                      "deterministic. If the states still differ, replace the members whose state is wrong.",
+        },
+    [PROBLEM_REPLIES_DISAGREE] =
+        {
+            .code = "replies_disagree",
+            .level = LEVEL_WARN,
+            .cell = "replies disagree",
+            .sentence = "The members computed different replies to the same commands.",
+            .advice = "Make the replies of those commands deterministic.",
+            .meaning = "The states do not differ, but a reply does, and no majority of the voters agrees on it. The "
+                       "reply may contain an address, a time or uninitialized memory. A client that retries the "
+                       "command after a failover may get another reply.",
+            .by_itself = "All members continue, and a replica whose state diverges is still repaired. After ten "
+                         "seconds the comparison of replies starts again, so the problem ends if new replies agree. "
+                         "The event log keeps the range of commands.",
+            .to_do = "Find the command in the range that the problem names, and upgrade to a fixed machine. A cluster "
+                     "from release 0.3 shows the problem until you run `lockstep cluster finalize-upgrade`.",
         },
     [PROBLEM_ADDRESS_DIFFERS] =
         {
@@ -481,12 +498,13 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_BAD,
             .cell = "replay differs",
             .sentence = "The machine of NODE gave different results when it applied the log again.",
-            .advice = "Make the machine and its hash() deterministic, then restart NODE.",
+            .advice = "Make the machine and its hash() deterministic, and upgrade to that version.",
             .meaning = "The machine depends on something outside the log, such as a clock, or the host's memory is "
                        "faulty. Answers that clients have received may no longer hold.",
-            .by_itself = "The node asks for a state transfer from a member that still has the first results. If no "
-                         "member has them, "
-                         "the node continues with the new results. The problem is shown until the node restarts.",
+            .by_itself =
+                "The node asks for a state transfer from a member that still has the first results. If no "
+                "member has them, "
+                "the node continues with the new results. The problem is shown for an hour, or until an upgrade.",
             .to_do = "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a fixed machine. Check "
                      "what clients were told since the last snapshot.",
         },

@@ -10,6 +10,9 @@ extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "w
 
 enum { PROBLEM_NAME_BYTES_MAX = 32 }; /* of a code, with the final 0 */
 
+/* O3: an incident that the node has repaired automatically is shown for an hour, so that an operator notices it. */
+#define PROBLEM_INCIDENT_NS UINT64_C(3600000000000)
+
 /* A row for each level of a code. The numbers stay in this process: a report has the code's text and the level. */
 enum problem_code {
     PROBLEM_NO_LEADER,
@@ -32,6 +35,7 @@ enum problem_code {
     PROBLEM_SKIP_IN_DOUBT,
     PROBLEM_STATE_DIVERGED,
     PROBLEM_STATES_DISAGREE,
+    PROBLEM_REPLIES_DISAGREE,
     PROBLEM_ADDRESS_DIFFERS,
     PROBLEM_CLOCK_SKEW,
     PROBLEM_LOG_TIME_AHEAD,

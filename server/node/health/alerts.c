@@ -140,7 +140,8 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
     struct overview_problem p = {
         .code = problem_find(reported->name, level), .level = level, .node = peer, .age_ms = reported->age_ms};
     /* Most differences begin like this: two members have compared, and the deciding report is still on its way. */
-    if (p.code == PROBLEM_STATES_DISAGREE && p.age_ms < node_silence_ns(health) / NODE_MS) return;
+    const bool is_undecided = p.code == PROBLEM_STATES_DISAGREE || p.code == PROBLEM_REPLIES_DISAGREE;
+    if (is_undecided && p.age_ms < node_silence_ns(health) / NODE_MS) return;
     memcpy(p.name, reported->name, sizeof p.name);
     alerts_format(health, reported->line, reporter, &p);
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;

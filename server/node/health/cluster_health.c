@@ -13,11 +13,13 @@
 #define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)
 #define CLUSTER_HEALTH_WISH_NS    (500 * NODE_MS)     /* O11: for the wishes of two members to cross */
 #define CLUSTER_HEALTH_OUTAGE_MS  10000               /* O11: longer than an election with split votes */
+#define CLUSTER_HEALTH_DISPUTE_NS (30000 * NODE_MS)   /* D7: between transfers, which priorities may undo */
 #define CLUSTER_HEALTH_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; sums of ages cannot overflow */
 
 struct node_cluster_health {
     struct member_view of[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t updated_ns;
+    uint64_t hand_over_ns; /* D7: no transfer before then */
     uint64_t stop_wish_ns; /* O11: since when this node wants to stop; 0 = it does not */
     bool may_stop;
     bool has_had_three; /* voters, since the wish. The removal of a dead voter must not release a node that waits. */
@@ -260,6 +262,52 @@ bool node_cluster_leader_refuses(const struct health *health, const struct node_
     }
     /* Silence alone is left to the core, which gives up leadership without a majority. */
     return unable != 0 && presence_spare(presence_count(status, ~(unable | silent))) < 0;
+}
+
+/* --- D7: a dispute that a partitioned voter could decide --- */
+
+/* The number of voters that this member is known not to reach, or not to hear. */
+static unsigned dispute_count_unreached(const struct health *health, const struct member_view *view)
+{
+    const struct configuration *c = &node_configuration(&health->replication)->configuration;
+    unsigned count = 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_view *other = node_view_of(health, peer);
+        const struct configuration_member *member = configuration_find(c, other->id);
+        if (member == NULL || member->role == CONFIGURATION_LEARNER) continue;
+        count += node_view_misses(view, other->id) || (other->is_heard && node_view_misses(other, view->id));
+    }
+    return count;
+}
+
+void node_dispute_hand_over(struct health *health)
+{
+    const uint64_t disputed_ns = health->apply.disputed_ns;
+    if (disputed_ns == 0 || !raft_is_leader(health->raft)) return;
+
+    /* The deciding report may still be on its way, and members notice a silent voter at different times. */
+    const uint64_t due_ns = MAX(disputed_ns + 2 * node_silence_ns(health), health->cluster_health->hand_over_ns);
+    if (health->now_ns < due_ns) return;
+
+    const struct configuration *c = &node_configuration(&health->replication)->configuration;
+    unsigned fewest = dispute_count_unreached(health, node_view_of(health, health->options.self));
+    raft_member target = 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_view *view = node_view_of(health, peer);
+        const struct configuration_member *member = configuration_find(c, view->id);
+        if (member == NULL || member->role != CONFIGURATION_VOTER || !view->is_heard) continue;
+
+        const unsigned unreached = dispute_count_unreached(health, view);
+        if (unreached >= fewest || node_member_lags(&health->apply, view->id)) continue;
+        fewest = unreached;
+        target = view->id;
+    }
+    if (target == 0) return;
+
+    node_log(health, NODE_LOG_INFO, "states disagree: handing leadership to a member that reaches more voters");
+    health->cluster_health->hand_over_ns = health->now_ns + CLUSTER_HEALTH_DISPUTE_NS;
+    node_step(&health->replication, (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = target});
+    node_wake(health, NODE_LOOP);
 }
 
 /* --- O11: a stop that waits --- */

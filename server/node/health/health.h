@@ -96,6 +96,8 @@ const struct member_view *node_view_of(const struct health *health, unsigned pee
 bool node_view_misses(const struct member_view *view, raft_member id);
 /* O2: after so long without a report, a member is silent. */
 uint64_t node_silence_ns(const struct health *health);
+/* D7: as the leader of a disputed state, hand over to a voter that can bring the log to more voters. */
+void node_dispute_hand_over(struct health *health);
 /* Decide which members are heard. Returns this node's own report, for the caller to fill. */
 struct report_body *node_views_update(struct health *health);
 /* Read a whole report. Returns false if the report is malformed. */

@@ -108,12 +108,11 @@ static void donor_entries_read(struct replication *replication, struct donor_job
 }
 
 /* If the newest snapshot ends before the needed entry, this node takes a new one first. A replica that
- * differs gives nothing, except as the leader to a follower that could store no commands otherwise. */
+ * has diverged gives nothing, even as the leader: the follower would serve the wrong state (D2). */
 static bool donor_snapshot_find(struct replication *replication, struct donor_job *job)
 {
     const struct fetch_request *request = &job->reply.request;
-    bool is_for_log = raft_peer_needs_snapshot(replication->raft, job->member);
-    if ((replication->donor->state_differs && !is_for_log) || request->needed == 0) return false;
+    if (replication->donor->state_differs || request->needed == 0) return false;
 
     struct storage_status status;
     storage_status_read(replication->storage, &status);

@@ -287,9 +287,12 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
     if (request->part == BACKUP_DONE) return backups_done(requests, request);
     if (request->part == BACKUP_NEWEST) return false;
     /* D2: the log of a replica that differs is good, but its snapshot is not. */
-    if (request->part == BACKUP_HEAD &&
-        (node_state_differs(&requests->apply) || node_snapshot_index(&requests->apply) < request->index)) {
-        job->error = node_state_differs(&requests->apply) ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EGONE;
+    if ((request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT) && node_state_differs(&requests->apply)) {
+        job->error = LOCKSTEP_EUNAVAILABLE;
+        return false;
+    }
+    if (request->part == BACKUP_HEAD && node_snapshot_index(&requests->apply) < request->index) {
+        job->error = LOCKSTEP_EGONE;
         return false;
     }
     b->keep_until_ns = requests->now_ns + BACKUP_KEEP_NS;

@@ -41,7 +41,7 @@ struct node_proposals {
     log_position open_first; /* position of the first command in the open entry */
     uint64_t open_came_ns;   /* when that command came */
     bool term_entry_due;     /* this leader still has to publish the first entry of its term */
-    bool marker_due;         /* N1 */
+    uint32_t markers_due;    /* a bit for each enum entry_type that node_propose_marker() has asked for */
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
@@ -286,9 +286,9 @@ static uint8_t *proposals_claim(struct requests *requests, uint32_t bytes)
     return ring_claim(requests->ring, bytes, &entry) == 0 ? entry : NULL;
 }
 
-void node_propose_snapshot(struct requests *requests)
+void node_propose_marker(struct requests *requests, enum entry_type type)
 {
-    requests->proposals->marker_due = true;
+    requests->proposals->markers_due |= 1u << type;
 }
 
 static void marker_append(struct requests *requests)
@@ -298,8 +298,11 @@ static void marker_append(struct requests *requests)
         !raft_may_propose(requests->raft, ENTRY_HEADER_BYTES))
         return;
     uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
-    requests->proposals->marker_due = entry == NULL;
-    if (entry != NULL) proposals_publish(requests, entry, ENTRY_SNAPSHOT, ENTRY_HEADER_BYTES, 0, NULL);
+    if (entry == NULL) return;
+
+    const enum entry_type type = (enum entry_type)__builtin_ctz(requests->proposals->markers_due);
+    requests->proposals->markers_due &= ~(1u << type);
+    proposals_publish(requests, entry, type, ENTRY_HEADER_BYTES, 0, NULL);
 }
 
 static void term_begin(struct requests *requests)
@@ -331,7 +334,7 @@ void node_proposals_step(struct requests *requests)
         if (!may_seal(requests)) return;
         proposals_seal(requests);
     }
-    if (p->marker_due && !requests->stopping) marker_append(requests);
+    if (p->markers_due != 0 && !requests->stopping) marker_append(requests);
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (requests->stopping || command_capacity(requests, 0) != 0 || !may_seal(requests)) return;
     log_time_pass(requests);
@@ -452,7 +455,8 @@ void node_proposals_lose(struct requests *requests)
     proposals_doubt_sealed(requests, sealed_end);
     while (p->answered != p->next)
         proposal_settle(requests, pending_at(requests, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
-    p->term_entry_due = p->marker_due = false;
+    p->term_entry_due = false;
+    p->markers_due = 0;
     p->rewind_ns = 0;
 }
 

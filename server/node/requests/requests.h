@@ -112,8 +112,8 @@ int node_configuration_prepare(struct requests *requests, struct configuration *
 /* Append a configuration as an entry of its own. No entry may be open. After an error nothing has changed: EFULL,
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct requests *requests, const struct configuration *configuration);
-/* N1: append a marker for a snapshot, as soon as there is space. */
-void node_propose_snapshot(struct requests *requests);
+/* As the leader, append an ENTRY_SNAPSHOT (N1) or an ENTRY_REPLY_RESET (D6) as soon as there is space. */
+void node_propose_marker(struct requests *requests, enum entry_type type);
 /* X5: append the log entry that names a silent member. Returns false if that is not possible in this iteration. */
 bool node_propose_silence(struct requests *requests, raft_member id);
 /* The log was opened, or replaced by a snapshot. The next command has this position. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
+/* test_reports.c - D1 to D7: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
@@ -184,6 +184,236 @@ TEST_LOOP(state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0,
     ck_assert_uint_eq(status_of(cluster, odd).counters.state_transfers, 1);
 }
 
+/* --- D2, D7: partial partitions --- */
+
+static void cut_link(unsigned a, unsigned b)
+{
+    sim_net_partition(cluster_net(cluster), a, b, true);
+    sim_net_partition(cluster_net(cluster), b, a, true);
+}
+
+/* Keep the cluster busy, so that only checkpoints can be compared. */
+static void load_for(uint64_t ns, uint32_t meaning)
+{
+    for (uint64_t passed_ns = 0; passed_ns < ns; passed_ns += 50 * CLUSTER_MS) {
+        propose_to(meaning);
+        cluster_run(cluster, 50 * CLUSTER_MS);
+    }
+}
+
+static void expect_serves_nothing(unsigned odd)
+{
+    struct backup_answer answer;
+    for (unsigned i = 0; i < node_count; i++) ck_assert_int_eq(status_of(cluster, i).state_differs, i == odd);
+    ck_assert(!status_of(cluster, odd).ready);
+    ck_assert_int_eq(answer_of(cluster_query(cluster, odd, NODE_LOCAL, false)), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(answer_of(cluster_query(cluster, odd, NODE_FOLLOWER, false)), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_uint_eq(node_watch_view(cluster_node(cluster, odd)).last, 0);
+
+    struct backup_request request = {.part = BACKUP_HEAD, .cluster_id = node_cluster_id(cluster_node(cluster, odd))};
+    ck_assert_int_eq(cluster_backup(cluster, odd, &request, &answer), LOCKSTEP_EUNAVAILABLE);
+    request.part = BACKUP_SNAPSHOT;
+    ck_assert_int_eq(cluster_backup(cluster, odd, &request, &answer), LOCKSTEP_EUNAVAILABLE);
+}
+
+/* _i: bit 0 = five nodes; bit 1 = under load; bit 2 = only a reply is wrong */
+TEST_LOOP(follower_that_hears_only_the_leader_learns_that_it_is_outvoted, 0, 8)
+{
+    begin_with((struct cluster_options){.nodes = _i & 1 ? 5 : 3});
+    for (unsigned i = 0; i < node_count; i++)
+        if (i != leader && i != follower) cut_link(follower, i);
+    cluster_files_full(cluster, follower, true); /* delays the repair */
+
+    cluster_machine_skew(cluster, follower, _i & 4 ? 0 : 1);
+    cluster_reply_skew(cluster, follower, _i & 4 ? 1 : 0);
+    propose_to(CLUSTER_CLOCK);
+    if (_i & 2)
+        load_for(4 * SECOND, 0);
+    else
+        cluster_run(cluster, 4 * SECOND);
+
+    expect_serves_nothing(follower);
+    ck_assert_int_eq(cluster_transfer(cluster, leader, cluster_node(cluster, follower)->identity.name),
+                     LOCKSTEP_EUNAVAILABLE);
+    cluster_files_full(cluster, follower, false);
+    expect_healthy(CLUSTER_V1);
+}
+
+TEST(majority_is_passed_on_by_a_member_that_does_not_hear_it_either)
+{
+    begin_with((struct cluster_options){.nodes = 5});
+    for (unsigned k = 3; k < 5; k++) {
+        cut_link(follower, (leader + k) % 5);
+        cut_link(other, (leader + k) % 5);
+    }
+    cluster_files_full(cluster, follower, true);
+    cluster_machine_skew(cluster, follower, 1);
+    const raft_index index = status_of(cluster, leader).raft.last_index + 1;
+    propose_to(0);
+    run_until(status_of(cluster, follower).runner.applied_index >= index, SECOND);
+    cut_link(follower, leader);
+
+    cluster_run(cluster, 4 * SECOND);
+    expect_serves_nothing(follower);
+}
+
+/* _i: the number of nodes is 3 or 5. The leader reaches a bare majority, so the other voters get no entries. */
+TEST_LOOP(wrong_leader_that_is_partitioned_from_the_deciding_voters_is_outvoted, 0, 2) /* D7 */
+{
+    begin_with((struct cluster_options){.nodes = _i ? 5 : 3});
+    for (unsigned k = node_count / 2 + 1; k < node_count; k++) cut_link(leader, (leader + k) % node_count);
+    cluster_files_full(cluster, leader, true);
+    make_differ(leader);
+
+    cluster_run(cluster, 6 * SECOND);
+    expect_serves_nothing(leader);
+    ck_assert_uint_ne(leader_of(cluster), leader);
+}
+
+TEST(voter_that_returns_decides_a_dispute_by_the_log) /* D7 */
+{
+    begin();
+    cluster_kill(cluster, other);
+    make_differ(leader);
+    const raft_index snapshot = status_of(cluster, follower).storage.snapshot;
+    propose_many(cluster, leader, 300, 10); /* more than two snapshot intervals */
+    ck_assert_uint_eq(status_of(cluster, follower).storage.snapshot, snapshot);
+
+    start_node(other);
+    cluster_run(cluster, 4 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.state_transfers, 1);
+}
+
+TEST(copy_of_a_disputed_snapshot_makes_no_majority) /* D7 */
+{
+    begin();
+    cluster_kill(cluster, other);
+    make_differ(follower);
+    fill_log();
+    fill_log();
+
+    start_node(other);
+    cluster_run(cluster, 6 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, other).storage.installs, 1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
+    expect_words(warnings_of(leader), "no majority agrees");
+}
+
+TEST(outvoted_leader_gives_no_snapshot_to_a_follower_that_needs_one) /* D2 */
+{
+    begin_with((struct cluster_options){.nodes = 5});
+    cluster_kill(cluster, other);
+    fill_log();
+    cluster_files_full(cluster, follower, true);
+    make_differ(follower);
+
+    /* Of the three members that are left, only the outvoted one has the newest entry, so it must lead. */
+    const unsigned halted = (leader + 3) % 5;
+    cluster_kill(cluster, halted);
+    cluster_machine_fault(cluster, halted, (struct cluster_fault){.call = CALL_RESTORE});
+    outcome_of(propose_to(0));
+    cluster_kill(cluster, leader);
+    cluster_kill(cluster, (leader + 4) % 5);
+    start_node(halted);
+    start_node(other);
+
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, follower).raft.role, RAFT_LEADER);
+    ck_assert_uint_eq(status_of(cluster, other).storage.installs, 0);
+}
+
+/* --- D6: replies that differ --- */
+
+/* From now on, every replica has its own reply to a command for CLUSTER_CLOCK, like a reply with an address. */
+static void make_replies_differ(void)
+{
+    for (unsigned i = 0; i < node_count; i++) cluster_reply_skew(cluster, i, i ^ leader_of(cluster));
+}
+
+/* _i: 1 = a member that has differed does not come back */
+TEST_LOOP(alert_for_one_reply_names_its_command_and_clears, 0, 2)
+{
+    begin();
+    make_replies_differ();
+    cluster_run(cluster, 2 * SECOND);
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < 3; i++) expect_alarm_only(i, "replies to commands 2 to 2 differ");
+    if (_i == 1) cluster_kill(cluster, other);
+
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_str_eq(warnings_of(leader), "");
+    ck_assert_str_eq(warnings_of(follower), "");
+    if (_i == 0) expect_repaired(follower, 0);
+}
+
+/* _i: 1 = all replays have differed, too, so the replicas have abstained (D5) */
+TEST_LOOP(wrong_state_is_repaired_while_replies_keep_differing, 0, 2)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = 1 << 20});
+    if (_i == 1) {
+        load_for(SECOND, CLUSTER_CLOCK);
+        cluster_run(cluster, SECOND);
+        for (unsigned i = 0; i < 3; i++) {
+            isolate(i, true);
+            cluster_clock_set(cluster, i + 1, true);
+            cluster_machine_kill(cluster, i);
+            run_until(node_replay_abstains(&cluster_node(cluster, i)->apply) != 0, SECOND);
+        }
+        cluster_clock_set(cluster, 0, true);
+        for (unsigned i = 0; i < 3; i++) isolate(i, false);
+    }
+    make_replies_differ();
+    load_for(15 * SECOND, CLUSTER_CLOCK);
+
+    cluster_machine_skew(cluster, follower, 1);
+    load_for(4 * SECOND, CLUSTER_CLOCK);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).counters.state_transfers, i == follower);
+}
+
+TEST(agreement_after_a_reset_does_not_outvote_a_member_that_is_still_before_it)
+{
+    begin();
+    make_replies_differ();
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, 8 * SECOND);
+    cluster_machine_slow(cluster, follower, 4 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        propose_to(0);
+        cluster_run(cluster, SECOND);
+    }
+    cluster_run(cluster, 12 * SECOND);
+    cluster_machine_slow(cluster, follower, 0);
+    expect_repaired(follower, 0);
+}
+
+TEST(cluster_of_level_200_whose_replies_disagree_is_upgraded_and_the_alert_clears) /* U9, U14 */
+{
+    node_count = 3;
+    cluster = cluster_open(
+        &(struct cluster_options){.nodes = 3, .seed = 1, .payload_bytes = 500, .snapshot_after_bytes = 64 << 10});
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.version = "0.3.0", .levels = {200, 200}});
+        start_node(i);
+    }
+    cluster_run(cluster, 5 * SECOND);
+    make_replies_differ();
+    propose_to(CLUSTER_CLOCK);
+    fill_log();
+
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.version = "0.4.0"});
+        restart_with(i, CLUSTER_V1, false);
+        run_until(status_of(cluster, i).ready, 5 * SECOND);
+    }
+    cluster_run(cluster, 15 * SECOND);
+    expect_words(warnings_of(0), "replies to commands");
+
+    expect_done(raise_level());
+    cluster_run(cluster, SECOND);
+    expect_repaired(0, 0);
+}
+
 /* --- D5: a replay that differs --- */
 
 /* A command reads the clock in the middle of a second, so not at a checkpoint. Then the clock moves on. */
@@ -257,11 +487,15 @@ TEST_LOOP(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_major
     run_until(replay_alarm(follower), SECOND);
     cluster_clock_set(cluster, 2, true);
     start_node(other);
-    cluster_run(cluster, 20 * SECOND);
-    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
+    cluster_run(cluster, 9 * SECOND); /* until just before the reply hash is reset (D6) */
     ck_assert(!status_of(cluster, leader).state_differs);
     ck_assert(status_of(cluster, leader).runner.reply_hash.low == first.reply_hash.low);
     expect_words(warnings_of(leader), "no majority agrees");
+
+    cluster_run(cluster, 11 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
+    ck_assert(!status_of(cluster, leader).state_differs);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.state_transfers, 0);
 }
 
 TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)

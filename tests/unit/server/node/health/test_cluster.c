@@ -327,14 +327,27 @@ TEST(events_blame_only_the_replica_that_differs)
     }
 }
 
+/* A report of release 0.3 does not pass a majority on. */
+static void report_without_majority(uint8_t *body, size_t *bytes)
+{
+    struct report report;
+    (void)bytes;
+    memcpy(&report, body, sizeof report);
+    report.flags &= (1u << REPORT_CONFIRMED_SHIFT) - 1;
+    memcpy(body, &report, sizeof report);
+}
+
 TEST(replica_that_has_not_heard_the_majority_is_not_shown_as_stopped) /* D2 */
 {
     begin();
+    sim_net_edit_reports(cluster_net(cluster), leader, report_without_majority);
     sim_net_partition(cluster_net(cluster), other, follower, true);
     cluster_files_full(cluster, follower, true); /* delays the repair */
     cluster_machine_skew(cluster, follower, 1);
     trickle(6);
     ck_assert(status_of(cluster, follower).ready);
+    ck_assert_int_eq(cluster_transfer(cluster, leader, cluster_node(cluster, follower)->identity.name),
+                     LOCKSTEP_EUNAVAILABLE);
     for (unsigned i = 0; i < node_count; i++)
         ck_assert(shown(i, PROBLEM_STATES_DISAGREE) != NULL && shown(i, PROBLEM_STATE_DIVERGED) == NULL);
     sim_net_partition(cluster_net(cluster), other, follower, false);

@@ -79,7 +79,8 @@ static void corrupt_while_running(bool on)
         corrupt_snapshot(cluster, follower);
     } else {
         cluster_run(cluster, 5 * SECOND);
-        restart(follower);
+        ck_assert_ptr_nonnull(shown(other, PROBLEM_DISK_CORRUPT));
+        sleep_through(HOUR);
     }
 }
 
@@ -192,13 +193,24 @@ static void release_crashes(bool on)
 static void replay_changes(bool on)
 {
     if (!on) {
-        restart(follower);
+        cluster_run(cluster, 5 * SECOND);
+        sleep_through(HOUR);
         return;
     }
     propose_to(CLUSTER_CLOCK);
     cluster_run(cluster, SECOND);
     cluster_clock_set(cluster, 1, true);
     cluster_machine_kill(cluster, follower);
+}
+
+static void replay_changes_until_upgrade(bool on)
+{
+    if (on) {
+        replay_changes(true);
+        cluster_run(cluster, 5 * SECOND);
+    } else {
+        expect_done(upgrade(CLUSTER_V2));
+    }
 }
 
 static void killed_thrice(bool on)
@@ -210,7 +222,7 @@ static void killed_thrice(bool on)
 static void hash_crashes(bool on)
 {
     cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_HASH} : no_fault);
-    if (!on) restart(follower);
+    if (!on) expect_done(upgrade(CLUSTER_V2));
     trickle(3);
 }
 
@@ -220,6 +232,25 @@ static void one_differs(bool on)
     propose_to(0);
     for (unsigned step = 0; on && step < 30000 && !status_of(cluster, follower).state_differs; step++)
         cluster_run(cluster, 100000);
+}
+
+static void one_differs_twice(bool on)
+{
+    if (!on) {
+        expect_done(upgrade(CLUSTER_V2));
+        return;
+    }
+    for (unsigned round = 0; round < 2; round++) {
+        cluster_machine_skew(cluster, follower, 1);
+        trickle(6);
+    }
+}
+
+static void one_reply_differs(bool on)
+{
+    if (!on) return;
+    for (unsigned i = 0; i < node_count; i++) cluster_reply_skew(cluster, i, i ^ leader);
+    propose_to(CLUSTER_CLOCK);
 }
 
 static void all_differ(bool on)
@@ -583,6 +614,9 @@ static const struct {
     {PROBLEM_BAD_RELEASE, release_crashes, LEVEL_WARN, 1, ".|lockstep machine upgrade "},
     {PROBLEM_SKIP_IN_DOUBT, command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
     {PROBLEM_STATE_DIVERGED, one_differs, LEVEL_WARN, 1, "nF"},
+    {PROBLEM_STATE_DIVERGED, one_differs_twice, LEVEL_WARN, 1, "so it stays stopped.|Upgrade"},
+    {PROBLEM_REPLIES_DISAGREE, one_reply_differs, LEVEL_WARN, 1, " to 2 differ from those of other members"},
+    {PROBLEM_REPLAY_DIFFERS, replay_changes_until_upgrade, LEVEL_WARN, 1, "and upgrade to that version"},
     {PROBLEM_STATES_DISAGREE, all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
     {PROBLEM_ADDRESS_DIFFERS, moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
     {PROBLEM_SETTINGS_CHANGING, moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
@@ -658,6 +692,21 @@ TEST_LOOP(every_problem_has_a_case_and_one_explanation, 0, PROBLEM_CODES)
     ck_assert_uint_eq(explanations, 1);
 }
 
+/* Whether the cause is the binary, a setting that is read at startup, or that a node has yet to join or stop. */
+static bool cause_needs_restart(void (*set)(bool on))
+{
+    return set == started_alone || set == emptied || set == moved_with_old_files || set == build_differs ||
+           set == next_level || set == wants_to_stop || set == started_read_only;
+}
+
+static uint64_t count_starts(void)
+{
+    uint64_t starts = 0;
+    for (unsigned i = 0; i < node_count; i++) starts += cluster_runs(cluster, i) ? cluster_node(cluster, i)->boot : 0;
+    return starts;
+}
+
+/* A restart would hide an alert that nothing clears, so a problem must end in the process that has raised it. */
 TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
 {
     enum problem_code code = cases[_i].code;
@@ -673,7 +722,9 @@ TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
     ck_assert_str_eq(shown(other, code)->name, code == PROBLEM_OF_NEWER_BUILD ? "too_hot" : problem_kinds[code].code);
     if (cases[_i].cluster_level == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
 
+    const uint64_t starts = count_starts();
     cases[_i].set(false);
+    if (!cause_needs_restart(cases[_i].set)) ck_assert_uint_eq(count_starts(), starts);
     for (unsigned i = 0; i < node_count; i++)
         run_until(shown(i, code) == NULL && view(i)->level == LEVEL_OK && view(i)->may_fail == 1 &&
                       status_of(cluster, i).ready,
