@@ -113,7 +113,7 @@ static void admin_roll(struct world *world)
 {
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         if (!world_serves(m)) continue;
-        bool is_old = world->admin.has_new_build && m->host.node->options.build.levels.max == FORMAT_LEVEL;
+        bool is_old = world->admin.has_new_build && m->host.node->options.build.levels.max == world->plan.format_level;
         if (m->configured == world->admin.configured && !is_old) continue;
         m->configured = world->admin.configured;
         admin_restart(m);

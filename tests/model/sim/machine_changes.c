@@ -22,7 +22,7 @@ struct known_change {
 /* U10 */
 void machine_changes_check_level(struct world *world, const struct configuration *committed)
 {
-    bool is_raised = committed->format_level > FORMAT_LEVEL;
+    bool is_raised = committed->format_level > world->plan.format_level;
     world->counts[COUNT_FORMAT_RAISES] += is_raised && !world->admin.is_raised;
     world->admin.is_raised = is_raised;
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
@@ -186,7 +186,8 @@ void machine_changes_check_answer(struct world *world, uint64_t session, uint64_
 void machine_changes_check_alarm(struct member *m)
 {
     struct world *world = m->world;
-    if (world->diverged == 0) world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
+    if (world->diverged == 0 && world->changed_reply == 0)
+        world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
     /* A snapshot can carry the divergence to other members, and so to a majority. */
     bool is_minority = (world->diverged & (world->diverged - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
     bool only_replays =

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulator is a program of the machine's author, as the header is: it is installed with it.
-lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'clocks.c', 'copies.c', 'machine_changes.c', 'defects.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'incarnation.c', 'linearizable.c', 'lists.c', 'members.c', 'memory.c', 'notes.c', 'observers.c', 'plan.c',
+lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'clocks.c', 'copies.c', 'machine_changes.c', 'defects.c', 'divergence.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'incarnation.c', 'linearizable.c', 'lists.c', 'members.c', 'memory.c', 'notes.c', 'observers.c', 'plan.c',
   'rot.c', 'run.c', 'service.c', 'slow.c', 'trace.c', 'transfers.c', 'health.c', 'watchers.c', 'witness.c', 'workload.c', 'world.c',
   dependencies: [dep_sim_host, dep_client], include_directories: inc)
 dep_simulator = declare_dependency(include_directories: inc, link_with: lib_simulator, dependencies: [dep_sim_host, dep_client])

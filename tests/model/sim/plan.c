@@ -221,6 +221,10 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
 
 static void plan_machine(struct sim_plan *plan, struct random *r)
 {
+    const bool is_old_cluster = plan->seed % 4 == 0;
+    plan->format_level = is_old_cluster ? FORMAT_LEVEL_MIN : FORMAT_LEVEL;
+    plan->next_format_level = is_old_cluster ? FORMAT_LEVEL : FORMAT_LEVEL + 1;
+
     plan->troubles_machine = random_chance(r, 2, 3);
     if (!plan->troubles_machine) return;
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan_fault(plan, r, kind);
@@ -352,6 +356,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
+    if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);
     if (plan->has_transfers) fprintf(to, " transfers");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)

@@ -65,8 +65,9 @@ struct plan_slowness {
 
 struct sim_plan {
     uint64_t seed;
-    unsigned nodes;  /* the total */
-    unsigned listed; /* the nodes that bootstrap the cluster; the others may be added */
+    uint32_t format_level, next_format_level; /* at bootstrap, and the highest level of a new build */
+    unsigned nodes;                           /* the total */
+    unsigned listed;                          /* the nodes that bootstrap the cluster; the others may be added */
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and entries (R10); 0 = none has */
     uint64_t snapshot_after_bytes; /* 0 = no snapshot is taken */

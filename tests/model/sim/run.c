@@ -185,6 +185,16 @@ static void run_lag(struct world *world)
     (void)health_settle(world, true, bound_ns(world));
 }
 
+static void run_divergence(struct world *world)
+{
+    if (world->diverged != 0 || members_change_runs(world) || checks_joint(world)) return;
+    phase(world, "divergence", 11);
+    run_wake_clients(world);
+    divergence_expect_outvoted(world);
+    run_until_progress(world, "A35: the replicas that differed");
+    (void)health_settle(world, true, bound_ns(world));
+}
+
 static void run_release(struct world *world)
 {
     phase(world, "release", 8);
@@ -337,6 +347,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     /* No upgrade can succeed if every copy of a file is lost, or if the replicas differ. */
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->diverged == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
+    if (plan->troubles_machine && plan->seed % 3 == 0) run_divergence(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
     if (plan->slow.happens && !members_change_runs(world) && !checks_joint(world)) run_slow(world);
     if (world->audit.has_accounts || world->audit.has_locks) run_drain(world);

@@ -292,9 +292,14 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
     if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
     if (w->has_crashed) return;
+    const bool is_changed = w->command != NULL && divergence_changes_reply(w->m, w->command);
     if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
     w->command = NULL;
     audit_answered(&w->audit, code, bytes, count);
+    if (is_changed) {
+        bytes = &w->m->id;
+        count = sizeof w->m->id;
+    }
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 

@@ -402,6 +402,8 @@ struct world {
     struct member *to_diverge; /* the next command makes this member's state diverge; NULL = none */
     bool diverges_replays;     /* a machine diverges when it applies a command that its node has hashes of */
     bool has_diverged_replay;
+    bool changes_next_reply;
+    log_position changed_reply; /* each follower has its own reply to this command; 0 = there is none */
     bool divergence_has_spread; /* a snapshot has carried the divergence to a replica that counts for a majority */
     unsigned diverged;          /* a bit for each node that has ever had a diverged state */
     struct admin admin;
@@ -716,5 +718,12 @@ struct run_result {
 const struct trace *run_trace(void);
 void run_seed(const struct sim_plan *plan, struct copies *copies, struct workload *workload, bool print,
               struct run_result *ret);
+
+/* --- divergence.c --- */
+
+/* A35: give a follower of the healthy cluster a wrong state, and run until it refuses requests. */
+void divergence_expect_outvoted(struct world *world);
+/* Whether this member's reply to the command is to differ from all others. Call it before checks_applied(). */
+bool divergence_changes_reply(struct member *m, const struct lockstep_command *command);
 
 #endif
