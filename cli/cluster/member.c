@@ -127,6 +127,21 @@ static uint64_t id_of(const struct lockstep_status *status, const char *name)
     return ret;
 }
 
+/* The node that has answered may be the new one, which knows no leader. Then replace its status with a member's. */
+static void member_find_leader(struct lockstep_status *status)
+{
+    static struct lockstep_status other;
+    struct lockstep_result result;
+
+    for (uint32_t i = 0; i < status->member_count && status->leader_client[0] == 0; i++) {
+        struct lockstep_client *client;
+        if (cli_open_client(status->members[i].client, LOOK_MS, &client, NULL, 0) != 0) continue;
+
+        if (lockstep_status_wait(client, LOOK_MS, &result, &other) == 0 && other.leader_client[0] != 0) *status = other;
+        lockstep_client_close(client);
+    }
+}
+
 static int member_run(struct member_run *run)
 {
     const struct cli *cli = run->cli;
@@ -137,6 +152,7 @@ static int member_run(struct member_run *run)
     int rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
     if (lockstep_status_wait(client, 2000, &result, &status) == 0) {
+        if (status.cluster_id == 0) member_find_leader(&status);
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
         if (status.leader_client[0] != 0 && cli_open_client(status.leader_client, LOOK_MS * 3, &watch, NULL, 0) != 0)

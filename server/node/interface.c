@@ -38,7 +38,7 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 
 bool node_hands_over(const struct node *node)
 {
-    return node_is_operational(node) && !node->stopping && raft_is_transferring(node->raft);
+    return node_is_operational(node) && !node->stopping && (node->holds_commands || raft_is_transferring(node->raft));
 }
 
 void node_host_set(struct node *node, const struct node_host *host)

@@ -34,6 +34,7 @@ static void on_configuration_committed(void *listener, const struct storage_conf
 {
     struct node *node = listener;
     const struct machine_record *record = &configuration->configuration.machine;
+    node->has_member_news = true;
     if (!node_machine_changes_commit(&node->apply, configuration)) return;
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
         node_quarantine_command(&node->apply, &record->skipped[0].mark);
@@ -55,10 +56,10 @@ static void on_snapshot_wanted(void *listener, raft_index needed)
     if (node_machine_status(&node->apply)->applied_index >= needed) (void)node_snapshot_want(&node->apply);
 }
 
-static bool member_lags(void *listener, raft_member id)
+static bool member_is_caught_up(void *listener, raft_member id)
 {
     struct node *node = listener;
-    return node_member_lags(&node->apply, id);
+    return node_member_progress(&node->apply, id).is_caught_up;
 }
 
 static void on_command_applied(void *listener, log_position position, const struct reply *reply)
@@ -89,7 +90,7 @@ static void node_wire_events(struct node *node)
     node->on_configuration_committed = on_configuration_committed;
     node->on_reads_confirmed = on_reads_confirmed;
     node->on_snapshot_wanted = on_snapshot_wanted;
-    node->member_lags = member_lags;
+    node->member_is_caught_up = member_is_caught_up;
     node->on_command_applied = on_command_applied;
     node->on_query_answered = on_query_answered;
     node->on_state_replaced = on_state_replaced;
@@ -235,7 +236,10 @@ static void step_tell_core(struct node *node)
 /* 2. Make requests to the Raft core: a transfer of leadership, a read round, new entries. */
 static void step_ask_core(struct node *node)
 {
-    if (!node->skips_slow_steps) node_watchdog_step(&node->apply, node_proposals_waiting(&node->requests) != 0);
+    if (!node->skips_slow_steps) {
+        node_watchdog_step(&node->apply);
+        node_handover_step(&node->apply, node_proposals_waiting(&node->requests) != 0);
+    }
     node_stop_step(&node->membership);
     node_upgrade_step(&node->requests);
     node_read_round_step(&node->requests);
@@ -288,6 +292,7 @@ static void step_finish(struct node *node)
     node_promise_step(&node->replication);
     node_holds_step(&node->replication);
     node_ticks_step(&node->requests); /* before clients can take the space that was just freed */
+    node_commit_history_step(&node->apply);
     node_lag_step(&node->apply);
     node_health_step(&node->health);
     node_application_step(&node->health);

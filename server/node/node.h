@@ -300,7 +300,7 @@ struct node_watch_view {
  * Call this at least once a second while there are watchers: without such calls the view does not advance. */
 struct node_watch_view node_watch_view(struct node *node);
 
-/* Hand leadership to the member with this name; "" = the most caught-up member that does not lag (X10).
+/* Hand leadership to the member with this name; "" = any voter. The target must be caught up (O12).
  * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE (also if that member lags), or EEXIST if that member already leads. */
 int node_transfer(struct node *node, const char *target, uint64_t tag);
 

@@ -58,6 +58,8 @@ static void receive_dispatch(struct node *node, const struct transport_message *
     bool may_speak = rule->from_outsider || node_peer_is_proven(&node->replication, message->peer);
     const struct node_peer *peer = node_peer_at(&node->replication, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
+    if (is_member && may_speak && (message->type == MESSAGE_RAFT || message->type == MESSAGE_FETCH_REPLY))
+        node->traffic_ns[message->peer] = node->now_ns;
     if (!rule->is_known || !may_speak) {
         node->counters.frames_refused++;
     } else if (is_member || rule->from_outsider ||

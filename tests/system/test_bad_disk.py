@@ -51,6 +51,16 @@ class BadDisks(Case):
             load.wait_acknowledged(100)
         self.judge(cluster, load)
 
+    def test_a_leader_whose_disk_is_slow_hands_over(self):  # X10
+        cluster = self.make()
+        with self.load(cluster) as load:
+            load.wait_acknowledged(100)
+            old = cluster.leader()
+            with bad_disk(old, "SLOW"):
+                until(lambda: old.status_now().role != "leader", settings.timeout(60), old.tail)
+                load.wait_acknowledged(100)
+        self.judge(cluster, load)
+
     def test_disks_that_are_all_slower_than_the_election_timeout_elect_a_leader(self):
         cluster = self.make()
         with self.load(cluster) as load:

@@ -112,8 +112,14 @@ class Replace(Members):
         late.status_now()
         command = [settings.PROGRAM, "member", "add", "n2", "--client", late.client_endpoint, "--peer", late.peer_endpoint]
         progress = cluster.directory / "progress"
-        self.addCleanup(process.end, process.start([*command, "--to", leader.client_endpoint], progress))
+        endpoints = f"{late.client_endpoint},{leader.client_endpoint}"  # the first knows no leader
+        self.addCleanup(process.end, process.start([*command, "--to", endpoints], progress))
         until(lambda: "lockstep machine store" in progress.read_text(), settings.timeout(30), progress.read_text)
+
+        store = [settings.PROGRAM, "machine", "store", settings.BUILD / "kv.so", "--to", late.client_endpoint]
+        code, _, errors = process.run(store)
+        self.assertEqual(code, 0, errors)
+        until(lambda: "is a voter now" in progress.read_text(), settings.timeout(30), progress.read_text)
 
 
 class Move(Members):

@@ -19,6 +19,8 @@ struct apply {
     uint64_t lag_ns;        /* lag.c; O7, as of the last iteration */
     raft_index diverged_at; /* divergence.c: the entry at which this replica differs; 0 = it does not differ */
     uint64_t disputed_ns;   /* reports.c, D7: since when states differ without a majority; 0 = they do not */
+    bool has_member_news;   /* a report or a configuration has come since handover.c last compared the members */
+    bool holds_commands;    /* handover.c: this leader takes no commands, because it is about to hand over */
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
@@ -35,10 +37,12 @@ struct apply {
     struct node_children *children;
     struct node_divergence *divergence;
     struct node_dry_run *dry_run;
+    struct node_handover *handover;
     struct node_install *install;
     struct node_lag *lag;
     struct node_machine *machine;
     struct node_machine_changes *machine_changes;
+    struct node_progress *progress;
     struct node_replays *replays;
     struct node_reports *reports;
     struct node_snapshots *snapshots;
@@ -49,14 +53,16 @@ struct apply {
 
 NODE_MODULE_TYPE(apply);
 extern const struct apply_module node_answers_module, node_children_module, node_divergence_module, node_dry_run_module,
-    node_install_module, node_lag_module, node_machine_module, node_machine_changes_module, node_replays_module,
-    node_reports_module, node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
+    node_handover_module, node_install_module, node_lag_module, node_machine_module, node_machine_changes_module,
+    node_progress_module, node_replays_module, node_reports_module, node_snapshots_module, node_verification_module,
+    node_versions_module, node_watchdog_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
 apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
-    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step;
-void node_watchdog_step(struct apply *apply, bool commands_wait);
+    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step,
+    node_commit_history_step, node_watchdog_step;
+void node_handover_step(struct apply *apply, bool commands_wait);
 void node_versions_step(struct apply *apply, bool upgrade_runs);
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
@@ -256,13 +262,43 @@ bool node_install_replaces_log(const struct apply *apply);
 bool node_install_restores(const struct apply *apply);
 struct install_progress node_install_progress(const struct apply *apply);
 
-/* --- lag.c: measures how long entries wait for the machine (O7), and compares that with other members (X10). */
-/* The apply lag for comparisons with other members: UINT64_MAX if this node could serve no command as the leader. */
-uint64_t node_lag_as_leader_ns(const struct apply *apply);
-/* Whether the first lag is more than twice the other lag plus an election timeout. */
-bool node_lag_is_worse(const struct apply *apply, uint64_t lag_ns, uint64_t other_ns);
-/* Whether the lag of this member, which may be this node, is worse than the lag of a voter. */
-bool node_member_lags(const struct apply *apply, raft_member id);
+/* --- lag.c: measures how long entries wait at this node. */
+#define DELAY_CANNOT_SERVE UINT64_MAX
+/* X10: about how long a command would take if this node led. That is the longest recent wait for its disk or its
+ * machine, plus its round trip to a majority. */
+uint64_t node_delay_ns(const struct apply *apply);
+/* X15: for so long, this node reports at least its present delay. node_delay_remembered_ns() is 0 afterwards. */
+void node_delay_remember(struct apply *apply, uint64_t for_ns);
+uint64_t node_delay_remembered_ns(const struct apply *apply);
+
+/* --- progress.c: O12: the one measure of how far a member is. */
+struct member_progress {
+    /* For how long the oldest entry that the member has not stored, or has not applied, has been committed. */
+    uint64_t log_lag_ns, apply_lag_ns;
+    bool has_log;      /* the log lag is below node_behind_ns(), so a commit that needs this member does not stall */
+    bool runs;         /* the replica has started, and the member could serve commands as the leader */
+    bool is_caught_up; /* both of these, and the replica has applied the log */
+};
+
+/* What a member's report says about its progress. */
+struct progress_report {
+    raft_index commit, durable, applied;
+    uint64_t waited_ns; /* O7: the apply lag by the member's own clock */
+    bool is_starting;   /* the member has not caught up since its start, so that clock has missed most of the wait */
+};
+
+/* The progress of a member, which may be this node. All zero if the member has not reported lately. The node must be
+ * operational. */
+struct member_progress node_member_progress(const struct apply *apply, raft_member id);
+/* Call this for each report that node_report_take() has accepted. */
+void node_progress_take(struct apply *apply, unsigned peer, struct progress_report report);
+/* From this lag on, a member is behind. */
+uint64_t node_behind_ns(const struct apply *apply);
+/* False if this node's replica is halted, outvoted or parked, its disk is full or stalled, or the node is stopping. */
+bool node_can_serve(const struct apply *apply);
+
+/* --- watchdog.c: X9: whether apply() has not returned for seconds. */
+bool node_machine_hangs_in_apply(const struct apply *apply);
 
 /* --- replica.c: the condition of this node's replica of the machine, for all modules that need to know it. machine.c
  * is above most of those modules, and changes the condition. */
@@ -434,6 +470,7 @@ enum report_flag {
     REPORT_ALLOWS_SHARDS = 64,
     REPORT_WAS_WATCHED = 128, /* W10 */
     REPORT_NEW_BUILD = 256,   /* U14: node_build_is_new() */
+    REPORT_LED_SLOWLY = 512,  /* X15: the member has lately handed leadership to a faster voter */
 
     REPORT_REPLIES_COPIED = 1 << 20,    /* D7: the reply hash came with a snapshot, so it counts for no majority */
     REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* D7: the newest snapshot may hold a state that another member contradicts */
@@ -453,7 +490,7 @@ struct report {
     uint32_t flags;                             /* enum report_flag */
     uint64_t boot, number;                      /* the member's process, and the count of its reports */
     raft_index applied_index, change_index;
-    uint64_t lag_ns; /* node_lag_as_leader_ns() */
+    uint64_t delay_ns; /* X10: node_delay_ns(), or the remembered delay */
     struct clock_report clock;
     struct log_point reached, halted_at;
     struct skip_promise skip_promise;
@@ -506,10 +543,10 @@ raft_index node_report_known_since(const struct apply *apply, unsigned peer);
 /* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
 bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *context, const struct report *report),
                            const void *context);
-/* Another member that hears this node, and whose healthy machine has passed this place; 0 = none. Repeated calls name
- * such members in turn.
- * to_lead  only a voter counts, and only if this node's lag is worse than the voter's lag (X10) */
-raft_member node_member_past(struct apply *apply, struct log_point point, bool to_lead);
+/* Whether this other member hears this node, and its healthy machine has passed this place. */
+bool node_member_has_passed(const struct apply *apply, raft_member id, struct log_point point);
+/* Such a member; 0 = none. Repeated calls name such members in turn. */
+raft_member node_member_past(struct apply *apply, struct log_point point);
 
 /* --- snapshots.c: this node's own snapshots. Thread: loop, unless a function names another thread. */
 /* The storage was opened with this content. */

@@ -157,7 +157,7 @@ void node_divergence_step(struct apply *apply)
     }
     if (child != NULL) node_machine_end(apply);
     if (node_replay_differs(apply) == 0 || apply->leader == 0 ||
-        node_member_past(apply, (struct log_point){apply->diverged_at, 0}, false) != 0)
+        node_member_past(apply, (struct log_point){apply->diverged_at, 0}) != 0)
         d->donor_ns = apply->now_ns;
     bool is_lost =
         apply->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */

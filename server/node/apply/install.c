@@ -200,7 +200,7 @@ static void install_begin(struct apply *apply, bool for_log, raft_index needed)
 {
     struct node_install *in = apply->install;
     if (in->pause_ns != 0 && apply->now_ns - in->failed_ns < (for_log ? INSTALL_PAUSE_NS : in->pause_ns)) return;
-    in->donor = for_log ? in->announced.from : node_member_past(apply, (struct log_point){needed, 0}, false);
+    in->donor = for_log ? in->announced.from : node_member_past(apply, (struct log_point){needed, 0});
     if (in->donor == 0) return;
     in->step = INSTALL_FETCH;
     in->chunk_ns = for_log ? 0 : apply->now_ns;

@@ -1,9 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lag.c - measures how long entries wait for the machine (O7), and compares that with other members (X10). */
+/* lag.c - measures how long entries wait at this node: the apply lag (O7), and the delay (X10). Thread: loop.
+ * The delay must be comparable between a leader and its followers. So it leaves out the wait for the commit, and each
+ * stage is timed from the moment at which it could have begun. */
+#include <sys/param.h>
+
 #include "server/node/apply/apply.h"
 
 #define LAG_MARK_NS (100 * NODE_MS) /* between two marks; the apply lag is too low by this much at most */
 enum { LAG_MARKS = 1024 };
+
+#define DELAY_PERIOD_NS   (20 * NODE_MS)
+#define DELAY_PEAK_NS     (1000 * NODE_MS) /* a wait counts at least until the next report */
+#define DELAY_PEAK_NS_MAX (4000 * NODE_MS)
+#define DELAY_BUFFER_NS   (500 * NODE_MS) /* the ring hides such a wait for data.mdb, which is written in batches */
+enum { DELAY_PERIOD_ENTRIES = 2 };
+
+/* Times one entry at a time through a stage. */
+struct stage_timer {
+    raft_index index; /* 0 = none */
+    uint64_t began_ns;
+};
 
 struct node_lag {
     /* O7. A mark says that the entries up to `index` were waiting at `ns`, by a clock that stops with the host. */
@@ -12,6 +28,13 @@ struct node_lag {
         uint64_t ns;
     } marks[LAG_MARKS]; /* a ring buffer, from marks_first to before marks_next */
     uint64_t marks_first, marks_next, clock_ns;
+
+    struct stage_timer journal, log, machine;
+    uint64_t period_ns; /* when the sampling period began, and the commit index then */
+    raft_index period_commit;
+    uint64_t apply_ns;                           /* the machine's total working time when its timer began */
+    uint64_t peak_ns, peak_at_ns;                /* the longest recent wait in any stage */
+    uint64_t remembered_ns, remembered_until_ns; /* X15 */
 };
 
 /* O7: the last entry that waits for this node's machine. A leader's clients also wait for the entries that are not
@@ -22,6 +45,57 @@ static raft_index lag_last_waiting(const struct apply *apply)
     const struct report *leader = apply->leader != 0 ? node_report_of(apply, apply->leader) : NULL;
     raft_index commit = raft_commit_index(apply->raft);
     return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
+}
+
+static void delay_note(struct node_lag *lag, uint64_t wait_ns)
+{
+    /* If all waits are long, the peak must last until the next wait has grown to a similar length. */
+    uint64_t lasts_ns = MAX(DELAY_PEAK_NS, MIN(lag->peak_ns / 2, DELAY_PEAK_NS_MAX));
+    if (wait_ns < lag->peak_ns && lag->clock_ns - lag->peak_at_ns < lasts_ns) return;
+
+    lag->peak_ns = wait_ns;
+    lag->peak_at_ns = lag->clock_ns;
+}
+
+/* The stage has finished the entries up to `done`, and has been given those up to `given`. Returns how long the timed
+ * entry has waited so far, and times the next entry if that wait is over. */
+static uint64_t stage_timer_advance(struct stage_timer *timer, raft_index done, raft_index given, uint64_t now_ns)
+{
+    if (done >= MIN(timer->index, given)) *timer = (struct stage_timer){done < given ? given : 0, now_ns};
+    return now_ns - timer->began_ns;
+}
+
+static void delay_measure(struct apply *apply)
+{
+    struct node_lag *lag = apply->lag;
+    const struct runner_status *machine = node_machine_status(apply);
+
+    /* The end of a flush wakes the loop. The end of apply() does not on a follower, so the machine's own clock counts. */
+    if (lag->journal.index != 0 && raft_durable_index(apply->raft) >= lag->journal.index) {
+        delay_note(lag, lag->clock_ns - lag->journal.began_ns);
+        lag->journal.index = 0;
+    }
+    if (lag->machine.index != 0 && machine->applied_index >= lag->machine.index) {
+        delay_note(lag, MIN(lag->clock_ns - lag->machine.began_ns, machine->apply_ns - lag->apply_ns));
+        lag->machine.index = 0;
+    }
+
+    /* Under load, a few entries in each period are sample enough. */
+    if (lag->clock_ns - lag->period_ns >= DELAY_PERIOD_NS) {
+        lag->period_ns = lag->clock_ns;
+        lag->period_commit = apply->effects.commit;
+    }
+    if (apply->effects.commit - lag->period_commit > DELAY_PERIOD_ENTRIES) return;
+
+    const raft_index durable = raft_durable_index(apply->raft), commit = raft_commit_index(apply->raft);
+    delay_note(lag, stage_timer_advance(&lag->journal, durable, raft_last_index(apply->raft), lag->clock_ns));
+
+    if (lag->machine.index == 0) lag->apply_ns = machine->apply_ns;
+    delay_note(lag, stage_timer_advance(&lag->machine, machine->applied_index, commit, lag->clock_ns));
+
+    raft_index stored = storage_stored(apply->storage);
+    uint64_t log_ns = stage_timer_advance(&lag->log, stored, MIN(durable, commit), lag->clock_ns);
+    delay_note(lag, log_ns - MIN(log_ns, DELAY_BUFFER_NS));
 }
 
 void node_lag_step(struct apply *apply)
@@ -44,40 +118,31 @@ void node_lag_step(struct apply *apply)
     apply->lag_ns = applied < last ? lag->clock_ns - lag->marks[lag->marks_first % LAG_MARKS].ns : 0;
     if (child != NULL && child->stuck_ns > apply->lag_ns) apply->lag_ns = child->stuck_ns;
     if (node_machine_is_late(apply) != was_late) node_reports_soon(apply);
+
+    delay_measure(apply);
 }
 
-uint64_t node_lag_as_leader_ns(const struct apply *apply)
+uint64_t node_delay_ns(const struct apply *apply)
 {
-    bool cannot_serve = apply_machine_refuses(apply) || node_machine_status(apply)->parked || apply->stopping ||
-                        node_disk_trouble(&apply->replication) != NULL;
-    return cannot_serve ? UINT64_MAX : apply->lag_ns;
+    if (!node_can_serve(apply)) return DELAY_CANNOT_SERVE;
+
+    /* A timer understates a long queue, which the lags show. */
+    struct member_progress own = node_member_progress(apply, apply->identity.member_id);
+    uint64_t queue_ns = node_machine_is_late(apply) ? MIN(apply->lag_ns, own.apply_lag_ns) : 0;
+    uint64_t wait_ns = MAX(apply->lag->peak_ns, MAX(queue_ns, own.log_lag_ns));
+
+    return wait_ns + node_majority_round_trip_ns(&apply->replication);
 }
 
-bool node_lag_is_worse(const struct apply *apply, uint64_t lag_ns, uint64_t other_ns)
+void node_delay_remember(struct apply *apply, uint64_t for_ns)
 {
-    return lag_ns / 2 > other_ns && lag_ns - 2 * other_ns > apply->options.election_timeout_ns;
+    apply->lag->remembered_ns = node_delay_ns(apply);
+    apply->lag->remembered_until_ns = apply->now_ns + for_ns;
 }
 
-/* The member's lag as a leader; `unknown` if the member has not reported lately. */
-static uint64_t lag_of_member_ns(const struct apply *apply, raft_member id, uint64_t unknown)
+uint64_t node_delay_remembered_ns(const struct apply *apply)
 {
-    if (id == apply->identity.member_id) return node_lag_as_leader_ns(apply);
-    if (node_member_is_outvoted(apply, id)) return UINT64_MAX;
-    const struct report *report = node_report_of(apply, id);
-    return report != NULL ? report->lag_ns : unknown;
-}
-
-/* A follower does not compare itself with the leader, because only the leader knows at once that it must leave. */
-bool node_member_lags(const struct apply *apply, raft_member id)
-{
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
-    uint64_t lag_ns = lag_of_member_ns(apply, id, 0);
-    for (uint32_t i = 0; i < c->member_count && lag_ns > apply->options.election_timeout_ns; i++)
-        if (c->members[i].role == CONFIGURATION_VOTER &&
-            (c->members[i].id != apply->leader || raft_is_leader(apply->raft)) &&
-            node_lag_is_worse(apply, lag_ns, lag_of_member_ns(apply, c->members[i].id, UINT64_MAX)))
-            return true;
-    return false;
+    return apply->now_ns < apply->lag->remembered_until_ns ? apply->lag->remembered_ns : 0;
 }
 
 const struct apply_module node_lag_module = {NODE_STATE(lag)};

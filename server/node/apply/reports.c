@@ -253,25 +253,32 @@ bool node_member_is_outvoted(const struct apply *apply, raft_member id)
     return number < RAFT_MEMBERS_MAX && r->peers[number].from == id && report_is_outvoted(&r->peers[number]);
 }
 
-raft_member node_member_past(struct apply *apply, struct log_point point, bool to_lead)
+bool node_member_has_passed(const struct apply *apply, raft_member id, struct log_point point)
 {
+    const struct report *report = node_report_of(apply, id);
+    if (report == NULL || id == apply->identity.member_id) return false;
+
+    unsigned peer = node_peer_of(&apply->replication, id);
+    if ((report->flags & REPORT_HEALTHY) == 0 || report->change_index < node_machine_change_index(apply)) return false;
+    if (report_is_outvoted(&apply->reports->peers[peer]) || !node_clock_is_echoed(&apply->replication, peer))
+        return false;
+    if (node_state_differs(apply) && (apply->reports->own.flags & report->flags & REPORT_REPLAY_DIFFERS) != 0)
+        return false;
+
+    return log_point_is_passed(point, report->applied_index, report->applied_position);
+}
+
+raft_member node_member_past(struct apply *apply, struct log_point point)
+{
+    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
     struct node_reports *r = apply->reports;
+
     for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
         unsigned number = (r->named + k) % RAFT_MEMBERS_MAX;
-        const struct report_peer *peer = &r->peers[number];
-        const struct configuration_member *member =
-            configuration_find(&node_configuration(&apply->replication)->configuration, peer->from);
-        if (member == NULL || (to_lead && member->role != CONFIGURATION_VOTER) ||
-            node_report_of(apply, member->id) != &peer->report)
-            continue;
-        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.change_index < node_machine_change_index(apply))
-            continue;
-        if (report_is_outvoted(peer) || !node_clock_is_echoed(&apply->replication, number)) continue;
-        if (node_state_differs(apply) && (r->own.flags & peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) continue;
-        if (to_lead && !node_lag_is_worse(apply, node_lag_as_leader_ns(apply), peer->report.lag_ns)) continue;
-        if (!log_point_is_passed(point, peer->report.applied_index, peer->report.applied_position)) continue;
+        raft_member id = r->peers[number].from;
+        if (configuration_find(c, id) == NULL || !node_member_has_passed(apply, id, point)) continue;
         r->named = number;
-        return member->id;
+        return id;
     }
     return 0;
 }
@@ -635,13 +642,26 @@ static void report_fill(struct apply *apply, struct report *own)
     own->flags |= apply->reports->has_copied_replies ? REPORT_REPLIES_COPIED : 0u;
     own->flags |= report_snapshot_is_disputed(apply) ? REPORT_SNAPSHOT_DISPUTED : 0u;
     own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;
-    own->lag_ns = node_lag_as_leader_ns(apply);
+    if (node_delay_remembered_ns(apply) != 0) own->flags |= REPORT_LED_SLOWLY;
+    own->delay_ns = MAX(node_delay_ns(apply), node_delay_remembered_ns(apply));
     own->boot = apply->boot;
     own->number++;
     own->reached = apply->machine->reached;
     own->halted_at = apply->machine->halt.at;
     own->skip_promise = apply->skip_promise;
     own->configured = apply->options.plugin->file.id;
+}
+
+/* O12: whether this node is a learner that has applied the newest configuration since its last report. Its promotion
+ * waits for that news. */
+static bool report_allows_promotion(const struct apply *apply)
+{
+    const struct storage_configuration *newest = node_configuration(&apply->replication);
+    if (apply->reports->own.applied_index >= newest->index) return false;
+    if (node_machine_status(apply)->applied_index < newest->index) return false;
+
+    const struct configuration_member *self = configuration_find(&newest->configuration, apply->identity.member_id);
+    return self != NULL && self->role == CONFIGURATION_LEARNER;
 }
 
 bool node_report_make(struct apply *apply, const struct snapshot_report *snapshot, const struct dry_run_report *dry_run)
@@ -654,7 +674,10 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
         memmove(&r->positions[2], &r->positions[1], (REPORT_HASHES - 2) * sizeof *r->positions);
         r->positions[1] = report_position_at(apply, checkpoint.index);
     }
-    if (!node_report_is_due(apply)) return false; /* peers.c asks for several iterations a second */
+    if (!node_report_is_due(apply)) { /* peers.c asks for several iterations a second */
+        if (report_allows_promotion(apply)) node_reports_soon(apply);
+        return false;
+    }
     report_fill(apply, &r->own);
     report_confirm(apply);
     r->own.snapshot = *snapshot;

@@ -165,12 +165,13 @@ const struct problem_kind problem_kinds[] = {
             .code = "apply_lag_high",
             .level = LEVEL_WARN,
             .cell = "lagging",
-            .sentence = "NODE has an apply lag of 2 s or more.",
+            .sentence = "NODE is behind the log.",
             .advice = "If the lag persists, lower the load, or check CPU, disk and network.",
             .meaning =
                 "A log entry has waited 2 s for the node's machine. On the leader, commands wait that long. On a "
                 "follower, local queries see a stale state. The machine may be replaying the log after a start, "
-                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit.",
+                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit. "
+                "A voter that has not stored an entry 1 s after its commit does not count for may_fail.",
             .by_itself =
                 "At a lag of 5 s or more, the node is not ready. Leadership goes to a voter with a much smaller "
                 "lag, if there is such a voter.",

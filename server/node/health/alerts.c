@@ -11,6 +11,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "proto/api/shard_map.h"
 #include "base/text.h"
@@ -231,6 +232,26 @@ static void alerts_links(struct health *health, unsigned peer)
     if (names[0] != 0)
         alerts_raise(health, peer, PROBLEM_NETWORK_PARTITION, node_silence_ns(health), "%s receives nothing from %s",
                      alerts_name(health, peer), names);
+}
+
+/* O12: a member that does not count for may_fail because it lacks entries, unless something else explains that. */
+static void alerts_behind(struct health *health, unsigned peer)
+{
+    const struct member_view *view = node_view_of(health, peer);
+    const struct member_state *state = &view->latest.health.state;
+    if (view->progress.has_log || state->phase == PHASE_STOPS || (state->effects & PROBLEM_STOPS_LOG) != 0) return;
+
+    /* A member that has been quiet for most of its lag is not slow, but will soon be reported as unreachable. */
+    uint64_t quiet_ns = health->now_ns - MAX(view->heard_ns, health->traffic_ns[peer]);
+    if (quiet_ns >= view->progress.log_lag_ns / 2) return;
+
+    /* A member that has just started or returned gets a moment to catch up. */
+    bool knows_leader = state->role == ROLE_LEADER || state->path != PATH_NONE;
+    uint64_t after_ns = state->phase == PHASE_RUNS && knows_leader ? 0 : node_silence_ns(health);
+
+    alerts_raise(health, peer, PROBLEM_APPLY_LAG_HIGH, after_ns,
+                 "%s is %s behind: it receives or stores log entries slowly", alerts_name(health, peer),
+                 text_about_duration(view->progress.log_lag_ns / NODE_MS).text);
 }
 
 static void alerts_build(struct health *health, unsigned peer)
@@ -502,6 +523,7 @@ void node_alerts_collect(struct health *health, const struct node_status *status
             alerts_build(health, peer);
         if (!node_view_of(health, peer)->is_heard) continue;
         alerts_reported(health, peer);
+        alerts_behind(health, peer);
         alerts_links(health, peer);
     }
     for (uint32_t i = 0; i < status->warning_count; i++)

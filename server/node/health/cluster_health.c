@@ -89,6 +89,16 @@ static size_t report_body_bytes(const struct report_body *body)
     return offsetof(struct report_body, problems) + body->health.problem_count * sizeof *body->problems;
 }
 
+static struct progress_report report_body_progress(const struct report_body *body)
+{
+    const struct overview_figures *figures = &body->health.figures;
+    return (struct progress_report){.commit = figures->commit,
+                                    .durable = figures->durable,
+                                    .applied = body->report.applied_index,
+                                    .waited_ns = figures->apply_lag_us * 1000,
+                                    .is_starting = body->health.state.phase == PHASE_CATCHES_UP};
+}
+
 /* The view at this peer number, which is emptied if the number has gone to another member. */
 static struct member_view *cluster_health_view(struct health *health, unsigned peer, raft_member id)
 {
@@ -140,7 +150,10 @@ void node_report_message(struct health *health, const struct transport_message *
     if (!report_body_read(message->body, message->body_bytes, &body)) {
         health->counters.frames_refused++;
     } else if (node_is_operational(health) && body.health.state.role != ROLE_STARTING) {
-        if (node_report_take(&health->apply, message, &body.report)) cluster_health_take(health, message, &body);
+        if (!node_report_take(&health->apply, message, &body.report)) return;
+
+        node_progress_take(&health->apply, message->peer, report_body_progress(&body));
+        cluster_health_take(health, message, &body);
     } else { /* A node in repair has no machine, but it answers a report with its health. */
         cluster_health_take(health, message, &body);
         if (body.health.state.role != ROLE_STARTING) cluster_health_send(health, message->peer, &empty);
@@ -152,11 +165,34 @@ static void cluster_health_check_silence(struct health *health, unsigned peer, s
 {
     const struct transport_peer_status link = node_peer_link(&health->replication, peer);
     bool has_hung_up = view->has_reported && !link.connected_in && !link.connected_out;
-    bool is_late = health->now_ns - view->heard_ns > node_silence_ns(health);
+    uint64_t contact_ns = MAX(view->heard_ns, health->traffic_ns[peer]);
+    bool is_late = health->now_ns - contact_ns > node_silence_ns(health);
     /* A pause of this process counts as one short step, because no report could be read meanwhile. */
     view->listened_ns += MIN(health->now_ns - health->cluster_health->updated_ns, CLUSTER_HEALTH_SILENCE_NS / 4);
     if (has_hung_up || is_late) view->is_heard = false;
     if (has_hung_up || (is_late && view->listened_ns > node_silence_ns(health))) view->is_silent = true;
+}
+
+static struct member_progress cluster_health_progress(const struct health *health, unsigned peer)
+{
+    /* A node in repair has no log to measure by, and relies on what the members say about themselves. */
+    const struct member_view *view = node_view_of(health, peer);
+    if (!node_is_operational(health)) {
+        bool runs = view->latest.health.state.phase == PHASE_RUNS && !view->latest.health.state.lags;
+        return (struct member_progress){.has_log = runs, .runs = runs, .is_caught_up = runs};
+    }
+
+    struct member_progress ret = node_member_progress(&health->apply, view->id);
+    unsigned leader = replication_leader(&health->replication);
+    if (peer != health->options.self || leader == peer || leader == RAFT_MEMBERS_MAX) return ret;
+
+    /* The news of what this node lacks arrives no faster than the entries do. */
+    uint64_t news_age_ns = node_round_trip_ns(&health->replication, leader);
+    if (node_view_of(health, leader)->is_heard && news_age_ns >= node_silence_ns(health)) {
+        ret.log_lag_ns = MAX(ret.log_lag_ns, news_age_ns);
+        ret.has_log = ret.is_caught_up = false;
+    }
+    return ret;
 }
 
 struct report_body *node_views_update(struct health *health)
@@ -171,6 +207,9 @@ struct report_body *node_views_update(struct health *health)
     struct member_view *own = cluster_health_view(health, health->options.self, health->identity.member_id);
     own->has_reported = own->is_heard = true;
     own->heard_ns = c->updated_ns = health->now_ns;
+
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (c->of[peer].id != 0) c->of[peer].progress = cluster_health_progress(health, peer);
     return &own->latest;
 }
 
@@ -179,6 +218,12 @@ struct report_body *node_views_update(struct health *health)
 static const struct member_state *cluster_health_state(const struct health *health, unsigned peer)
 {
     return &node_view_of(health, peer)->latest.health.state;
+}
+
+static bool cluster_health_could_lead(const struct health *health, unsigned peer)
+{
+    return node_view_of(health, peer)->progress.is_caught_up &&
+           (cluster_health_state(health, peer)->effects & PROBLEM_STOPS_MACHINE) == 0;
 }
 
 static int presence_spare(struct presence presence)
@@ -226,8 +271,9 @@ struct presence node_cluster_presence(const struct health *health, const struct 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_state *state = cluster_health_state(health, peer);
         if (!status->members[peer].voter || !node_view_of(health, peer)->is_heard) continue;
+        if (!node_view_of(health, peer)->progress.has_log) continue;
         if ((state->effects & PROBLEM_STOPS_LOG) == 0 && state->phase != PHASE_STOPS) present |= 1u << peer;
-        if ((state->effects & PROBLEM_STOPS_MACHINE) == 0) applying |= 1u << peer;
+        if (cluster_health_could_lead(health, peer)) applying |= 1u << peer;
     }
     /* Any voter may be the next to fail, so all voters that count must be able to elect each other. */
     for (unsigned worst; (worst = presence_worst_linked(health, present)) < RAFT_MEMBERS_MAX;)
@@ -298,7 +344,7 @@ void node_dispute_hand_over(struct health *health)
         if (member == NULL || member->role != CONFIGURATION_VOTER || !view->is_heard) continue;
 
         const unsigned unreached = dispute_count_unreached(health, view);
-        if (unreached >= fewest || node_member_lags(&health->apply, view->id)) continue;
+        if (unreached >= fewest || !view->progress.is_caught_up) continue;
         fewest = unreached;
         target = view->id;
     }
@@ -327,22 +373,23 @@ static bool stop_is_harmless(const struct health *health, const struct node_stat
     if (!status->operational || !c->has_had_three || presence.voters <= 1 || stop_finds_outage(o)) return true;
     if (health->now_ns - c->stop_wish_ns < CLUSTER_HEALTH_WISH_NS) return false;
     uint32_t staying = 0;
-    bool all_wish = true, has_machine = false;
+    bool all_wish = true, has_machine = false, is_alone = true;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_state *state = cluster_health_state(health, peer);
         if (peer == health->options.self || !status->members[peer].voter || !node_view_of(health, peer)->is_heard)
             continue;
         bool wishes = state->wishes_to_stop != 0;
         all_wish &= wishes || state->phase == PHASE_STOPS;
+        is_alone &= state->phase == PHASE_STOPS || (state->effects & PROBLEM_STOPS_LOG) != 0;
         /* An older report may be that of a node which has frozen since. */
         if ((presence.present >> peer & 1) == 0 || node_view_of(health, peer)->heard_ns <= c->stop_wish_ns) continue;
         /* A node that knows no leader does not know what it lacks. */
         bool has_caught_up = state->phase == PHASE_RUNS && (state->role == ROLE_LEADER || state->path != PATH_NONE);
         if (!has_caught_up || (wishes && node_view_of(health, peer)->id < health->identity.member_id)) continue;
         staying |= 1u << peer;
-        has_machine |= (state->effects & PROBLEM_STOPS_MACHINE) == 0;
+        has_machine |= cluster_health_could_lead(health, peer);
     }
-    return (all_wish && presence.here > 1) || (has_machine && presence_spare(presence_count(status, staying)) >= 0);
+    return (all_wish && !is_alone) || (has_machine && presence_spare(presence_count(status, staying)) >= 0);
 }
 
 void node_stop_judge(struct health *health, const struct node_status *status, const struct overview *overview)

@@ -13,6 +13,8 @@
 
 struct health {
     NODE_LAYER_BELOW(membership);
+    /* receive.c: when each member last sent replication traffic. On a slow link, reports queue behind it. */
+    uint64_t traffic_ns[RAFT_MEMBERS_MAX];
 
     /* Each of these structs is defined in the file of its name. */
     struct node_alerts *alerts;
@@ -79,6 +81,7 @@ struct member_view {
     bool is_silent;       /* a member that has had no time to report yet is neither heard nor silent */
     uint64_t heard_ns;    /* when the last report came, or when this node began to wait for the first report */
     uint64_t listened_ns; /* how long this node has run since heard_ns */
+    struct member_progress progress; /* O12 */
     struct report_body latest;
 };
 

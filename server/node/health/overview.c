@@ -184,6 +184,8 @@ static void overview_describe(const struct health *health, const struct node_sta
         .figures = reported->figures,
     };
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));
+    if (!view->progress.has_log) /* the member itself may not know how much it lacks */
+        ret->figures.apply_lag_us = MAX(ret->figures.apply_lag_us, view->progress.log_lag_ns / 1000);
     if (view->has_reported) ret->figures.running_ms += ret->heard_ms;
     if (peer == health->options.self && status->runner.started) { /* newer than this node's last report */
         ret->applied = status->runner.applied_index;

@@ -5,7 +5,7 @@
  *   add      DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        DIAL      connect to the new node and read its handshake; nothing
  *   promote                   CATCH_UP ─> VOTE ─> done                  is appended unless the node is fresh and alike (I2, R11)
  *   replace  DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        LEARN     append its id as a learner (T36)
- *   remove                                VOTE ─> done        CATCH_UP  send it the log until the core says that it caught up
+ *   remove                                VOTE ─> done        CATCH_UP  send it the log until it is caught up (O12)
  *   move                                  MOVE ─> done        VOTE      change the voters in one joint configuration
  *                                                             MOVE      keep the members, change the addresses of one
  *
@@ -13,6 +13,7 @@
  *     at this leader or at the next, continues the change; a request for what is already true changes nothing.
  *   - The core decides which configuration may follow which, whether a member lags, and whether a quorum would be lost.
  *     Every leader ends a joint configuration that it finds, also when an earlier leader's change began it.
+ *   - A voter is not removed while the remaining voters are too far behind to serve without it.
  *   - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
  *   - A member that answers at its peer address is moved only to the address in its own configuration file: a typing error
  *     would disconnect the member. A member that does not answer has no connection to lose, and may be moved again. */
@@ -126,6 +127,56 @@ static const char *name_of(const struct membership *membership, raft_member id)
     return m != NULL ? m->name : membership->change->request.name;
 }
 
+/* Say why a member is not caught up, and what the operator can do. */
+static void change_explain_lag(struct membership *membership, raft_member id)
+{
+    const struct report *report = node_report_of(&membership->apply, id);
+    const char *name = name_of(membership, id);
+    const struct member_progress progress = node_member_progress(&membership->apply, id);
+    const bool knows_version = report != NULL && report->change_index == node_machine_change_index(&membership->apply);
+
+    if (report == NULL)
+        change_progress(membership, "waiting for a report from %s", name);
+    else if (knows_version && !progress.runs && (report->flags & REPORT_HAS_ACTIVE) == 0)
+        change_progress(membership,
+                        "%s lacks the plugin: run `lockstep machine store FILE` with version %.12s on its host", name,
+                        version_hex(&node_record(&membership->apply)->active.id).text);
+    else if (!progress.has_log)
+        change_progress(membership, "%s is catching up: it has log entry %" PRIu64 " of %" PRIu64, name,
+                        raft_acked_index(membership->raft, id), raft_last_index(membership->raft));
+    else if (!progress.runs)
+        change_progress(membership, "the replica of %s is not running: `lockstep status` says why", name);
+    else
+        change_progress(membership, "%s is catching up: it has applied log entry %" PRIu64 " of %" PRIu64, name,
+                        report->applied_index, raft_commit_index(membership->raft));
+}
+
+/* O2: commands need a majority that has the log, and one caught-up replica. Returns a voter of `target` that must catch
+ * up before the old member may leave; 0 = none. A member can always leave if it does not have what the others lack. */
+static raft_member change_awaited_voter(const struct membership *membership, const struct configuration *target)
+{
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration_member *old = configuration_find(now, membership->change->old_id);
+    if (membership->change->step != CHANGE_VOTE || old == NULL || old->role == CONFIGURATION_LEARNER) return 0;
+
+    unsigned voters = 0, with_log = 0, caught_up = 0;
+    raft_member without_log = 0, behind = 0;
+    for (const struct configuration_member *m = target->members; m < target->members + target->member_count; m++) {
+        if (m->role == CONFIGURATION_LEARNER) continue;
+
+        const struct member_progress progress = node_member_progress(&membership->apply, m->id);
+        voters++;
+        with_log += progress.has_log;
+        caught_up += progress.is_caught_up;
+        if (!progress.has_log) without_log = m->id;
+        if (!progress.is_caught_up) behind = m->id;
+    }
+
+    const struct member_progress leaving = node_member_progress(&membership->apply, old->id);
+    if (leaving.has_log && with_log <= voters / 2) return without_log;
+    return leaving.is_caught_up && caught_up == 0 ? behind : 0;
+}
+
 /* Ask the core whether `target` may come next, and append the core's plan. True: appended; waits_index is the index of
  * its entry. */
 static bool change_propose(struct membership *membership, const struct configuration *target)
@@ -145,6 +196,12 @@ static bool change_propose(struct membership *membership, const struct configura
     }
     switch (may) {
     case RAFT_CHANGE_MAY: {
+        raft_member awaited = change_awaited_voter(membership, target);
+        if (awaited != 0) {
+            change_explain_lag(membership, awaited);
+            return false;
+        }
+
         struct configuration next;
         change_configuration_make(&plan, target, now, &next);
         if (node_propose_configuration(&membership->requests, &next) != 0) return false;
@@ -365,6 +422,15 @@ static void catch_up_step(struct membership *membership)
             "%016" PRIx64,
             c->request.name, c->id);
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
+
+    /* A young log is no proof that the replica works. It must have passed its own admission and every upgrade. */
+    const struct report *report = node_report_of(&membership->apply, c->id);
+    if (!node_member_progress(&membership->apply, c->id).is_caught_up ||
+        report->applied_index < node_configuration_committed(&membership->replication)->index) {
+        change_explain_lag(membership, c->id);
+        return;
+    }
+
     if (stays_learner(&c->request))
         change_end(membership, 0, "%s", "");
     else

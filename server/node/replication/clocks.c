@@ -29,6 +29,7 @@ struct node_clocks {
         uint64_t heard_ns;
         uint64_t earliest_ns, latest_ns; /* what the member's wall clock can have shown at heard_ns */
         uint64_t rounds;                 /* the round trips with the member's present process */
+        uint64_t round_trip_ns;          /* of the newest report and the report that it echoes */
     } of[RAFT_MEMBERS_MAX];              /* by peer number */
 };
 
@@ -68,7 +69,8 @@ bool node_clock_take(struct replication *replication, const struct transport_mes
     const uint64_t now_ns = node_clock_ns(replication), wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
     const uint64_t round_ns = now_ns - MIN(now_ns, report->echo_ns), way_ns = round_ns - MIN(round_ns, report->held_ns);
     const uint64_t rounds = (is_new_process ? 0 : before.rounds) + (report->echo_ns != before.report.echo_ns);
-    *clock = (struct member_clock){message->member_id, *report, now_ns, wall_ns, wall_ns + way_ns, rounds};
+    *clock = (struct member_clock){message->member_id, *report, now_ns, wall_ns, wall_ns + way_ns, rounds, 0};
+    if (report->echo_ns != 0 && !is_new_process) clock->round_trip_ns = way_ns;
     if (before.id == clock->id) clocks_narrow(clock, &before);
 
     /* After a step, the bounds are those of a single report. If that one was slow, measure again. */
@@ -86,6 +88,36 @@ bool node_clock_is_echoed(const struct replication *replication, unsigned peer)
     uint64_t age_ns_max = CLOCKS_ECHO_NS + MAX(round_trip_ns, replication->options.election_timeout_ns);
 
     return clock->report.echo_ns != 0 && node_clock_ns(replication) - clock->report.echo_ns <= age_ns_max;
+}
+
+uint64_t node_round_trip_ns(const struct replication *replication, unsigned peer)
+{
+    const struct member_clock *clock = &replication->clocks->of[peer];
+    if (clock->id != node_peer_at(replication, peer)->id) return CLOCKS_ECHO_NS;
+
+    /* A report that is overdue has been on its way for at least that long. */
+    uint64_t due_ns = clock->heard_ns + CLOCKS_SILENT_NS;
+    uint64_t overdue_ns = replication->now_ns - MIN(replication->now_ns, due_ns);
+
+    return MAX(clock->round_trip_ns, overdue_ns);
+}
+
+uint64_t node_majority_round_trip_ns(const struct replication *replication)
+{
+    const struct configuration *c = &node_configuration(replication)->configuration;
+    uint64_t sorted_ns[RAFT_MEMBERS_MAX] = {0};
+    unsigned voters = 0;
+
+    for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
+        unsigned peer = node_peer_of(replication, m->id);
+        if (m->role == CONFIGURATION_LEARNER || peer == RAFT_MEMBERS_MAX) continue;
+
+        uint64_t trip_ns = peer != replication->options.self ? node_round_trip_ns(replication, peer) : 0;
+        unsigned at = voters++;
+        for (; at > 0 && sorted_ns[at - 1] > trip_ns; at--) sorted_ns[at] = sorted_ns[at - 1];
+        sorted_ns[at] = trip_ns;
+    }
+    return sorted_ns[voters / 2];
 }
 
 /* The earliest that a member's wall clock can show at now_ns. false = the clock is not known. */

@@ -4,13 +4,13 @@
  * Thread: loop. Nothing here waits for a disk. Its state is judged by the progress of journal and log.
  *
  *   full      data.mdb cannot grow. New entries stay in ring and journal until both are full. Then commands are
- *             refused, but votes and reads go on. A leader offers leadership to the other voters, one after the
- *             other, and keeps leading if none of them takes it. The node does the same if the journal finds no
+ *             refused, but votes and reads go on. A leader hands over if another voter can serve (X10),
+ *             and otherwise keeps leading. The node does the same if the journal finds no
  *             space, which happens on file systems that copy on write. But then no vote becomes durable either.
  *             The disk counts as full until NODE_SPACE_NS have passed without a lack of space. Under load, one write
  *             may find a little space and the next one fails again.
  *   stalled   The journal completed no write for NODE_STALL_TIMEOUTS election timeouts although it had work. A
- *             leader offers leadership once, then gives it up. Until a write completes, this node neither leads nor
+ *             leader hands over (X10), or else steps down. Until a write completes, this node neither leads nor
  *             votes.
  *   slow log  The same for data.mdb. Commands are accepted while the ring has space, so the node reacts as to a full
  *             disk.
@@ -23,9 +23,8 @@
 
 #include "server/node/replication/replication.h"
 
-#define NODE_STALL_TIMEOUTS   10                /* election timeouts without a completed write: disk is stalled */
-#define NODE_SPACE_NS         (2500 * NODE_MS)  /* above 1 s: the storage looks for free space once a second */
-#define NODE_HAND_OVER_NS_MAX (60000 * NODE_MS) /* longest pause between two offers of leadership */
+#define NODE_STALL_TIMEOUTS 10               /* election timeouts without a completed write: disk is stalled */
+#define NODE_SPACE_NS       (2500 * NODE_MS) /* above 1 s: the storage looks for free space once a second */
 
 enum trouble {
     TROUBLE_NONE,
@@ -43,17 +42,15 @@ struct node_disk {
     uint64_t done_seq;      /* number of the newest persist that was durable at the last iteration */
     /* How long the journal, or the log, has made no progress although it had work. */
     uint64_t journal_ns, log_ns;
-    raft_index stored;     /* the last entry that the log had stored at the last iteration */
-    uint64_t iteration_ns; /* when the last iteration was */
-    uint64_t since_ns;     /* when the present trouble began */
-    bool abstains;         /* the core was told neither to vote nor to lead */
-    bool handing_over;     /* the journal is stalled, and this leader has offered leadership to another member */
+    uint64_t journal_took_ns, log_took_ns; /* how long their last progress took */
+    raft_index stored;                     /* the last entry that the log had stored at the last iteration */
+    uint64_t iteration_ns;                 /* when the last iteration was */
+    uint64_t since_ns;                     /* when the present trouble began */
+    bool abstains;                         /* the core was told neither to vote nor to lead */
     enum trouble trouble;
     enum trouble full; /* the last lack of space, seen at full_ns; TROUBLE_NONE = there is space again */
     uint64_t full_ns;
     struct install_progress install;
-    uint32_t offers;              /* how often leadership was offered during this trouble */
-    uint64_t offer_ns;            /* when to offer leadership again */
     char why[NODE_WHY_BYTES_MAX]; /* the trouble as a sentence for people; "" = the disk works */
 };
 
@@ -91,6 +88,12 @@ static uint64_t disk_stall_ns(const struct replication *replication)
     return NODE_STALL_TIMEOUTS * replication->options.election_timeout_ns;
 }
 
+/* A disk whose writes all take long is slow, and not stalled. If all disks are like that, stepping down only harms. */
+static uint64_t disk_write_timeout_ns(const struct replication *replication, uint64_t last_write_ns)
+{
+    return MAX(disk_stall_ns(replication), 2 * last_write_ns);
+}
+
 /* Measure for how long journal and log have made no progress although they had work. */
 static void disk_measure(struct replication *replication, const struct storage_status *status)
 {
@@ -100,11 +103,13 @@ static void disk_measure(struct replication *replication, const struct storage_s
     if (d->iteration_ns == 0) passed = 0;
     d->iteration_ns = replication->now_ns;
     bool journal_idle = replication->disk->persisted_seq >= d->asked_seq;
+    if (d->persisted_seq != d->done_seq) d->journal_took_ns = d->journal_ns;
     d->journal_ns = journal_idle || replication->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
     d->done_seq = replication->disk->persisted_seq;
     /* Only entries that are durable here can be stored in the log. */
     raft_index may = MIN(raft_commit_index(replication->raft), raft_durable_index(replication->raft));
     bool log_idle = status->stored >= may || storage_installing(replication->storage);
+    if (status->stored != d->stored) d->log_took_ns = d->log_ns;
     d->log_ns = log_idle || status->stored != d->stored ? 0 : d->log_ns + passed;
     d->stored = status->stored;
 }
@@ -130,8 +135,8 @@ static enum trouble disk_trouble_judge(struct replication *replication, const st
     }
     if (replication->now_ns - d->full_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
     if (d->full != TROUBLE_NONE) return d->full;
-    if (d->journal_ns >= disk_stall_ns(replication)) return TROUBLE_JOURNAL_STALLED;
-    return d->log_ns >= disk_stall_ns(replication) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
+    if (d->journal_ns >= disk_write_timeout_ns(replication, d->journal_took_ns)) return TROUBLE_JOURNAL_STALLED;
+    return d->log_ns >= disk_write_timeout_ns(replication, d->log_took_ns) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
 }
 
 static void disk_trouble_say(struct replication *replication, enum trouble trouble)
@@ -182,31 +187,9 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
     } else {
         node_log(replication, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
                  (unsigned long long)((replication->now_ns - d->since_ns) / NODE_MS));
-        d->offers = 0;
     }
     snprintf(d->why, sizeof d->why, "%s", why);
-    d->offer_ns = replication->now_ns;
     replication->changed = true;
-}
-
-/* Offer leadership to another voter. This node does not know which of them has free space, so each call begins with
- * the next member. Nothing happens if no voter can take leadership now. */
-static void disk_offer_leadership(struct replication *replication)
-{
-    struct node_disk *d = replication->disk;
-    const struct configuration *c = &node_configuration(replication)->configuration;
-    uint32_t self = 0;
-    while (self < c->member_count && c->members[self].id != replication->identity.member_id) self++;
-    uint64_t wait_ns = disk_stall_ns(replication) << MIN(d->offers, 16);
-    d->offer_ns = replication->now_ns + MIN(wait_ns, NODE_HAND_OVER_NS_MAX);
-    for (uint32_t i = 1; i <= c->member_count; i++) {
-        uint32_t next = (self + i + d->offers) % c->member_count;
-        if (next == self || replication->member_lags(replication->listener, c->members[next].id)) continue;
-        const struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .as.transfer.target = c->members[next].id};
-        if (node_step(replication, event).error != 0) continue; /* a learner, or a member that is not heard */
-        d->offers++;
-        return;
-    }
 }
 
 static void disk_abstain(struct replication *replication, bool abstains)
@@ -214,19 +197,6 @@ static void disk_abstain(struct replication *replication, bool abstains)
     if (replication->disk->abstains == abstains) return;
     replication->disk->abstains = abstains;
     node_step(replication, (struct raft_event){.type = RAFT_EVENT_ABSTAIN, .as.abstain.abstains = abstains});
-}
-
-/* A node with a stalled journal can promise nothing. A leader first offers leadership, once. */
-static void disk_withdraw(struct replication *replication)
-{
-    bool leads = raft_is_leader(replication->raft);
-    if (leads && raft_is_transferring(replication->raft)) return;
-    if (leads && !replication->disk->handing_over) {
-        disk_offer_leadership(replication);
-        replication->disk->handing_over = true;
-    } else {
-        disk_abstain(replication, true);
-    }
 }
 
 void node_disk_step(struct replication *replication, struct install_progress install)
@@ -240,16 +210,13 @@ void node_disk_step(struct replication *replication, struct install_progress ins
     disk_measure(replication, &status);
     d->trouble = disk_trouble_judge(replication, &status);
     if (d->trouble != TROUBLE_NONE || d->why[0] != 0) disk_trouble_say(replication, d->trouble);
-    if (d->trouble == TROUBLE_JOURNAL_STALLED) {
-        disk_withdraw(replication);
-        return;
-    }
-    d->handing_over = false;
-    disk_abstain(replication, false);
-    /* With any other trouble this node can still lead, but another voter may do better. */
-    bool may_offer = raft_is_leader(replication->raft) && !raft_is_transferring(replication->raft) &&
-                     replication->now_ns >= d->offer_ns;
-    if (d->trouble != TROUBLE_NONE && may_offer) disk_offer_leadership(replication);
+
+    /* A node with a stalled journal can promise nothing. A leader first gets the time for a handover. */
+    bool abstains = d->trouble == TROUBLE_JOURNAL_STALLED;
+    if (abstains && raft_is_leader(replication->raft))
+        abstains = d->journal_ns >=
+                   disk_write_timeout_ns(replication, d->journal_took_ns) + replication->options.election_timeout_ns;
+    disk_abstain(replication, abstains);
 }
 
 bool node_disk_refuses(const struct replication *replication)

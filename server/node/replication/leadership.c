@@ -150,7 +150,8 @@ int replication_transfer(struct replication *replication, const char *target, ui
         event.as.transfer.target = node_member_named(replication, target);
         if (event.as.transfer.target == 0) return LOCKSTEP_ENOTFOUND;
         if (event.as.transfer.target == replication->identity.member_id) return LOCKSTEP_EEXIST;
-        if (replication->member_lags(replication->listener, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
+        if (!replication->member_is_caught_up(replication->listener, event.as.transfer.target))
+            return LOCKSTEP_EUNAVAILABLE;
     }
     int rc = node_step(replication, event).error;
     if (rc != 0) return rc;

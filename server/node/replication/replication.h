@@ -44,7 +44,7 @@ struct replication {
     unsigned peers_used; /* peers.c: no later peer number was ever given out, so a loop iteration looks no further */
 
     /* The layers above set these fields. */
-    bool declines_leadership; /* watchdog.c: the core was told not to lead, because of the machine (M5, X4, X10) */
+    bool declines_leadership; /* handover.c: the core was told not to lead, because of the machine (M5, X4, X10) */
     /* skip_promises.c: the term in which each peer counts as disconnected; 0 = none */
     raft_term silent_terms[RAFT_MEMBERS_MAX];
 
@@ -55,7 +55,7 @@ struct replication {
     /* The read rounds up to ready_ticket are confirmed with this index, and those up to failed_ticket are given up. */
     void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
     void (*on_snapshot_wanted)(void *listener, raft_index needed); /* a member needs a newer snapshot */
-    bool (*member_lags)(void *listener, raft_member id);           /* X10: such a member is not offered leadership */
+    bool (*member_is_caught_up)(void *listener, raft_member id);   /* O12 */
 
     /* Each of these structs is defined in the file of its name. */
     struct node_clocks *clocks;
@@ -124,6 +124,10 @@ bool node_clock_take(struct replication *replication, const struct transport_mes
                      const struct clock_report *report, bool is_new_process);
 /* Whether the peer has lately answered a report of this node. Then messages pass in both directions. */
 bool node_clock_is_echoed(const struct replication *replication, unsigned peer);
+/* How long a message to this peer and its answer take, including the queues of the link and of both loops. */
+uint64_t node_round_trip_ns(const struct replication *replication, unsigned peer);
+/* The round trip to the nearest voters that make a majority with this node. The node must be operational. */
+uint64_t node_majority_round_trip_ns(const struct replication *replication);
 /* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be
  * operational. */
 struct majority_time node_majority_time(const struct replication *replication);

@@ -43,7 +43,7 @@ static void request_skip(struct requests *requests, const struct node_machine_re
         request_end(ret, LOCKSTEP_EINVAL,
                     "the leader is not halted at command %" PRIu64 "; `lockstep status` says where a machine is halted",
                     request->position);
-    } else if (node_member_past(&requests->apply, halt->at, false) != 0) {
+    } else if (node_member_past(&requests->apply, halt->at) != 0) {
         request_end(ret, LOCKSTEP_EINVAL,
                     "another member has applied command %" PRIu64 "; wait until the others have taken its state",
                     request->position);

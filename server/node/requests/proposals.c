@@ -215,6 +215,7 @@ static int command_capacity(struct requests *requests, uint32_t payload_bytes)
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
     if (p->term_entry_due || raft_is_transferring(requests->raft) || apply_machine_refuses(&requests->apply))
         return LOCKSTEP_EUNAVAILABLE;
+    if (requests->holds_commands) return LOCKSTEP_EUNAVAILABLE;
     if (p->next - p->answered >= requests->options.proposals_max || node_disk_refuses(&requests->replication))
         return LOCKSTEP_EFULL;
     uint32_t entry_bytes_max = node_entry_bytes_max(&requests->replication);

@@ -165,7 +165,7 @@ static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
     /* D3: another member has come further, and this node is about to take its state. */
-    if (node_member_past(&requests->apply, at, false) != 0) return false;
+    if (node_member_past(&requests->apply, at) != 0) return false;
     bool is_confirmed =
         requests->upgrade->request.confirmed && log_point_compare(requests->upgrade->confirmed_at, at) == 0;
     if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;

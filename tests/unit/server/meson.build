@@ -21,7 +21,7 @@ test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_
 node_tests = {'node': 'node/test_node.c'}
 foreach layer, names : {
     'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
-    'apply': ['events', 'faults', 'in_place', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
+    'apply': ['events', 'faults', 'in_place', 'lag', 'progress', 'reports', 'snapshot', 'verification', 'versions'],
     'requests': ['backups', 'clocks', 'doubts', 'forwards', 'observers', 'sessions', 'ticks'],
     'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
     'health': ['cluster', 'log_lines', 'measures', 'problems']}

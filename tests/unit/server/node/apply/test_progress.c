@@ -1,0 +1,219 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_progress.c - O12, X10, X15: members that are slow or halted, on whole simulated nodes. */
+#include "server/node/layers.h"
+#include "tests/support/cluster_internal.h"
+#include "tests/unit/server/node/overviews.h"
+
+static const char *name_of(unsigned i)
+{
+    static const char *const names[] = {"n1", "n2", "n3", "n4", "n5"};
+    return names[i];
+}
+
+static raft_term term(void)
+{
+    return status_of(cluster, leader_of(cluster)).raft.term;
+}
+
+static void shape_links(unsigned i, struct sim_net_shape shape)
+{
+    for (unsigned k = 0; k < node_count; k++) {
+        if (k == i) continue;
+        sim_net_shape(cluster_net(cluster), i, k, shape);
+        sim_net_shape(cluster_net(cluster), k, i, shape);
+    }
+}
+
+/* About 22 kB per second, to whichever node leads. */
+static void load(unsigned seconds)
+{
+    for (unsigned round = 0; round < 5 * seconds; round++) {
+        for (unsigned i = 0; i < node_count; i++)
+            for (unsigned k = 0; k < 8 && raft_is_leader(cluster_node(cluster, i)->raft); k++)
+                cluster_propose(cluster, i, false);
+        cluster_run(cluster, SECOND / 5);
+    }
+}
+
+static int change(enum node_change_kind kind, unsigned member, const char **ret_why)
+{
+    int number = cluster_change_kind(cluster, leader_of(cluster), kind, member, 5 * SECOND);
+    int error = cluster_change_wait(cluster, number, 6 * SECOND);
+    *ret_why = cluster_change_result(cluster, number)->result.why;
+    return error;
+}
+
+TEST_FIXTURE(NULL, finish);
+
+/* --- the measure --- */
+
+/* The follower needs about 15 s for a burst, and the leader's reports queue behind it. */
+static void begin_with_backlog(void)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    shape_links(follower, (struct sim_net_shape){.bytes_per_second = 20000});
+    propose_many(cluster, leader, 500, 2);
+    cluster_run(cluster, 4 * SECOND);
+}
+
+TEST(every_node_shows_a_follower_on_a_slow_link_as_behind)
+{
+    begin_with_backlog();
+
+    for (unsigned round = 0; round < 16; round++) {
+        for (unsigned i = 0; i < node_count; i++) {
+            const struct overview *o = view(i);
+            ck_assert_uint_eq(o->may_fail, 0);
+            ck_assert_uint_ge(o->nodes[follower].figures.apply_lag_us, 1000000);
+            ck_assert_uint_eq(o->problem_count, 1);
+            ck_assert(o->problems[0].code == PROBLEM_APPLY_LAG_HIGH && o->problems[0].node == follower);
+        }
+        cluster_run(cluster, SECOND / 2);
+    }
+
+    for (unsigned i = 0; i < node_count; i++) run_until(view(i)->may_fail == 1 && view(i)->level == LEVEL_OK, MINUTE);
+}
+
+TEST(restart_removal_and_transfer_wait_for_a_follower_on_a_slow_link)
+{
+    const char *why;
+    begin_with_backlog();
+    (void)node_may_stop(cluster_node(cluster, other));
+
+    ck_assert_int_eq(cluster_transfer(cluster, leader, name_of(follower)), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(change(NODE_CHANGE_REMOVE, other, &why), LOCKSTEP_ETIMEDOUT);
+    expect_words(why, "is catching up");
+    ck_assert(!node_may_stop(cluster_node(cluster, other)));
+
+    run_until(node_may_stop(cluster_node(cluster, other)), MINUTE);
+    ck_assert_uint_eq(cluster_applied_count(cluster, follower), cluster_applied_count(cluster, leader));
+}
+
+TEST(follower_on_a_slow_link_can_be_removed)
+{
+    const char *why;
+    begin_with_backlog();
+    ck_assert_int_eq(change(NODE_CHANGE_REMOVE, follower, &why), 0);
+}
+
+TEST(only_replica_that_runs_is_not_removed)
+{
+    const char *why;
+    begin();
+    for (unsigned k = 1; k < node_count; k++) {
+        cluster_machine_delay(cluster, (leader + k) % node_count, HOUR);
+        restart_with((leader + k) % node_count, CLUSTER_V1, false);
+    }
+
+    ck_assert_int_eq(change(NODE_CHANGE_REMOVE, leader, &why), LOCKSTEP_ETIMEDOUT);
+    expect_words(why, "is not running");
+}
+
+TEST(new_node_becomes_a_voter_only_when_it_has_the_plugin)
+{
+    const char *why;
+    begin_with(
+        (struct cluster_options){.nodes = 4, .listed = 3, .files_stay = true, .snapshot_after_bytes = KEEPS_LOG});
+    for (unsigned i = 0; i < 3; i++) expect_done(store(i, CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V2));
+
+    ck_assert_int_eq(change(NODE_CHANGE_ADD, 3, &why), LOCKSTEP_ETIMEDOUT);
+    expect_words(why, "n4 lacks the plugin: run `lockstep machine store FILE`");
+    ck_assert_uint_eq(view(leader)->voters, 3);
+
+    expect_done(store(3, CLUSTER_V2));
+    ck_assert_int_eq(change(NODE_CHANGE_ADD, 3, &why), 0);
+    expect_healthy(CLUSTER_V2);
+}
+
+/* --- the handover --- */
+
+enum { SLOW_FLUSH, THROTTLED_DISK, SLOW_CPU, SLOW_MACHINE, FAR_AWAY, NARROW_LINKS, CAUSES };
+
+static void make_slow(unsigned i, int cause)
+{
+    struct sim_slowness *slow = &cluster->members[i].host.slow;
+    if (cause == SLOW_FLUSH) slow->flush_ns = 100 * CLUSTER_MS;
+    if (cause == THROTTLED_DISK) slow->disk_bytes_per_second = 20000;
+    if (cause == SLOW_CPU) slow->cpu_ns = 40 * CLUSTER_MS;
+    if (cause == SLOW_MACHINE) cluster_machine_slow(cluster, i, 300 * CLUSTER_MS);
+    if (cause == FAR_AWAY) shape_links(i, (struct sim_net_shape){.delay_ns = 30 * CLUSTER_MS});
+    if (cause == NARROW_LINKS) shape_links(i, (struct sim_net_shape){.bytes_per_second = 20000});
+}
+
+TEST_LOOP(slow_leader_hands_over_once, 0, CAUSES)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    raft_term before = term();
+
+    make_slow(leader, _i);
+    load(30);
+    ck_assert_uint_ne(leader_of(cluster), leader);
+
+    load(30);
+    ck_assert_uint_eq(term(), before + 1);
+}
+
+TEST_LOOP(leadership_stays_where_all_are_slow, 0, CAUSES)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    raft_term before = term();
+
+    for (unsigned i = 0; i < node_count; i++) make_slow(i, _i);
+    load(90);
+
+    /* Only the leader's links are saturated, so it takes one handover to learn that the others are no better. */
+    ck_assert_uint_eq(term(), before + (_i == NARROW_LINKS));
+}
+
+TEST(short_stalls_of_the_leader_do_not_add_up)
+{
+    begin();
+    raft_term before = term();
+
+    for (unsigned round = 0; round < 8; round++) {
+        cluster->members[leader].host.slow.flush_ns = SECOND;
+        load(1);
+        cluster->members[leader].host.slow.flush_ns = 0;
+        load(7);
+    }
+    ck_assert_uint_eq(term(), before);
+}
+
+/* Three voters, of which the leader has the highest priority. */
+static void begin_with_preferred_leader(void)
+{
+    const struct node_change_request add = {
+        .kind = NODE_CHANGE_ADD, .name = "n3", .client = "n3:1", .peer = "2:2", .priority = 9, .timeout_ns = MINUTE};
+    begin_with((struct cluster_options){.listed = 2, .snapshot_after_bytes = KEEPS_LOG});
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader, &add), MINUTE), 0);
+
+    leader = 2;
+    run_until(leader_of(cluster) == leader, MINUTE);
+}
+
+TEST(priority_does_not_return_leadership_to_a_slow_leader_for_five_minutes)
+{
+    begin_with_preferred_leader();
+    raft_term before = term();
+
+    /* As a follower, a node with a slow uplink looks healthy. */
+    for (unsigned i = 0; i < 2; i++)
+        sim_net_shape(cluster_net(cluster), leader, i, (struct sim_net_shape){.bytes_per_second = 20000});
+    load(60);
+    ck_assert_uint_eq(term(), before + 1);
+
+    cluster_run(cluster, 3 * MINUTE);
+    ck_assert_uint_eq(term(), before + 1);
+    run_until(leader_of(cluster) == leader, 2 * MINUTE);
+}
+
+TEST(priority_outweighs_distance)
+{
+    begin_with_preferred_leader();
+    raft_term before = term();
+
+    make_slow(leader, FAR_AWAY);
+    load(30);
+    ck_assert_uint_eq(term(), before);
+}
