@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* member.c - `lockstep member add | promote | remove | replace | move`: changes the members of a running cluster. A
- * change is a single call to the leader. If the call is repeated, the change continues where it stopped; so the
+/* member.c - `lockstep member add | promote | remove | replace | move | set-priority`: changes the members of a
+ * running cluster. A change is a single call to the leader. If the call is repeated, the change continues where it stopped; so the
  * client library may repeat the call when the leader dies. Meanwhile the progress is read from the leader and shown
  * on standard error. */
 #include <inttypes.h>
@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "cli/common/admin.h"
 #include "cli/common/output.h"
 
@@ -39,7 +40,8 @@ static void member_change_ended(void *context, const struct lockstep_result *res
                                        [CHANGE(PROMOTE)] = "is a voter now",
                                        [CHANGE(REMOVE)] = "is no longer a member",
                                        [CHANGE(REPLACE)] = "has replaced the old member",
-                                       [CHANGE(MOVE)] = "is now registered at its new address"};
+                                       [CHANGE(MOVE)] = "is now registered at its new address",
+                                       [CHANGE(SET_PRIORITY)] = "is updated"};
     struct member_run *run = context;
     const char *name = run->cli->command->name;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
@@ -48,9 +50,20 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     const uint64_t index = response != NULL ? response->configuration_index : 0;
     snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
     admin_free(response);
+
+    /* Without the old member's id, the leader cannot tell a completed replacement from a node that was never emptied. */
+    if (text[0] != 0 && strcmp(run->change.old_name, run->change.name) == 0) {
+        run->exit_code =
+            cli_fail(run->cli, EXIT_UNKNOWN, name,
+                     "if its id in 'lockstep member list' is the old one, empty its data directory and try again",
+                     "%s runs with a member's data, and may not have been replaced", run->change.name);
+        return;
+    }
+
     if (text[0] == 0) {
         bool learner = run->change.change == CHANGE(ADD) && run->change.learner;
         snprintf(text, sizeof text, "%s", learner ? "is a learner now" : done[run->change.change]);
+        if (run->change.sets_priority) text_append(text, sizeof text, ", with priority %" PRIu32, run->change.priority);
     }
     /* The leader died after it had removed the member, and the repeated call found no such member: that is a
      * success. */
@@ -202,7 +215,16 @@ static int member_command_run(struct cli *cli)
     if (change == CHANGE(MOVE) && run.change.client == NULL && run.change.peer == NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT, --peer HOST:PORT or both",
                         "its new address is missing");
-    int rc = cli_number(cli, change == CHANGE(REPLACE) ? FLAG_REPLACE_PRIORITY : FLAG_PRIORITY, 0, 255, &priority);
+
+    const int priority_flag = change == CHANGE(REPLACE) ? FLAG_REPLACE_PRIORITY : FLAG_PRIORITY;
+    int rc = cli_number(cli, priority_flag, 0, UINT8_MAX, &priority);
+    if (change == CHANGE(SET_PRIORITY)) {
+        run.change.name = (char *)cli->words[0];
+        if (!text_parse_u64(cli->words[1], &priority) || priority > UINT8_MAX)
+            rc = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "'%.60s' is not a priority from 0 to 255",
+                          cli->words[1]);
+    }
+    run.change.sets_priority = change == CHANGE(SET_PRIORITY) || cli->values[priority_flag] != NULL;
     run.change.priority = (uint32_t)priority;
     return rc != EXIT_OK ? rc : member_run(&run);
 }
@@ -231,7 +253,7 @@ static const struct cli_flag replace_flags[] = {
     [FLAG_CLIENT] = {"client", "HOST:PORT", "the new node's client address; default: that of OLD"},
     [FLAG_PEER] = {"peer", "HOST:PORT", "the new node's peer address; default: that of OLD"},
     [FLAG_REPLACE_PRIORITY] = {"priority", "0..255",
-                               "a higher priority is preferred as leader; 0 or default: the priority of OLD"},
+                               "a higher priority is preferred as leader; default: the priority of OLD"},
     {NULL, NULL, NULL},
 };
 
@@ -248,7 +270,7 @@ const struct command command_member_add = {
     .details = "Start the node first, with an empty data directory and a configuration file that has its [node.NAME] "
                "section. The node waits to be added.\n"
                "The leader connects to the node, and changes nothing unless cluster, versions, machine and "
-               "durability match.\n" DETAILS_ENDS,
+               "durability match. For an existing member, --priority sets its priority.\n" DETAILS_ENDS,
     .flags = add_flags,
     MEMBER_COMMAND(ADD),
 };
@@ -295,4 +317,14 @@ const struct command command_member_move = {
                "nothing can be changed.\n" DETAILS_ENDS,
     .flags = move_flags,
     MEMBER_COMMAND(MOVE),
+};
+
+const struct command command_member_set_priority = {
+    .name = "member set-priority",
+    .words = "NAME PRIORITY",
+    .text = "prefer a member as leader",
+    .details = "PRIORITY is 0 to 255; members start with 0. The leader hands over to a voter with a higher priority "
+               "once that voter has caught up and has been reachable for ten election timeouts. Any voter can still be "
+               "elected.\n" DETAILS_ENDS,
+    MEMBER_COMMAND(SET_PRIORITY),
 };

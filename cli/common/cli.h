@@ -110,6 +110,7 @@ struct command {
     X(command_member_remove)                                                                                           \
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
+    X(command_member_set_priority)                                                                                     \
     X(command_shard_list)                                                                                              \
     X(command_shard_add)                                                                                               \
     X(command_shard_rebalance)                                                                                         \

@@ -135,6 +135,7 @@ static const struct {
     {"member remove", complete_members},
     {"member replace", complete_members},
     {"member move", complete_members},
+    {"member set-priority", complete_members},
 };
 
 /* --- the line --- */

@@ -16,6 +16,9 @@ resources: # of each node
   requests: {cpu: 500m, memory: 512Mi}
   limits: {memory: 2Gi}
 onePodPerHost: true # among the nodes of a shard
+# Spread the nodes of a shard evenly over zones. preferred: as far as possible; required: a pod waits for a host in the
+# right zone, and hosts need the label topology.kubernetes.io/zone; none.
+zoneSpread: preferred
 nodeSelector: {}
 tolerations: []
 gracePeriodSeconds: 3600 # a pod that the cluster cannot spare waits so long before it is killed

@@ -134,6 +134,7 @@ enum node_change_kind {
     NODE_CHANGE_REMOVE,
     NODE_CHANGE_REPLACE,
     NODE_CHANGE_MOVE,
+    NODE_CHANGE_SET_PRIORITY,
 };
 
 struct node_change_request {
@@ -143,9 +144,10 @@ struct node_change_request {
     char old_name[IDENTITY_NAME_BYTES_MAX]; /* REPLACE: the member to remove, or its id */
     char client[NODE_ADDRESS_BYTES_MAX];    /* needed for ADD; REPLACE, MOVE: "" = keep the old address */
     char peer[NODE_ADDRESS_BYTES_MAX];
-    bool learner;        /* ADD: the new member stays a learner */
-    bool force;          /* REMOVE: also remove a voter that is not heard */
-    uint8_t priority;    /* REPLACE: 0 = the priority of the old member */
+    bool learner;       /* ADD: the new member stays a learner */
+    bool force;         /* REMOVE: also remove a voter that is not heard */
+    bool sets_priority; /* false: the member keeps its priority, or inherits that of the member it replaces */
+    uint8_t priority;
     uint64_t timeout_ns; /* the change ends after this time; its completed steps remain */
 };
 

@@ -179,6 +179,10 @@ class Move(Members):
         cluster.wait_equal()
         self.assertEqual({m.name: m.priority for m in self.wait_voters(cluster)}, {"n1": 0, "n2": 0, "n3": 0, "n4": 3})
 
+        cluster.change("set-priority", "n2", "5")
+        cluster.change("add", "n4", "--client", node.client_endpoint, "--peer", node.peer_endpoint, "--priority", "0")
+        self.assertEqual({m.name: m.priority for m in self.wait_voters(cluster)}, {"n1": 0, "n2": 5, "n3": 0, "n4": 0})
+
 
 class KillInTheMiddle(Members):
     def test_a_change_goes_on_though_its_leader_is_killed(self):

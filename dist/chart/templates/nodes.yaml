@@ -1,5 +1,7 @@
 {{- if not (has .Values.certificates.mode (list "own" "cert-manager" "none")) }}{{ fail "certificates.mode must be own, cert-manager or none" }}{{ end }}
 {{- if or (lt (int .Values.nodes) 1) (gt (int .Values.nodes) 15) }}{{ fail "nodes must be 1 to 15; to stop all pods, set stopped=true" }}{{ end }}
+{{- $zoneSpread := .Values.zoneSpread | default "preferred" }}
+{{- if not (has $zoneSpread (list "preferred" "required" "none")) }}{{ fail "zoneSpread must be preferred, required or none" }}{{ end }}
 {{- $hasTls := ne .Values.certificates.mode "none" }}
 {{- $hasRelay := and $hasTls (gt (int .Values.shards) 1) }}
 # For clients: leads to a node that is ready.
@@ -81,6 +83,13 @@ spec:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
           - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: { {{ $labels }} }}}
+      {{- end }}
+      {{- if ne $zoneSpread "none" }}
+      topologySpreadConstraints:
+      - topologyKey: topology.kubernetes.io/zone
+        maxSkew: 1
+        whenUnsatisfiable: {{ eq $zoneSpread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+        labelSelector: {matchLabels: { {{ $labels }} }}
       {{- end }}
       containers:
       - args: [serve, --config, /etc/lockstep/lockstep.toml, --keep-quorum]

@@ -20,6 +20,23 @@ static bool member_address_copy(char *to, size_t capacity, const char *from)
     return (size_t)snprintf(to, capacity, "%s", from) < capacity;
 }
 
+/* Returns why a field of the request does not apply to its kind of change, or NULL. */
+static const char *request_find_unused_field(const struct node_change_request *request)
+{
+    const enum node_change_kind kind = request->kind;
+    const bool admits = kind == NODE_CHANGE_ADD || kind == NODE_CHANGE_REPLACE;
+    const bool has_address = request->client[0] != 0 || request->peer[0] != 0;
+
+    if (request->learner && kind != NODE_CHANGE_ADD) return "learner applies only to ADD";
+    if (request->force && kind != NODE_CHANGE_REMOVE) return "force applies only to REMOVE";
+    if (request->old_name[0] != 0 && kind != NODE_CHANGE_REPLACE) return "old_name applies only to REPLACE";
+    if (has_address && !admits && kind != NODE_CHANGE_MOVE)
+        return "client and peer apply only to ADD, REPLACE and MOVE";
+    if (request->sets_priority && !admits && kind != NODE_CHANGE_SET_PRIORITY)
+        return "priority applies only to ADD, REPLACE and SET_PRIORITY";
+    return NULL;
+}
+
 /* Check and convert a request. ret  NULL, or why the request is invalid */
 static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, struct node_change_request *ret)
 {
@@ -29,12 +46,14 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
         [LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_REMOVE] = NODE_CHANGE_REMOVE,
         [LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_REPLACE] = NODE_CHANGE_REPLACE,
         [LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_MOVE] = NODE_CHANGE_MOVE,
+        [LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_SET_PRIORITY] = NODE_CHANGE_SET_PRIORITY,
     };
     size_t kind = (size_t)from->change;
     if (kind == 0 || kind >= sizeof kinds / sizeof kinds[0]) return "this version does not know the requested change";
     *ret = (struct node_change_request){.kind = kinds[kind], .learner = from->learner, .force = from->force};
     if (from->priority > UINT8_MAX) return "the priority is above 255";
     ret->priority = (uint8_t)from->priority;
+    ret->sets_priority = from->sets_priority || from->priority != 0 || ret->kind == NODE_CHANGE_SET_PRIORITY;
     if (from->name[0] == 0) return "the name is missing";
     if (!text_is_name(from->name) || (from->old_name[0] != 0 && !text_is_name(from->old_name)))
         return "a name is not valid; " TEXT_NAME_FORM;
@@ -54,7 +73,7 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
         return "the client or the peer address is missing";
     if (ret->kind == NODE_CHANGE_MOVE && ret->client[0] == 0 && ret->peer[0] == 0)
         return "the client and the peer address are missing";
-    return NULL;
+    return request_find_unused_field(ret);
 }
 
 static void change_member_message(struct call *call, const uint8_t *bytes, size_t n)

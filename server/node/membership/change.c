@@ -7,7 +7,9 @@
  *   replace  DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        LEARN     append its id as a learner (T36)
  *   remove                                VOTE ─> done        CATCH_UP  send it the log until it is caught up (O12)
  *   move                                  MOVE ─> done        VOTE      change the voters in one joint configuration
- *                                                             MOVE      keep the members, change the addresses of one
+ *   set priority                      PRIORITY ─> done        MOVE      keep the members, change the addresses of one
+ *                                                             PRIORITY  set one member's priority; also ends any other change
+ *                                                                       that names a priority which the member does not have yet
  *
  *   - Every step is a configuration in the log, and the log shows how far the change got. An operator who repeats the request,
  *     at this leader or at the next, continues the change; a request for what is already true changes nothing.
@@ -29,7 +31,7 @@
 #define NODE_CHANGE_REDIAL_NS (2000 * NODE_MS)
 #define NODE_CHANGE_LOOK_NS   (20 * NODE_MS)
 
-enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHANGE_VOTE, CHANGE_MOVE };
+enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHANGE_VOTE, CHANGE_MOVE, CHANGE_PRIORITY };
 
 /* The change of members that this leader carries out. */
 struct node_change {
@@ -117,6 +119,27 @@ static void change_step_to(struct membership *membership, enum change_step step)
 {
     membership->change->step = step;
     membership->change->waits_index = 0;
+}
+
+/* Whether the member of this change has the requested priority in the configuration. */
+static bool change_priority_is_in(const struct node_change *c, const struct storage_configuration *stored)
+{
+    const struct configuration_member *member = configuration_find(&stored->configuration, c->id);
+    return member != NULL && member->priority == c->request.priority;
+}
+
+/* The member has the requested role and addresses. Report success, unless its priority still has to be set.
+ * why  the reason why nothing had to be changed, or "" */
+static void change_conclude(struct membership *membership, const char *why)
+{
+    const struct node_change *c = membership->change;
+    const bool has_priority = change_priority_is_in(c, node_configuration(&membership->replication)) &&
+                              change_priority_is_in(c, node_configuration_committed(&membership->replication));
+
+    if (c->request.sets_priority && !has_priority)
+        change_step_to(membership, CHANGE_PRIORITY);
+    else
+        change_end(membership, 0, "%s", why);
 }
 
 /* The member's name for messages; the name in the request if the configuration lacks the member. */
@@ -211,7 +234,7 @@ static bool change_propose(struct membership *membership, const struct configura
     case RAFT_CHANGE_NOT_LEADER: return false; /* node_change_step() ends the change */
     case RAFT_CHANGE_NOT_YET: change_progress(membership, "this leader is not ready yet"); return false;
     case RAFT_CHANGE_RUNS: change_progress(membership, "another change is being finished"); return false;
-    case RAFT_CHANGE_SAME: change_end(membership, 0, "it is so already"); return false;
+    case RAFT_CHANGE_SAME: change_conclude(membership, "it is so already"); return false;
     case RAFT_CHANGE_NO_LEARNER:
     case RAFT_CHANGE_INVALID:
         change_end(membership, LOCKSTEP_EINVAL,
@@ -311,8 +334,11 @@ static void dial_step(struct membership *membership)
                        "), nothing was changed; to replace it, stop it, "
                        "give it an empty directory, start it and ask again",
                        c->request.name, id);
+        else if (id == c->old_id)
+            change_conclude(membership, "it is a member already");
         else if (configuration_find(now, id) != NULL)
-            change_end(membership, 0, "it is a member already");
+            change_end(membership, LOCKSTEP_EINVAL, "the node at %s is already the member %s", c->request.peer,
+                       name_of(membership, id));
         else
             change_end(
                 membership, LOCKSTEP_EINVAL,
@@ -432,7 +458,7 @@ static void catch_up_step(struct membership *membership)
     }
 
     if (stays_learner(&c->request))
-        change_end(membership, 0, "%s", "");
+        change_conclude(membership, "");
     else
         change_step_to(membership, CHANGE_VOTE);
 }
@@ -446,6 +472,7 @@ static bool is_done(const struct membership *membership)
     const struct configuration_member *member = configuration_find(&committed->configuration, c->id);
     if (c->waits_index == 0 || committed->index < c->waits_index) return false;
     if (c->step == CHANGE_MOVE) return member != NULL && is_there(member, &c->request);
+    if (c->step == CHANGE_PRIORITY) return true; /* change_conclude() checks the result */
     if (c->step != CHANGE_VOTE) return false;
     if (configuration_is_joint(&committed->configuration)) return false;
     if (configuration_find(&committed->configuration, c->old_id) != NULL) return false;
@@ -536,6 +563,24 @@ static void move_step(struct membership *membership)
     change_progress(membership, "moving %s to %s", r->name, r->peer);
 }
 
+static void priority_step(struct membership *membership)
+{
+    struct node_change *c = membership->change;
+    struct configuration target = node_configuration(&membership->replication)->configuration;
+
+    change_progress(membership, "setting the priority of %s", c->request.name);
+    if (c->waits_index != 0 || configuration_is_joint(&target)) return;
+
+    const struct configuration_member *member = configuration_find(&target, c->id);
+    if (member == NULL) {
+        change_end(membership, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
+        return;
+    }
+
+    target.members[member - target.members].priority = c->request.priority;
+    (void)change_propose(membership, &target);
+}
+
 static void begin_move(struct membership *membership, const struct configuration_member *m)
 {
     struct node_change *c = membership->change;
@@ -552,7 +597,7 @@ static void begin_move(struct membership *membership, const struct configuration
     change_step_to(membership, CHANGE_MOVE);
     if (!is_there(m, &c->request)) return;
     if (newest->index <= raft_commit_index(membership->raft))
-        change_end(membership, 0, "it is already a member");
+        change_end(membership, 0, "it already has these addresses");
     else
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
@@ -560,8 +605,13 @@ static void begin_move(struct membership *membership, const struct configuration
 static void begin_promote(struct membership *membership, const struct configuration_member *m)
 {
     membership->change->id = m->id;
-    if (m->role == CONFIGURATION_VOTER)
-        change_end(membership, 0, "it is already a voter");
+    if (m->role != CONFIGURATION_LEARNER && stays_learner(&membership->change->request))
+        change_end(
+            membership, LOCKSTEP_EINVAL,
+            "%s is a voter, and cannot become a learner; remove it, and add it again with an empty data directory",
+            m->name);
+    else if (m->role == CONFIGURATION_VOTER)
+        change_conclude(membership, "it is already a voter");
     else
         change_step_to(membership, CHANGE_CATCH_UP);
 }
@@ -582,6 +632,15 @@ static void begin_add(struct membership *membership)
         begin_promote(membership, taken);
 }
 
+/* Tells a repeated request from a mistyped name. The configuration records the names of removed members, but not their ids. */
+static bool change_names_former_member(const struct configuration *now, const char *name)
+{
+    uint8_t id[sizeof(raft_member)];
+    const bool is_id = strlen(name) == 2 * sizeof id && text_parse_hex(name, 2 * sizeof id, id);
+
+    return is_id || configuration_has_removed(now, name);
+}
+
 static void begin_replace(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -590,8 +649,8 @@ static void begin_replace(struct membership *membership)
     if (old == NULL) {
         const struct configuration_member *taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
-        if (taken != NULL && is_as_asked(taken, &c->request)) /* the request was repeated */
-            change_end(membership, 0, "it has taken the old one's place already");
+        if (taken != NULL && is_as_asked(taken, &c->request) && change_names_former_member(now, c->request.old_name))
+            change_conclude(membership, "it has taken the old one's place already");
         else
             change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                        c->request.old_name);
@@ -603,7 +662,7 @@ static void begin_replace(struct membership *membership)
         return;
     }
     c->old_id = old->id;
-    if (c->request.priority == 0) c->request.priority = old->priority;
+    if (!c->request.sets_priority) c->request.priority = old->priority;
     if (c->request.client[0] == 0) memcpy(c->request.client, old->client, sizeof c->request.client);
     if (c->request.peer[0] == 0) memcpy(c->request.peer, old->peer, sizeof c->request.peer);
     begin_add(membership);
@@ -621,6 +680,9 @@ static void begin_with_member(struct membership *membership)
         begin_move(membership, m);
     } else if (c->request.kind == NODE_CHANGE_PROMOTE) {
         begin_promote(membership, m);
+    } else if (c->request.kind == NODE_CHANGE_SET_PRIORITY) {
+        c->id = m->id;
+        change_conclude(membership, "it already has this priority");
     } else {
         c->old_id = m->id;
         change_step_to(membership, CHANGE_VOTE);
@@ -635,7 +697,7 @@ void node_change_step(struct membership *membership)
      * commit. So read the commit index from the core. */
     node_configurations_commit(&membership->replication, raft_commit_index(membership->raft));
     if (is_done(membership)) {
-        change_end(membership, 0, "%s", "");
+        change_conclude(membership, "");
         return;
     }
     if (!raft_is_leader(membership->raft)) {
@@ -655,6 +717,7 @@ void node_change_step(struct membership *membership)
     if (c->step == CHANGE_CATCH_UP) catch_up_step(membership);
     if (c->step == CHANGE_VOTE) vote_step(membership);
     if (c->step == CHANGE_MOVE) move_step(membership);
+    if (c->step == CHANGE_PRIORITY) priority_step(membership);
 }
 
 void node_change_begin_step(struct membership *membership)
@@ -679,6 +742,7 @@ void node_change_begin_step(struct membership *membership)
     case NODE_CHANGE_ADD: begin_add(membership); break;
     case NODE_CHANGE_REPLACE: begin_replace(membership); break;
     case NODE_CHANGE_MOVE:
+    case NODE_CHANGE_SET_PRIORITY:
     case NODE_CHANGE_PROMOTE:
     case NODE_CHANGE_REMOVE: begin_with_member(membership); break;
     }
@@ -694,7 +758,7 @@ static uint64_t change_deadline_ns(const struct membership *membership)
 static bool is_same(const struct membership *membership, const struct node_change_request *a,
                     const struct node_change_request *b)
 {
-    if (a->kind != b->kind || strcmp(a->name, b->name) != 0) return false;
+    if (a->kind != b->kind || a->learner != b->learner || strcmp(a->name, b->name) != 0) return false;
     if (b->client[0] != 0 && strcmp(a->client, b->client) != 0) return false;
     if (b->peer[0] != 0 && strcmp(a->peer, b->peer) != 0) return false;
     raft_member old = node_member_named(&membership->replication, a->old_name);
@@ -714,6 +778,13 @@ int membership_change_members(struct membership *membership, const struct node_c
     if (c->step != CHANGE_NONE) {
         c->superseded = true;
         c->superseded_tag = c->tag;
+
+        /* The new caller gets the result, so its options apply. */
+        c->request.force = request->force;
+        if (request->sets_priority) {
+            c->request.sets_priority = true;
+            c->request.priority = request->priority;
+        }
     } else {
         c->request = *request;
         c->begins = true;

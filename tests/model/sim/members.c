@@ -31,6 +31,7 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
                  (unsigned)random_between(&world->random, 1, 9));
     request.force = kind == NODE_CHANGE_REMOVE && random_chance(&world->random, 1, 3);
     request.priority = (uint8_t)random_below(&world->random, 3);
+    request.sets_priority = kind == NODE_CHANGE_ADD || (kind == NODE_CHANGE_REPLACE && request.priority != 0);
     uint64_t length_ns = random_between(&world->random, 100 * SIM_MS, 10 * SIM_S);
     uint64_t until_ns = world->now_ns + length_ns + SIM_S; /* clocks differ */
     request.timeout_ns = length_ns;

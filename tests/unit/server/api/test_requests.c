@@ -431,6 +431,10 @@ TEST(change_of_members_is_answered_when_it_has_ended)
     change_member(&request);
     ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     request.client = at;
+    request.learner = false;
+    request.change = LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_MOVE; /* takes no priority */
+    change_member(&request);
+    ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     request.change = 9;
     change_member(&request);
     ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);

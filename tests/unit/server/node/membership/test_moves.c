@@ -164,6 +164,7 @@ TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_prio
                                       .name = "n4",
                                       .client = "n4:1",
                                       .peer = "3:2",
+                                      .sets_priority = true,
                                       .priority = 7,
                                       .timeout_ns = 20 * SECOND};
     ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader_of(cluster), &add), 30 * SECOND), 0);
@@ -216,5 +217,61 @@ TEST(old_directory_that_comes_back_during_its_replacement_is_dialled_again)
     uint32_t proposal = cluster_propose(cluster, leader_of(cluster), false);
     cluster_run(cluster, SECOND);
     ck_assert_int_eq(cluster_proposal(cluster, proposal)->state, PROPOSAL_APPLIED);
+    cluster_close(cluster);
+}
+
+static int request_and_wait(struct cluster *cluster, struct node_change_request request)
+{
+    request.timeout_ns = 20 * SECOND;
+    return cluster_change_wait(cluster, cluster_change(cluster, leader_of(cluster), &request), 30 * SECOND);
+}
+
+TEST_LOOP(priority_of_an_existing_member_is_set_and_leadership_follows, 0, 2)
+{
+    struct cluster *cluster = start(3, 3, 57);
+    const unsigned preferred = (leader_of(cluster) + 1) % 3;
+    struct node_change_request request = {
+        .kind = _i == 0 ? NODE_CHANGE_SET_PRIORITY : NODE_CHANGE_ADD, .sets_priority = true, .priority = 9};
+    snprintf(request.name, sizeof request.name, "n%u", preferred + 1);
+
+    ck_assert_int_eq(request_and_wait(cluster, request), 0);
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(leader_of(cluster), preferred);
+
+    request.priority = 0;
+    ck_assert_int_eq(request_and_wait(cluster, request), 0);
+    ck_assert_uint_eq(status_of(cluster, preferred).members[preferred].priority, 0);
+    cluster_close(cluster);
+}
+
+TEST(change_that_would_not_do_what_it_says_is_rejected)
+{
+    struct cluster *cluster = start(3, 3, 58);
+    const struct node_change_request demotion = {.kind = NODE_CHANGE_ADD, .name = "n2", .learner = true};
+    const struct node_change_request mistyped = {.kind = NODE_CHANGE_REPLACE, .name = "n2", .old_name = "n33"};
+
+    ck_assert_int_eq(request_and_wait(cluster, demotion), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(request_and_wait(cluster, mistyped), LOCKSTEP_ENOTFOUND);
+    cluster_close(cluster);
+}
+
+TEST(options_of_a_repeated_request_apply_to_the_running_change)
+{
+    struct cluster *cluster = start(4, 3, 59);
+    struct node_change_request add = {
+        .kind = NODE_CHANGE_ADD, .name = "n4", .client = "n4:1", .peer = "3:2", .timeout_ns = 20 * SECOND};
+    cluster_crash(cluster, 3);
+    ck_assert_int_ge(cluster_change(cluster, leader_of(cluster), &add), 0);
+    cluster_run(cluster, SECOND);
+
+    add.learner = true;
+    ck_assert_int_eq(cluster_change(cluster, leader_of(cluster), &add), LOCKSTEP_EUNAVAILABLE);
+
+    add.learner = false;
+    add.sets_priority = true;
+    add.priority = 4;
+    ck_assert(cluster_start(cluster, 3));
+    ck_assert_int_eq(request_and_wait(cluster, add), 0);
+    ck_assert_uint_eq(status_of(cluster, 3).members[node_options_of(cluster_node(cluster, 3))->self].priority, 4);
     cluster_close(cluster);
 }
