@@ -644,10 +644,11 @@ int group_remove(struct group *group, uint32_t number)
             rc = group_fail(group, LOCKSTEP_EINVAL, "all other shards are leaving, too; add a shard first");
     if (rc != 0) return rc;
     bool answers = group_asks(group, number);
-    if (shard->status != SHARD_STATUS_REMOVED) /* SH15 */
-        shard->last_position = answers && GROUP_CALL(group, number, KIND_GET_SHARD_STATE, &(struct pb_empty){0}) == 0
-                                   ? group->answer.position
-                                   : UINT64_MAX;
+    if (shard->status != SHARD_STATUS_REMOVED) {
+        /* SH15: any command now comes after the shard's last event. A query would not do, because it has no position. */
+        const bool has_position = answers && group_send_map(group, number, KIND_TEACH, word_of("")) == 0;
+        shard->last_position = has_position ? group->answer.position : UINT64_MAX;
+    }
     shard->status = SHARD_STATUS_REMOVED;
     rc = group_spread_map(group);
     if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));

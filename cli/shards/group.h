@@ -17,7 +17,8 @@ enum { GROUP_WHY_BYTES = 2048 };
 struct group_answer {
     struct word reply;
     const char *why; /* of a failure or a refusal */
-    uint64_t cluster_id, position;
+    uint64_t cluster_id;
+    uint64_t position; /* of a command; 0 for a query */
 };
 
 struct group_progress {

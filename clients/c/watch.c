@@ -22,6 +22,9 @@ enum {
     WATCH_QUIET_PERIODS = 3,
 };
 
+/* In the bookmark of a removed shard: the watch needs none of its events. */
+#define WATCH_POSITION_COMPLETE UINT64_MAX
+
 struct lockstep_watch {
     struct call_owner owner;
     struct lockstep_client *client;
@@ -114,15 +117,32 @@ static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
     return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_STATUS_REMOVED;
 }
 
-/* SH15: a removed shard does not answer, and probably never will. */
+/* SH15: return whether this is the branch of a removed shard that needs no more of that shard's events.
+ * Its bookmark then says so. Otherwise a resumed watch could not tell whether it had begun after the removal. */
+static bool branch_try_complete(struct lockstep_watch *branch)
+{
+    if (branch->trunk == NULL || !watch_is_at_removed_shard(branch)) return false;
+
+    const struct shard *shard = &branch->client->root->routes->map.shards[branch->client->shard];
+    const uint64_t position = branch->options.start.position;
+    const bool is_from_now = position == 0;
+    const bool is_past_end = shard->last_position != 0 && position > shard->last_position;
+    if (!is_from_now && !is_past_end && position != WATCH_POSITION_COMPLETE) return false;
+
+    branch->options.start = (struct lockstep_bookmark){shard->cluster_id, WATCH_POSITION_COMPLETE, 0};
+    branch->has_begun = true;
+    return true;
+}
+
+/* A removed shard does not answer, and probably never will. */
 static void watch_leave_removed_shard(struct lockstep_watch *branch)
 {
-    const uint64_t position = branch->options.start.position;
     branch->due_ns = UINT64_MAX;
-    if (position != 0 && position <= branch->client->root->routes->map.shards[branch->client->shard].last_position)
-        watch_finish(
-            branch, LOCKSTEP_EGONE,
-            "a shard was removed and stopped before this watch had its last events; start over without a bookmark");
+    if (branch_try_complete(branch)) return;
+
+    watch_finish(
+        branch, LOCKSTEP_EGONE,
+        "a shard was removed and stopped before this watch had its last events; start over without a bookmark");
 }
 
 static void watch_pause(struct lockstep_watch *watch, int error, const char *text)
@@ -196,8 +216,9 @@ static void branch_progress(void *context, const struct lockstep_bookmark *next)
     trunk->has_begun = true;
     if (trunk->has_ended || trunk->options.progress == NULL) return;
     if (had_begun) trunk->options.progress(trunk->options.context, next);
-    for (const struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
-        if (branch->has_begun) trunk->options.progress(trunk->options.context, &branch->options.start);
+    for (struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
+        if (branch->has_begun || branch_try_complete(branch))
+            trunk->options.progress(trunk->options.context, &branch->options.start);
 }
 
 static void branch_ended(void *context, const struct lockstep_result *result)
@@ -208,14 +229,13 @@ static void branch_ended(void *context, const struct lockstep_result *result)
 }
 
 /* Where the watch begins at the shard with this id. Without a bookmark, a shard that is new to the watch gives all its events. */
-static bool watch_find_start(const struct lockstep_watch *trunk, uint64_t cluster_id, struct lockstep_bookmark *ret)
+static void watch_find_start(const struct lockstep_watch *trunk, uint64_t cluster_id, struct lockstep_bookmark *ret)
 {
     const struct lockstep_bookmark *start = &trunk->options.start;
     *ret = (struct lockstep_bookmark){.position = start->position != 0 || trunk->has_begun};
     for (uint32_t i = 0; i < trunk->options.start_count; i++)
         if (trunk->starts[i].cluster_id == cluster_id) *ret = trunk->starts[i];
     if (start->cluster_id == cluster_id) *ret = *start;
-    return ret->cluster_id != 0;
 }
 
 static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
@@ -232,10 +252,9 @@ static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
                                              .ended = branch_ended};
     struct lockstep_watch *branch = trunk->branches;
     while (branch != NULL && branch->client->shard != number) branch = branch->sibling;
-    bool has_bookmark = watch_find_start(trunk, shard->cluster_id, &options.start);
-    if (branch != NULL || shard->status == SHARD_STATUS_UNKNOWN ||
-        (shard->status == SHARD_STATUS_REMOVED && !has_bookmark))
-        return 0;
+    if (branch != NULL || shard->status == SHARD_STATUS_UNKNOWN) return 0;
+
+    watch_find_start(trunk, shard->cluster_id, &options.start);
     struct lockstep_client *client = shards_client(trunk->client, number);
     int rc = client != NULL ? lockstep_watch_open(client, &options, &branch) : LOCKSTEP_ENOMEM;
     if (rc != 0) return rc;
@@ -386,6 +405,8 @@ static void watch_found(void *context, const struct lockstep_result *result, con
 static void watch_seek(struct lockstep_watch *watch)
 {
     watch->due_ns = UINT64_MAX;
+    if (branch_try_complete(watch)) return;
+
     int rc = operation_locate(watch->client, watch->options.deadline_ms, watch_found, watch, &watch->asking);
     if (rc != 0) watch_pause(watch, rc, lockstep_error_text(rc));
 }

@@ -17,7 +17,7 @@ enum { SHARD_MAP_BYTES_MAX = SHARDS_MAX * (SHARD_ENDPOINTS_BYTES + 72) + BUCKETS
 struct shard {
     uint64_t status;        /* enum pb_shard_status */
     uint64_t returns;       /* SH16: how often its removal was taken back */
-    uint64_t last_position; /* of a removed shard: no later command of its log has an event of an entity */
+    uint64_t last_position; /* of a removed shard: no later command has an event of an entity. 0 = unknown */
     uint64_t version;       /* of the next two members; a higher version replaces a lower one */
     uint64_t cluster_id;
     char endpoints[SHARD_ENDPOINTS_BYTES]; /* HOST:PORT, with commas */

@@ -433,6 +433,36 @@ class Outages(ShardsCase):
             self.assertEqual([(entity.address, json.loads(entity.record)["count"]) for entity in itertools.islice(entities, adds)],
                              [(f"box/{key}", count + 1) for count in range(adds)])
 
+    def test_a_watch_gets_the_changes_of_a_removed_shard_or_a_gap(self):  # SH15
+        self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
+
+        def watch(bookmark=""):
+            request = entities_pb2.WatchEntitiesRequest(address="box", bookmark=bookmark)
+            return self.shards[1]["n1"].client.entities.Watch(request, settings.timeout(60))
+
+        def next_count(stream):
+            return next(json.loads(response.entity.record)["count"] for response in stream if response.HasField("entity"))
+
+        before_add = next(watch()).bookmark
+        self.shards.move("box/a", self.shards.add())
+        before_change = next(watch()).bookmark
+        self.shards.lockstep("ask", "box/a", "add")
+        self.shards.lockstep("shard", "remove", 2)
+        readers = [watch(before_add), watch(before_change)]
+        self.assertEqual([next_count(stream) for stream in readers], [1, 1])
+
+        self.shards[2].stop()
+        for stream in watch(before_add), watch(before_change):
+            with self.assertRaises(grpc.RpcError) as failure:
+                next_count(stream)
+            self.assertEqual(failure.exception.code(), grpc.StatusCode.OUT_OF_RANGE)
+
+        readers.append(watch(next(watch()).bookmark))
+        for _ in range(2):  # a false gap would come between these bookmarks
+            next(readers[-1])
+        self.shards.lockstep("ask", "box/a", "add")
+        self.assertEqual([next_count(stream) for stream in readers], [2, 2, 2])
+
     def test_a_node_stops_in_order_while_calls_wait_at_another_shard(self):  # SV17, SV18
         self.start_shards(1, 1)
         node, seconds = self.shards[1]["n1"], settings.timeout(60)

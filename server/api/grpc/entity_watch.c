@@ -172,7 +172,8 @@ static void entity_watch_upstream_progress(void *context, const struct lockstep_
     uint32_t shards = 0;
     if (watch->state != WATCH_FOLLOWING) return;
     bool is_noted = entity_watch_note(call, *next);
-    for (uint32_t number = 1; map != NULL && number <= map->last; number++) shards += shard_map_has(map, number);
+    for (uint32_t number = 1; map != NULL && number <= map->last; number++)
+        shards += map->shards[number].status != SHARD_STATUS_UNKNOWN; /* SH15: a removed shard has a place, too */
     watch->has_all_places |= watch->place_count >= shards;
     if (!is_noted ||
         (watch->has_all_places && api_now_ns(call_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2))

@@ -423,8 +423,10 @@ static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, 
     const struct word answer = code != 0 ? rig_response()->error.message : direct_reply(rig.last);
     lk_assert(answer.bytes < sizeof reply);
     *(char *)mempcpy(reply, answer.text, answer.bytes) = 0;
-    *ret = (struct group_answer){
-        {reply, answer.bytes}, code != 0 ? reply : "", rig.clusters[number].cluster_id, rig.last->position};
+    *ret = (struct group_answer){{reply, answer.bytes},
+                                 code != 0 ? reply : "",
+                                 rig.clusters[number].cluster_id,
+                                 pb_method_of(kind)->is_query ? 0 : rig.last->position};
     return code;
 }
 

@@ -531,6 +531,15 @@ TEST(a_removal_that_would_fill_another_shard_is_refused_before_it_changes_anythi
     HAS(rig.plan, "shard 1 takes 1 bucket, and then uses about ");
 }
 
+TEST(a_removal_records_a_position_after_the_last_event) /* SH15 */
+{
+    move("purse/2", 2);
+    ck_assert_int_eq(group_remove(rig_group(), 2), 0);
+
+    ck_assert_uint_gt(record_at(0, 2).last_position, 0);
+    ck_assert_uint_lt(record_at(0, 2).last_position, UINT64_MAX);
+}
+
 TEST(a_removal_is_taken_back_or_ends_but_never_both) /* SH16 */
 {
     static struct group late;
