@@ -72,8 +72,7 @@ static void pool_shrink(struct pool *pool, size_t age, size_t bytes)
         }
 }
 
-/* Free blocks, the oldest first, until the pool has at most `bytes` or the lists are empty. */
-static void pool_make_space(struct pool *pool, size_t bytes)
+void pool_make_space(struct pool *pool, size_t bytes)
 {
     for (size_t age = POOL_AGES; age-- > 0;) pool_shrink(pool, age, bytes);
 }
@@ -126,9 +125,10 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
     if (part != pool && part->bytes + total > part->bytes_max) return NULL;
     struct pool_block *block = class < POOL_CLASSES ? pool_reuse(pool, class) : NULL;
     if (block == NULL) {
-        if (total > pool->bytes_max) return NULL;
-        if (total > pool->bytes_max - pool->bytes) pool_make_space(pool, pool->bytes_max - total);
-        if (total > pool->bytes_max - pool->bytes) return NULL;
+        const size_t needed = class < POOL_CLASSES ? total : total + pool->reserved_bytes;
+        if (needed > pool->bytes_max) return NULL;
+        if (needed > pool->bytes_max - pool->bytes) pool_make_space(pool, pool->bytes_max - needed);
+        if (needed > pool->bytes_max - pool->bytes) return NULL;
         block = malloc(total);
         if (block == NULL) return NULL;
         pool->bytes += total;

@@ -23,8 +23,9 @@ struct pool_block;
 
 struct pool {
     size_t bytes_max;
-    size_t bytes;      /* taken from the heap, including the free lists */
-    size_t peak_bytes; /* the most `bytes` since pool_age() */
+    size_t reserved_bytes; /* of bytes_max, which blocks above POOL_BLOCK_BYTES_MAX must leave free; set by the owner */
+    size_t bytes;          /* taken from the heap, including the free lists */
+    size_t peak_bytes;     /* the most `bytes` since pool_age() */
     /* Blocks that were given back since pool_age(), before that, and before the previous pool_age(). */
     struct pool_block *free[POOL_AGES][POOL_CLASSES];
     struct pool *whole; /* not NULL: this pool is a part of that pool, and only counts the blocks in use */
@@ -50,6 +51,9 @@ void pool_close(struct pool *pool);
 void pool_age(struct pool *pool);
 /* Give stale blocks back to the heap, until they amount to bytes_max. */
 void pool_release(struct pool *pool, size_t bytes_max);
+
+/* Give free blocks back to the heap, the oldest first, until the pool has at most `bytes` or no free block is left. */
+void pool_make_space(struct pool *pool, size_t bytes);
 
 /* Returns NULL if the budget, the pool or the host has no memory. The memory is 16-byte aligned and not cleared. */
 void *pool_take(struct pool_budget *budget, size_t bytes);

@@ -22,6 +22,7 @@
 #include "base/config.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "server/system.h"
 #include "transport/tcp/tcp.h"
 
 enum kind {
@@ -114,7 +115,8 @@ static const struct setting settings[] = {
      "it in memory.",
      .is_power_of_two = true},
     {"limits.connections", KIND_COUNT, FIELD(connections_max), 1, 1000000, "10000",
-     "The maximum number of client connections. The node lowers it, and logs that, if its limit of open files is too "
+     "The maximum number of client connections. The node lowers it, and logs that, if its limit of memory or of open "
+     "files is too "
      "small."},
     {"limits.client_quota", KIND_COUNT, FIELD(client_quota_percent), 1, 100, "25",
      "The percentage of the node's capacity that one client may use. If neither [tls] nor insecure is set, the default "
@@ -167,6 +169,7 @@ static const struct setting settings[] = {
     {"testing.heartbeat", KIND_DURATION, FIELD(node.heartbeat_ns), MS, 30000 * MS, NULL, NULL},
     {"testing.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, NULL, NULL, .is_power_of_two = true},
     {"testing.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, NULL, NULL},
+    {"testing.memory", KIND_BYTES, FIELD(memory_limit_bytes), MIB, 64 * TIB, NULL, NULL},
     {"testing.sessions", KIND_COUNT, FIELD(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536", NULL},
     {"testing.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s", NULL},
     {"testing.keys", KIND_COUNT, FIELD(node.sessions.keys_max), 1, KEYS_MAX, "1048576", NULL},
@@ -661,6 +664,7 @@ static void derived_apply(struct server_options *o)
     if (n->heartbeat_ns == 0 || n->heartbeat_ns >= n->election_timeout_ns) n->heartbeat_ns = n->election_timeout_ns / 5;
     if (n->events_bytes == 0) n->events_bytes = n->ring_bytes / 2;
     if (n->map_bytes == 0) n->map_bytes = map_bytes_of_host();
+    if (o->memory_limit_bytes == 0) o->memory_limit_bytes = system_memory_bytes();
 }
 
 static int together_check(struct reader *reader)

@@ -32,8 +32,10 @@
 #include "server/digests.h"
 #include "server/folders.h"
 #include "server/api/api.h"
+#include "server/api/http/json_process.h"
 #include "server/host.h"
 #include "server/loop.h"
+#include "server/memory_plan.h"
 #include "server/notify.h"
 #include "server/crash_loop.h"
 #include "server/relay_process.h"
@@ -51,6 +53,7 @@ enum { NODE_FILES_MAX = 256 };
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
     uint64_t forward_files;        /* see api_options */
+    struct memory_plan memory;
     struct plugin_file plugin;
     struct crash_loop crash_loop;
     struct notify notify;
@@ -117,6 +120,17 @@ static void process_prepare(struct server *server)
     const rlim_t sockets = files.rlim_cur - MIN(own, files.rlim_cur / 2), clients = sockets - sockets / 4;
     options->connections_max = (uint32_t)MIN(options->connections_max, clients - MIN(API_SPARE(clients), clients / 2));
     server->forward_files = sockets - MIN(sockets, options->connections_max + API_SPARE(options->connections_max));
+}
+
+/* Limit the buffers by the memory that this process may use. */
+static void server_memory_divide(struct server *server)
+{
+    server->memory = memory_plan_make(&server->options);
+
+    server->options.connections_max = server->memory.connections_max;
+    server->options.node.topics_bytes = server->memory.topics_bytes;
+    server->options.node.forward_backlog_bytes = server->memory.forward_backlog_bytes;
+    json_process_limit_memory(server->memory.json_bytes);
 }
 
 /* --- iterations --- */
@@ -308,6 +322,8 @@ static int client_port_open(struct server *server, char *why, size_t why_capacit
         .listen = o->listen_client,
         .listen_monitor = o->listen_monitor[0] != 0 ? o->listen_monitor : NULL,
         .connections_max = o->connections_max,
+        .clients_bytes_max = server->memory.clients_bytes,
+        .monitor_bytes_max = server->memory.monitor_bytes,
         .forward_files = server->forward_files,
         .quota_percent = o->client_quota_percent,
         .grpc_message_bytes_max = o->grpc_message_bytes_max,
@@ -461,6 +477,8 @@ int server_run(const struct server_options *options)
     server->options = *options;
     const struct node_options *o = &server->options.node;
     const char *debug = getenv("LOCKSTEP_DEBUG");
+    server_memory_divide(server);
+    if (server->memory.fit == MEMORY_TOO_SMALL) return server_close(server, SERVER_EXIT_USAGE, server->memory.text);
     process_prepare(server);
     system_describe(server->system);
 
@@ -472,7 +490,7 @@ int server_run(const struct server_options *options)
     rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
     if (rc == 0) rc = host_open(o, &server->host);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);
-    if (server->options.connections_max < options->connections_max)
+    if (server->options.connections_max < server->memory.connections_max)
         diagnostics_format(
             server->log, NODE_LOG_WARN, "server",
             "%u clients at a time, not %u: this process may open too few files; raise its limit (ulimit -n, "
@@ -480,6 +498,8 @@ int server_run(const struct server_options *options)
             server->options.connections_max, options->connections_max);
     rc = parts_open(server, why, sizeof why);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);
+    diagnostics_line(server->log, server->memory.fit == MEMORY_FITS ? NODE_LOG_INFO : NODE_LOG_WARN, "memory",
+                     server->memory.text);
     diagnostics_format(server->log, NODE_LOG_INFO, "server",
                        "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s lockstep=%s commit=%s", o->cluster,
                        options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version,

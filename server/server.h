@@ -46,6 +46,7 @@ struct server_options {
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
     char listen_monitor[NODE_ADDRESS_BYTES_MAX]; /* "" = no monitor port */
+    uint64_t memory_limit_bytes;                 /* of the cgroup, or of the host */
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
     uint32_t client_quota_percent;

@@ -6,6 +6,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include <uv.h>
@@ -23,34 +24,92 @@ static void system_add_file(char *text, const char *path)
     (void)fclose(file);
 }
 
-/* The lowest memory.max of this process's cgroup (version 2) and its parents. libuv 1.44 reads only version 1. */
-static uint64_t system_cgroup_bytes(void)
+/* The files that limit a cgroup's memory. Above memory.high the kernel stalls the process, which is as bad as a kill. */
+static const struct cgroup_limit {
+    const char *controller; /* as in /proc/self/cgroup; "" = version 2 */
+    const char *file, *key; /* the limit follows the key at the start of a line */
+} cgroup_limits[] = {
+    {"", "memory.max", ""},
+    {"", "memory.high", ""},
+    {"memory", "memory.limit_in_bytes", ""},
+    {"memory", "memory.stat", "hierarchical_memory_limit "}, /* includes the ancestors that a container cannot see */
+};
+
+static FILE *cgroup_file_open(const char *mounts, const char *controller, const char *group, const char *name)
 {
-    char group[PATH_MAX] = "", line[PATH_MAX + 32];
-    uint64_t lowest = UINT64_MAX, bytes;
-    FILE *file = fopen("/proc/self/cgroup", "re");
-    if (file == NULL) return lowest;
+    char path[PATH_MAX] = "";
+
+    text_append(path, sizeof path, "%s/%s%s/%s", mounts, controller, group, name);
+    return fopen(path, "re");
+}
+
+/* UINT64_MAX = no limit. */
+static uint64_t cgroup_limit_read(const char *mounts, const struct cgroup_limit *limit, const char *group)
+{
+    const size_t key_bytes = strlen(limit->key);
+    uint64_t bytes = UINT64_MAX;
+    char line[128];
+    FILE *file = cgroup_file_open(mounts, limit->controller, group, limit->file);
+    if (file == NULL) return bytes;
+
     while (fgets(line, sizeof line, file) != NULL)
-        if (strncmp(line, "0::/", 4) == 0)
-            text_append(group, sizeof group, "%.*s/", (int)strcspn(line + 3, "\n"), line + 3);
+        if (strncmp(line, limit->key, key_bytes) == 0 && sscanf(line + key_bytes, "%" SCNu64, &bytes) == 1) break;
     (void)fclose(file);
+    return bytes;
+}
+
+/* The lowest limit of the group and its ancestors. */
+static uint64_t cgroup_limit_find(const char *mounts, const struct cgroup_limit *limit, const char *path)
+{
+    /* A container may have only a subtree mounted. Drop the leading directories that lie outside of it. */
+    for (; *path != 0; path = strchrnul(path + 1, '/')) {
+        FILE *processes = cgroup_file_open(mounts, limit->controller, path, "cgroup.procs");
+        if (processes == NULL) continue;
+        (void)fclose(processes);
+        break;
+    }
+
+    char group[PATH_MAX] = "";
+    uint64_t lowest = UINT64_MAX;
+    text_append(group, sizeof group, "%s/", path);
     for (char *end; (end = strrchr(group, '/')) != NULL;) {
         *end = 0;
-        (void)snprintf(line, sizeof line, "/sys/fs/cgroup%s/memory.max", group);
-        if ((file = fopen(line, "re")) == NULL) continue;
-        if (fscanf(file, "%" SCNu64, &bytes) == 1 && bytes < lowest) lowest = bytes;
-        (void)fclose(file);
+        const uint64_t bytes = cgroup_limit_read(mounts, limit, group);
+        lowest = MIN(lowest, bytes);
     }
+    return lowest;
+}
+
+uint64_t system_cgroup_bytes(const char *membership, const char *mounts)
+{
+    char line[PATH_MAX];
+    uint64_t lowest = UINT64_MAX;
+    FILE *file = fopen(membership, "re");
+    if (file == NULL) return lowest;
+
+    /* Each line is ID:CONTROLLER:PATH. */
+    while (fgets(line, sizeof line, file) != NULL) {
+        char *rest = line;
+        (void)strsep(&rest, ":");
+        const char *controller = strsep(&rest, ":");
+        const char *path = strsep(&rest, "\n");
+
+        for (size_t i = 0; path != NULL && i < sizeof cgroup_limits / sizeof *cgroup_limits; i++) {
+            if (strcmp(controller, cgroup_limits[i].controller) != 0) continue;
+            const uint64_t bytes = cgroup_limit_find(mounts, &cgroup_limits[i], path);
+            lowest = MIN(lowest, bytes);
+        }
+    }
+    (void)fclose(file);
     return lowest;
 }
 
 uint64_t system_memory_bytes(void)
 {
-    const uint64_t limits[] = {uv_get_constrained_memory(), system_cgroup_bytes()};
-    uint64_t bytes = uv_get_total_memory();
-    for (size_t i = 0; i < sizeof limits / sizeof *limits; i++)
-        if (limits[i] != 0 && limits[i] < bytes) bytes = limits[i];
-    return bytes;
+    const uint64_t cgroup_bytes = system_cgroup_bytes("/proc/self/cgroup", "/sys/fs/cgroup");
+    const uint64_t host_bytes = uv_get_total_memory();
+
+    return MIN(cgroup_bytes, host_bytes);
 }
 
 void system_describe(char ret[SYSTEM_TEXT_BYTES_MAX])

@@ -14,4 +14,9 @@ void system_describe(char ret[SYSTEM_TEXT_BYTES_MAX]);
 /* The memory of the host, or the lowest limit of this process's control groups if that is less. 0 = not known. */
 uint64_t system_memory_bytes(void);
 
+/* The lowest memory limit of a process's cgroups, of version 1 or 2, and of their ancestors. UINT64_MAX = none.
+ * membership  the path of its /proc/PID/cgroup
+ * mounts      the path of /sys/fs/cgroup */
+uint64_t system_cgroup_bytes(const char *membership, const char *mounts);
+
 #endif

@@ -21,6 +21,7 @@
 #include "cli/node/serve.h"
 #include "server/credentials.h"
 #include "server/folders.h"
+#include "server/memory_plan.h"
 #include "storage/directory/boot.h"
 #include "transport/tcp/tcp.h"
 
@@ -256,6 +257,15 @@ static enum check_result config_check_disk(struct checker *c)
                        is_slow ? "; every command waits for a flush: see what else uses this disk" : "");
 }
 
+static enum check_result config_check_memory(struct checker *c)
+{
+    static const enum check_result results[] = {
+        [MEMORY_FITS] = CHECK_OK, [MEMORY_TIGHT] = CHECK_WARNING, [MEMORY_TOO_SMALL] = CHECK_FAILED};
+    const struct memory_plan plan = memory_plan_make(&c->options);
+
+    return checker_say(c, results[plan.fit], "%s", plan.text);
+}
+
 /* --- certificates --- */
 
 static enum check_result config_check_certificates(struct checker *c)
@@ -289,6 +299,7 @@ static const struct {
     {"directory", config_check_directory},
     {"certificates", config_check_certificates},
     {"disk", config_check_disk},
+    {"memory", config_check_memory},
 };
 
 /* output  NULL = for people */
@@ -382,12 +393,13 @@ static int config_check_run(struct cli *cli)
 const struct command command_config_check = {
     .name = "config check",
     .text = "check that a node could start, without changing anything",
-    .details = "Checks the file, the machine, the addresses, the directory with its format level, and the "
-               "certificates, and times 100 "
-               "flushes on the journal's disk. Run it on the node's host, as the node's user. The node may be "
-               "running.\n"
-               "Exit: 0 even with warnings; 2 if a check has failed.\n"
-               "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n",
+    .details =
+        "Checks the file, the machine, the addresses, the memory limit, the directory with its format level, and the "
+        "certificates, and times 100 "
+        "flushes on the journal's disk. Run it on the node's host, as the node's user. The node may be "
+        "running.\n"
+        "Exit: 0 even with warnings; 2 if a check has failed.\n"
+        "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n",
     .overrides = true,
     .flags = flags,
     .run = config_check_run,

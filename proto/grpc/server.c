@@ -794,6 +794,11 @@ size_t grpc_conn_queued_bytes(const struct grpc_conn *conn)
     return conn->queued_bytes + conn->session.rest_bytes;
 }
 
+bool grpc_conn_awaits_client(const struct grpc_conn *conn)
+{
+    return conn->session.messages.bytes > 0 || grpc_conn_queued_bytes(conn) > 0;
+}
+
 size_t grpc_conn_held_bytes(const struct grpc_conn *conn)
 {
     return conn->session.protocol.bytes + conn->session.messages.bytes;

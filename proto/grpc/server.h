@@ -96,6 +96,8 @@ uint32_t grpc_conn_call_count(const struct grpc_conn *conn);
 /* Bytes that wait because the client does not read, and bytes that the connection has taken from the pool. */
 size_t grpc_conn_queued_bytes(const struct grpc_conn *conn);
 size_t grpc_conn_held_bytes(const struct grpc_conn *conn);
+/* Whether the codec holds a reply that is not sent yet, or a request that is not complete yet. */
+bool grpc_conn_awaits_client(const struct grpc_conn *conn);
 
 /* A pointer for the owner, initially NULL. */
 void grpc_call_user_set(struct grpc_call *call, void *user);

@@ -165,6 +165,8 @@ static void defaults(struct api_options *options)
     if (options->idle_ns_max == 0) options->idle_ns_max = 900 * second_ns;
     if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
     if (options->http_body_bytes_max == 0) options->http_body_bytes_max = 4 << 20;
+    if (options->clients_bytes_max == 0) options->clients_bytes_max = API_POOL_BYTES_MAX;
+    if (options->monitor_bytes_max == 0) options->monitor_bytes_max = API_MONITOR_BYTES_MAX;
     if (options->quota_percent == 0) options->quota_percent = 100;
     if (options->iteration_ns_max == 0) options->iteration_ns_max = 2 * API_MS;
 }
@@ -191,7 +193,8 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     buffer_open(&api->methods.scratch, API_POOL_BYTES_MAX);
     buffer_open(&api->http_call_text, api->options.http_body_bytes_max);
     audit_open(api);
-    pool_open(&api->pool, API_POOL_BYTES_MAX);
+    pool_open(&api->pool, api->options.clients_bytes_max);
+    backlogs_open(api);
     api->work_count = options->proposals_max + options->queries_max +
                       3; /* and a transfer, a change of members, and a repetition of either */
     api->works = calloc(api->work_count, sizeof *api->works);
@@ -244,6 +247,7 @@ void api_flush(struct api *api)
     service_calls_serve(api);
     method_calls_serve(api);
     connections_serve(api);
+    backlogs_shed(api);
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
     unidentified_assign_slots(api);

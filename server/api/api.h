@@ -25,7 +25,7 @@
 
 struct api;
 
-enum { API_MONITOR_CONNECTIONS_MAX = 64 };
+enum { API_MONITOR_CONNECTIONS_MAX = 64, API_MONITOR_BYTES_MAX = 64 << 20, API_POOL_BYTES_MAX = 1 << 30 };
 /* F11: how many unidentified connections there may be beyond connections_max. */
 #define API_SPARE(connections_max) ((connections_max) / 16 + 8)
 
@@ -37,6 +37,8 @@ struct api_options {
     const char *listen;              /* HOST:PORT to bind */
     const char *listen_monitor;      /* O6: the same for the monitor port; NULL: there is none */
     uint32_t connections_max;        /* of clients; a further connection replaces an idle one, or is closed */
+    size_t clients_bytes_max;        /* Z8: of the client pool and the socket buffers; 0: API_POOL_BYTES_MAX */
+    size_t monitor_bytes_max;        /* of the monitor port's pool; 0: API_MONITOR_BYTES_MAX */
     uint64_t forward_files;          /* descriptors for passing calls on to other shards */
     uint32_t quota_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */

@@ -46,7 +46,16 @@ enum {
     /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
      * than four times this number, and one that is can be made smaller again. */
     NODE_UNCOMMITTED_BYTES_MAX = 16 << 20,
+    NODE_FORWARD_BACKLOG_BYTES_MAX = 64 << 20,
 };
+
+/* The size of each queue of waiting reads; a power of two. */
+static inline uint64_t node_read_queue_bytes(uint64_t command_bytes_max)
+{
+    uint64_t bytes = 1 << 16;
+    while (bytes < 4 * command_bytes_max + (1 << 20)) bytes *= 2;
+    return bytes;
+}
 
 /* R10: how many uncommitted bytes a ring of this size allows. */
 static inline uint64_t node_ring_share(uint64_t ring_bytes)
@@ -109,6 +118,8 @@ struct node_options {
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     uint64_t events_bytes;                 /* of the history for watchers; a power of two */
+    uint64_t topics_bytes;                 /* of the copies of watched events; 0 = TOPICS_BYTES_MAX */
+    uint64_t forward_backlog_bytes; /* of the replies that wait for one peer; 0 = NODE_FORWARD_BACKLOG_BYTES_MAX */
     enum durability_level level;
     struct node_build build; /* the server sets this, and tests make builds up */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */

@@ -58,7 +58,7 @@ struct topic {
 
 struct topics {
     struct history *history;
-    uint64_t history_bytes;
+    uint64_t history_bytes, copies_bytes_max;
     bool expects_subscribers; /* W10: until then the history is small, and there are neither topics nor names */
     struct name_log *names;
     struct prefix_node *prefixes[2], *whole_names[2]; /* the index, by history_cursor.commands */
@@ -220,7 +220,7 @@ static void topic_append(struct topics *topics, struct topic *topic, struct even
     copy->references++;
     topic_set_bytes(topics, topic, topic->bytes + copy->bytes);
     while (topic->bytes > TOPIC_BYTES_MAX) topic_drop_oldest(topics, topic);
-    for (unsigned size_class = 0; topics->bytes > TOPICS_BYTES_MAX;) { /* W7: the largest topics pay */
+    for (unsigned size_class = 0; topics->bytes > topics->copies_bytes_max;) { /* W7: the largest topics pay */
         struct topic *largest = LIST_FIRST(&topics->by_size[size_class]);
         if (largest != NULL)
             topic_drop_oldest(topics, largest);
@@ -596,10 +596,16 @@ struct topics *topics_open(uint64_t history_bytes, const struct history_log *log
     TAILQ_INIT(&topics->searched);
     topics->history = history_open(MIN(history_bytes, TOPICS_UNWATCHED_BYTES), log);
     topics->history_bytes = history_bytes;
+    topics->copies_bytes_max = TOPICS_BYTES_MAX;
     topics->names = name_log_open(history_bytes / 4);
     if (topics->history != NULL && topics->names != NULL) return topics;
     topics_close(topics);
     return NULL;
+}
+
+void topics_limit_copies(struct topics *topics, uint64_t bytes_max)
+{
+    topics->copies_bytes_max = bytes_max;
 }
 
 void topics_close(struct topics *topics)

@@ -44,6 +44,8 @@ struct subscriber {
 
 /* As history_open(). The log of names takes a quarter of history_bytes more. */
 struct topics *topics_open(uint64_t history_bytes, const struct history_log *log);
+/* Keep at most this many bytes of copies, instead of TOPICS_BYTES_MAX. */
+void topics_limit_copies(struct topics *topics, uint64_t bytes_max);
 void topics_close(struct topics *topics); /* takes NULL; the subscribers become invalid */
 /* W10: give the history its full size, and begin the log of names. The first subscriber does so, too. false = out of memory. */
 bool topics_expect_subscribers(struct topics *topics);

@@ -9,7 +9,7 @@ import socket
 from harness import privileges, process, settings
 from harness.case import Case, main
 
-CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk"]
+CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk", "memory"]
 
 
 class Config(Case):
@@ -35,6 +35,7 @@ class Config(Case):
         cluster = self.cluster(nodes=1, tls=True)
         before = self.files()
         self.finds("directory", "ok", "no data yet")
+        self.finds("memory", "failed", "the memory limit is 64 MiB", "--testing.memory", "64MiB")
         self.finds("machine", "failed", "absent", "--machine", "absent")
         self.finds("addresses", "failed", "192.0.2.1:1 cannot be bound", LOCKSTEP_LISTEN_PEER="192.0.2.1:1")
         with socket.create_server(("127.0.0.1", cluster["n1"].peer_port)):

@@ -6,12 +6,13 @@ import os
 import socket
 import struct
 import time
+import urllib.request
 
 import grpc
 
 from harness import http2, peer, process, settings
 from harness.api import APPLIED, Client, pb
-from harness.case import SharedCase, main, say
+from harness.case import Case, SharedCase, main, say
 from harness.cluster import Office, until
 from harness.http2 import Connection
 
@@ -244,6 +245,29 @@ class Hostile(SharedCase):
             connection.close()
         self.wait_counted("frames_refused_total")
         self.assert_nobody_noticed()
+
+
+class SmallMemory(Case):
+    def test_clients_that_do_not_read_stay_within_the_memory_limit(self):  # Z8
+        node = self.cluster(nodes=1, sections={"testing": {"memory": "256MiB"}}).start().leader()
+
+        def post(path, body):
+            with urllib.request.urlopen(f"http://{node.client_endpoint}/v1/{path}", body, settings.timeout(30)) as response:
+                return response.read()
+
+        post("propose", b"put large " + b"x" * 10**6)
+        for _ in range(150):
+            stalled = self.enterContext(socket.create_connection((node.host, node.client_port), settings.timeout(30)))
+            stalled.sendall(b"POST /v1/query HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nget large")
+            post("propose", b"put small x")
+
+        def unsent_bytes():
+            with open("/proc/net/tcp") as table:
+                rows = [line.split() for line in table]
+            return sum(int(row[4].split(":")[0], 16) for row in rows if row[1].endswith(f":{node.client_port:04X}"))
+
+        until(lambda: node.metrics()["client_deaf_closed_total"] > 0, settings.timeout(20), node.tail)
+        self.assertLess(unsent_bytes(), 32 << 20)
 
 
 class ForgedPeers(SharedCase):

@@ -49,6 +49,11 @@ class Rendered(Case):
         out = process.run([settings.PROGRAM, "config", "check", "--node", "demo-1"], environment={"STATE_DIRECTORY": f"{folder}/data"}, directory=folder)
         self.assertRegex(out[1] + out[2], r"certificates +(ok|warning)")
 
+    def test_nodes_are_spread_over_zones(self):
+        self.assertIn("ScheduleAnyway", str(self.render("nodes=3")))
+        self.assertIn("DoNotSchedule", str(self.render("zoneSpread=required")))
+        self.assertNotIn("topologySpreadConstraints", str(self.render("zoneSpread=none")))
+
     def test_each_shard_is_a_job_that_the_alerts_cover(self):
         objects = self.render("shards=2,monitoring.podMonitor=true,monitoring.alerts=true")
         for shard in ("demo", "demo-s2"):

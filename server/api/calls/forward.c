@@ -118,7 +118,8 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
     struct lockstep_client_options options = {.size = sizeof options,
                                               .deadline_ms = is_of_node ? FORWARDER_NODE_DEADLINE_MS : 0,
                                               .endpoints = node->members[node->self].client,
-                                              .memory_bytes_max = FORWARDER_MEMORY_BYTES};
+                                              .memory_bytes_max =
+                                                  MIN(FORWARDER_MEMORY_BYTES, api->options.clients_bytes_max / 2)};
     api->options.relay_files(api->options.file_context, &options);
     /* F12: the owner would give the client the keys and the leases of others. */
     if (name[0] != 0 && !is_of_node && options.certificate[0] == 0) {

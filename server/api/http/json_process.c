@@ -89,6 +89,14 @@ static void json_child_confine(size_t memory_bytes)
     const rlim_t bytes = pages * (rlim_t)sysconf(_SC_PAGESIZE) + memory_bytes;
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+
+    /* If memory runs out, the kernel should kill this process first: that costs only one call. */
+    FILE *score = fopen("/proc/self/oom_score_adj", "we");
+    if (score != NULL) {
+        (void)fputs("1000", score);
+        (void)fclose(score);
+    }
+
     /* On a host that refuses this, no machine starts either, unless the operator has turned confinement off. */
     (void)confinement_enter(why, sizeof why);
 }
@@ -123,6 +131,13 @@ void json_process_main(int argc, char **argv)
 }
 
 /* --- the parent --- */
+
+static size_t json_memory_bytes_max = SIZE_MAX;
+
+void json_process_limit_memory(size_t bytes)
+{
+    json_memory_bytes_max = bytes;
+}
 
 static void json_process_end(struct json_process *process)
 {
@@ -221,8 +236,9 @@ static int json_process_ask(struct json_process *process, struct json_order orde
 /* Have a process that knows the descriptors. A process that was killed while it had no order costs no error. */
 static int json_process_prepare(struct json_process *process, size_t input_bytes, char why[TRANSCODE_WHY_BYTES])
 {
-    const size_t memory_bytes =
+    size_t memory_bytes =
         JSON_MEMORY_BYTES + (input_bytes > JSON_LARGE_INPUT_BYTES ? JSON_MEMORY_PER_BYTE * input_bytes : 0);
+    if (memory_bytes > json_memory_bytes_max) memory_bytes = json_memory_bytes_max;
     if (process->pid != 0 && process->memory_bytes == memory_bytes &&
         poll(&(struct pollfd){.fd = process->socket, .events = POLLIN}, 1, 0) == 0)
         return 0;

@@ -18,6 +18,9 @@ enum {
  * Thread: the one that has opened the transcoder, because the process dies with that thread. */
 extern const struct transcode_module json_process_module;
 
+/* Give no transcoder's process more memory than this, whatever its input. Call before any transcoder is opened. */
+void json_process_limit_memory(size_t bytes);
+
 /* If the arguments are those of a transcoder's process, be that process and never return. A program that uses
  * json_process_module must call this first in main(). */
 void json_process_main(int argc, char **argv);

@@ -69,7 +69,7 @@ void connection_visit_calls(struct connection *connection, void (*visit)(struct 
 
 static size_t connection_memory_max(const struct connection *connection)
 {
-    return MIN(connection->quota->memory.bytes_max, API_POOL_BYTES_MAX) / 8 * 7;
+    return MIN(connection->quota->memory.bytes_max, connection->api->pool.bytes_max) / 8 * 7;
 }
 
 size_t connection_memory_left(const struct connection *connection)
@@ -123,6 +123,7 @@ void api_connection_close(struct connection *connection)
         TAILQ_REMOVE(&api->monitors, connection, monitor_link);
     else if (connection->quota != NULL && !connection->quota->is_unidentified)
         api->connection_count--;
+    backlog_close(connection);
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
 }
 
@@ -381,6 +382,7 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
         return;
     }
     if (n == 0 || connection->last_answer || connection->kind == CONNECTION_REFUSED) return;
+    connection->backlog.traffic_bytes += n;
     const uint8_t *bytes = (const uint8_t *)buffer->base;
     bool good =
         connection->tls != NULL ? records_take(connection, bytes, (size_t)n) : plain_take(connection, bytes, (size_t)n);
@@ -513,6 +515,7 @@ static bool connection_flush(struct connection *connection)
         n = buffer.len;
         if (n == 0) break;
         sent += n;
+        connection->backlog.traffic_bytes += (int64_t)n;
         connection->moved_ns = api_now_ns(api);
         int taken = uv_try_write((uv_stream_t *)&connection->tcp, &buffer, 1);
         if (taken == UV_EAGAIN) taken = 0;
@@ -525,7 +528,15 @@ static bool connection_flush(struct connection *connection)
     /* There may be more output: continue in the connection's next iteration. */
     if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
     if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
+    backlog_update(connection);
     if (connection->writing || n > 0) return true;
+
+    /* Z8: the socket stays open, and so stays accounted for, until the client has taken the last reply. */
+    if (connection->backlog.send_bytes > 0 && connection_is_over(connection)) {
+        connection_linger(connection);
+        backlog_refresh(connection);
+        return true;
+    }
     if (connection->kind == CONNECTION_REFUSED || connection->lingers) connection_linger(connection);
     return !connection_is_over(connection) || (connection->lingers && !connection->half_closed);
 }
@@ -534,6 +545,7 @@ static bool connection_is_idle(const struct connection *connection)
 {
     if (connection->queue == QUEUE_DIRTY || connection_has_output(connection) || connection->http_call != NULL)
         return false;
+    if (connection->backlog.send_bytes > 0) return false;
     return connection->grpc == NULL || grpc_conn_call_count(connection->grpc) == 0;
 }
 
@@ -595,7 +607,8 @@ bool connection_admit(struct connection *connection, const char *name)
     else if (is_over_quota)
         connection_log_refusal(api, quota_refusal(connection, QUOTA_CONNECTIONS).text);
     else
-        connection_log_refusal(api, "a connection is refused, because all are in use; raise limits.connections");
+        connection_log_refusal(
+            api, "a connection is refused, because all are in use; raise limits.connections, or the memory limit");
     return idle != NULL;
 }
 
@@ -604,8 +617,9 @@ bool connection_admit(struct connection *connection, const char *name)
 static bool is_deaf(struct connection *connection, uint64_t now_ns)
 {
     if (!connection_has_output(connection)) {
+        const struct backlog *backlog = &connection->backlog;
         connection->moved_ns = now_ns;
-        return false;
+        return backlog->send_bytes > 0 && now_ns - backlog->progress_ns > connection->api->options.stall_ns_max;
     }
     if (connection->writing) {
         size_t left = uv_stream_get_write_queue_size((uv_stream_t *)&connection->tcp);
@@ -621,7 +635,8 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     uint64_t quiet_ns = now_ns - connection->active_ns;
     bool may_call = admission_permissions(connection) != 0 && !connection->last_answer;
     uint64_t idle_ns_max = may_call ? api->options.idle_ns_max : api->options.silence_ns_max;
-    if (is_deaf(connection, now_ns)) {
+    backlog_refresh(connection);
+    if (is_deaf(connection, now_ns) || backlog_starves_client(connection)) {
         api->counters.closed_deaf++;
         api_connection_close(connection);
     } else if (connection->http_call != NULL && !in_is_full(connection)) {
@@ -630,6 +645,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
         connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
         bool is_between_calls = connection->has_called && !in_has_request(connection);
+        if (connection->backlog.send_bytes > 0 && !connection_has_output(connection)) return; /* is_deaf() watches it */
         if (quiet_ns <= (is_between_calls ? idle_ns_max : api->options.silence_ns_max)) return;
         api->counters.closed_silent++;
         api_connection_close(connection);

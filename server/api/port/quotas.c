@@ -12,7 +12,6 @@
 #include "server/api/port/port.h"
 
 enum {
-    QUOTA_MONITOR_BYTES_MAX = 64 << 20,
     QUOTA_QUANTUM_NS = 250000,
     QUOTA_ASKING_NS = 1000 * API_MS,
     /* A longer visit means that the thread was not running, which is not the client's fault. */
@@ -53,7 +52,7 @@ void quotas_open(struct api *api)
         [QUOTA_QUERIES] = api->options.queries_max,
         [QUOTA_QUERY_BYTES] = 4 << 20, /* the default capacity for parked queries */
         [QUOTA_FORWARDS] = NODE_FORWARDS_MAX,
-        [QUOTA_MEMORY] = API_POOL_BYTES_MAX,
+        [QUOTA_MEMORY] = api->options.clients_bytes_max,
     };
     for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) api->quotas.limits[kind] = quota_of(api, wholes[kind]);
     memcpy(api->quotas.wholes, wholes, sizeof wholes);
@@ -61,7 +60,7 @@ void quotas_open(struct api *api)
     TAILQ_INIT(&api->quotas.due[true]);
     TAILQ_INIT(&api->quotas.idle);
     TAILQ_INIT(&api->quotas.monitor.dirty);
-    pool_open(&api->quotas.monitor.memory, QUOTA_MONITOR_BYTES_MAX);
+    pool_open(&api->quotas.monitor.memory, api->options.monitor_bytes_max);
 }
 
 uint64_t quota_limit(const struct api *api, enum quota_kind kind)

@@ -18,6 +18,7 @@
 #include "server/api/port/audit.h"
 #include "server/api/api.h"
 #include "server/api/port/admission.h"
+#include "server/api/port/backlog.h"
 #include "server/api/port/quotas.h"
 #include "server/api/port/unidentified.h"
 
@@ -37,7 +38,6 @@ enum {
     /* Answers of a connection's streams that are incomplete or wait for earlier answers. */
     API_CONN_ANSWER_BYTES_MAX = 128 << 20,
     API_CONN_SHARE = 4,            /* a connection may use 1/4 of the node's capacity for commands and queries */
-    API_POOL_BYTES_MAX = 1 << 30,  /* hard limit of all memory that clients can make this process use */
     API_IN_BYTES = 65536,          /* bytes per read */
     API_SLICE_BYTES = 8192,        /* bytes handled before checking whether the iteration's time is over */
     API_OUT_BYTES = 262144,        /* bytes written to a connection at a time */
@@ -112,6 +112,7 @@ struct connection {
     struct tls *tls;             /* NULL: plain text */
     struct admission_state pass;
     struct unidentified unidentified;
+    struct backlog backlog;
     struct grpc_conn *grpc;
     struct http1_reader http_reader;
     struct http_output http;
@@ -193,6 +194,7 @@ struct api {
     uint64_t begun_ns; /* when this iteration's reading or writing began; 0: not yet */
     struct node *node; /* NULL before api_attach() */
     struct pool pool;
+    struct backlogs backlogs;
     struct quotas quotas;
     struct unidentified_set unidentified;
     struct admission admission;

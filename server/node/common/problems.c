@@ -443,7 +443,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "More than 90 % of the node's connections, file descriptors or sessions are in use.",
             .by_itself = "At the limit, further clients are refused. A session that is not kept alive expires.",
             .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise "
-                     "limits.connections and `ulimit -n`. The number of sessions is fixed.",
+                     "limits.connections, `ulimit -n` and the memory limit. The number of sessions is fixed.",
         },
     [PROBLEM_UPGRADE_OPEN] =
         {

@@ -216,6 +216,8 @@ static int events_open(struct requests *requests)
 {
     const struct history_log log = {events_log_entry, events_log_first_position, requests};
     requests->events->topics = topics_open(requests->options.events_bytes, &log);
+    if (requests->events->topics != NULL && requests->options.topics_bytes != 0)
+        topics_limit_copies(requests->events->topics, requests->options.topics_bytes);
     return requests->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 

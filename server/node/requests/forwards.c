@@ -21,7 +21,6 @@
 #define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
 
 /* For each peer. Beyond this, answers lose their bodies. Only a peer that has stopped reading reaches twice as much. */
-enum { FORWARD_BACKLOG_BYTES_MAX = 64 << 20 };
 
 enum {
     FORWARD_COMMAND = 1,
@@ -261,10 +260,13 @@ void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id,
                                  .index = answer->index,
                                  .position = answer->position};
     if (backlog->bytes == 0 && forward_answer_send(requests, origin, &head, answer->body, answer->body_bytes)) return;
-    if (forward_backlog_add(backlog, FORWARD_BACKLOG_BYTES_MAX, &head, answer->body, answer->body_bytes)) return;
+
+    size_t bytes_max = requests->options.forward_backlog_bytes;
+    if (bytes_max == 0) bytes_max = NODE_FORWARD_BACKLOG_BYTES_MAX;
+    if (forward_backlog_add(backlog, bytes_max, &head, answer->body, answer->body_bytes)) return;
     if (head.error == 0 && answer->body_bytes > 0 && is_command) head.error = LOCKSTEP_EREPLIED;
     if (head.error == 0 && answer->body_bytes > 0) head = (struct forward_reply){.id = id, .error = LOCKSTEP_EFULL};
-    (void)forward_backlog_add(backlog, 2 * FORWARD_BACKLOG_BYTES_MAX, &head, NULL, 0);
+    (void)forward_backlog_add(backlog, 2 * bytes_max, &head, NULL, 0);
 }
 
 /* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */

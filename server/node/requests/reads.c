@@ -71,12 +71,9 @@ struct node_reads {
 
 enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
 
-/* Size of each queue in bytes; a power of two. */
 static uint64_t reads_capacity(const struct requests *requests)
 {
-    uint64_t bytes = 1 << 16;
-    while (bytes < 4 * (uint64_t)requests->options.command_bytes_max + (1 << 20)) bytes *= 2;
-    return bytes;
+    return node_read_queue_bytes(requests->options.command_bytes_max);
 }
 
 uint32_t node_reads_waiting(const struct requests *requests)

@@ -97,7 +97,7 @@ void node_forwards_hangup(struct requests *requests, unsigned number);
 void node_forward_request_message(struct requests *requests, const struct transport_message *message);
 void node_forward_reply_message(struct requests *requests, const struct transport_message *message);
 /* At the leader: answer the request `id` of the peer `origin`. The answer is copied, and waits while the transport is
- * full. If 64 MiB wait already, a command gets EREPLIED instead of its reply, and a query EFULL. */
+ * full. If that backlog is full, too, a command gets EREPLIED instead of its reply, and a query EFULL. */
 void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
                          const struct reply *answer);
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-foreach name : ['options', 'threads']
+foreach name : ['memory', 'options', 'threads']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c',
       dependencies: [dep_server, name == 'threads' ? dep_unit_threads : dep_unit],
       link_args: name == 'threads' ? '-Wl,--wrap=nanosleep' : []),
@@ -42,7 +42,7 @@ test('server_process', executable('test_server_process', 'test_server.c', depend
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 api_rig = static_library('api_rig', 'api/rig.c', 'api/fake_node.c', '../../../server/node/common/problems.c',
   dependencies: [dep_api, dep_unit_threads])
-foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'methods', 'quotas', 'replies', 'requests', 'shards', 'stream', 'watch']
+foreach name : ['access', 'backlog', 'calls', 'entities', 'http', 'machine', 'methods', 'quotas', 'replies', 'requests', 'shards', 'stream', 'watch']
   test('server_api_' + name, executable('test_server_api_' + name, 'api/test_' + name + '.c', link_with: api_rig,
     dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, name in ['access', 'shards'] ? dep_unit_threads : dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)

@@ -1,0 +1,168 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backlog.c - see backlog.h. */
+#include "server/api/port/backlog.h"
+
+#include <linux/sockios.h>
+#include <sys/ioctl.h>
+
+#include "server/api/port/port.h"
+
+enum {
+    /* Less than this is neither progress nor worth measuring. So a client cannot keep its backlog by sending pings. */
+    BACKLOG_STEP_BYTES = 16 << 10,
+    /* The time that a client gets for its next step while memory is short, but not exhausted. */
+    BACKLOG_GRACE_NS = 100 * API_MS,
+};
+
+/* Large messages leave the last eighth of the memory to small ones, so ordinary calls work during a flood. */
+static void backlogs_reserve(struct api *api)
+{
+    api->pool.reserved_bytes = api->pool.bytes_max / 8 + api->backlogs.socket_bytes;
+}
+
+void backlogs_open(struct api *api)
+{
+    TAILQ_INIT(&api->backlogs.queue);
+    backlogs_reserve(api);
+}
+
+static void backlog_charge(struct connection *connection, size_t send_bytes, size_t receive_bytes)
+{
+    struct backlogs *all = &connection->api->backlogs;
+    struct backlog *backlog = &connection->backlog;
+
+    all->socket_bytes -= backlog->send_bytes + backlog->receive_bytes;
+    backlog->send_bytes = send_bytes >= BACKLOG_STEP_BYTES ? send_bytes : 0;
+    backlog->receive_bytes = receive_bytes >= BACKLOG_STEP_BYTES ? receive_bytes : 0;
+    all->socket_bytes += backlog->send_bytes + backlog->receive_bytes;
+    backlogs_reserve(connection->api);
+}
+
+static void backlog_dequeue(struct connection *connection)
+{
+    if (connection->backlog.is_queued) TAILQ_REMOVE(&connection->api->backlogs.queue, connection, backlog.link);
+    connection->backlog.is_queued = false;
+}
+
+/* Ask the kernel what the socket holds. A connection that has made progress leaves the queue. */
+static void backlog_measure(struct connection *connection)
+{
+    struct backlog *backlog = &connection->backlog;
+    int send_bytes = 0, receive_bytes = 0;
+    uv_os_fd_t fd;
+    if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
+
+    (void)ioctl(fd, SIOCOUTQ, &send_bytes);
+    if (connection->paused) (void)ioctl(fd, SIOCINQ, &receive_bytes);
+    backlog_charge(connection, (size_t)send_bytes, (size_t)receive_bytes);
+    backlog->measured_bytes = backlog->traffic_bytes;
+
+    /* Filling the socket is no progress: only what the client has acknowledged counts. */
+    const int64_t unwritten_bytes = (int64_t)uv_stream_get_write_queue_size((uv_stream_t *)&connection->tcp);
+    const int64_t delivered_bytes = backlog->traffic_bytes - unwritten_bytes - send_bytes;
+    if (delivered_bytes - backlog->delivered_bytes < BACKLOG_STEP_BYTES) return;
+
+    backlog->delivered_bytes = delivered_bytes;
+    backlog_dequeue(connection);
+}
+
+static bool backlog_exists(const struct connection *connection)
+{
+    if (connection->writing || connection->backlog.send_bytes > 0) return true;
+    if (connection->grpc != NULL) return grpc_conn_awaits_client(connection->grpc);
+
+    /* HTTP/1.1: a reply, a partial request, or requests that are pipelined after a running call. */
+    return connection->http.bytes != NULL || connection->http_reader.message != NULL || connection->in != NULL;
+}
+
+void backlog_update(struct connection *connection)
+{
+    struct backlog *backlog = &connection->backlog;
+    if (backlog->traffic_bytes - backlog->measured_bytes >= BACKLOG_STEP_BYTES) backlog_measure(connection);
+
+    if (!backlog_exists(connection)) {
+        backlog_dequeue(connection);
+    } else if (!backlog->is_queued) {
+        backlog->is_queued = true;
+        backlog->progress_ns = api_now_ns(connection->api);
+        TAILQ_INSERT_TAIL(&connection->api->backlogs.queue, connection, backlog.link);
+    }
+}
+
+void backlog_refresh(struct connection *connection)
+{
+    const struct backlog *backlog = &connection->backlog;
+    const bool was_sending = backlog->send_bytes > 0;
+    if (!backlog->is_queued && backlog->receive_bytes == 0) return;
+
+    backlog_measure(connection);
+    backlog_update(connection);
+
+    /* No event tells that a socket has drained. The connection may now be idle, or ready to close. */
+    if (was_sending && backlog->send_bytes == 0) connection_touch(connection);
+}
+
+static bool backlog_is_recent(const struct connection *connection)
+{
+    return api_now_ns(connection->api) - connection->backlog.progress_ns < BACKLOG_GRACE_NS;
+}
+
+static bool backlog_is_stalled(const struct connection *connection)
+{
+    const bool awaits_node = connection->queue == QUEUE_DIRTY && !connection->writing;
+
+    return connection->backlog.is_queued && !awaits_node && !backlog_is_recent(connection);
+}
+
+bool backlog_starves_client(const struct connection *connection)
+{
+    return backlog_is_stalled(connection) && !connection_has_memory(connection, 0);
+}
+
+void backlog_close(struct connection *connection)
+{
+    uv_os_fd_t fd;
+    if (connection->backlog.send_bytes > 0) backlog_measure(connection);
+
+    /* After an orderly close, the kernel would keep the unsent data for minutes, at this cgroup's expense. */
+    const bool resets = connection->backlog.send_bytes > 0 && !connection->api->stopping;
+    if (resets && uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0)
+        (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
+
+    backlog_charge(connection, 0, 0);
+    backlog_dequeue(connection);
+}
+
+/* Whether clients use more than this. The pool's free blocks are released first. */
+static bool backlogs_exceed(struct api *api, size_t bytes)
+{
+    const size_t socket_bytes = api->backlogs.socket_bytes;
+    if (api->pool.bytes + socket_bytes <= bytes) return false;
+
+    pool_make_space(&api->pool, bytes > socket_bytes ? bytes - socket_bytes : 0);
+    return api->pool.bytes + socket_bytes > bytes;
+}
+
+void backlogs_shed(struct api *api)
+{
+    const size_t exhausted_bytes = api->pool.bytes_max;
+    const size_t short_bytes = exhausted_bytes / 4 * 3;
+    struct connection *next;
+
+    for (struct connection *c = TAILQ_FIRST(&api->backlogs.queue); c != NULL && backlogs_exceed(api, short_bytes);
+         c = next) {
+        next = TAILQ_NEXT(c, backlog.link);
+
+        if (!backlogs_exceed(api, exhausted_bytes)) {
+            if (backlog_is_recent(c)) return; /* and so are all later ones */
+            if (!backlog_is_stalled(c)) continue;
+        }
+
+        const int64_t delivered_bytes = c->backlog.delivered_bytes;
+        backlog_refresh(c);
+        if (!c->backlog.is_queued || c->backlog.delivered_bytes != delivered_bytes) continue;
+
+        api->counters.closed_deaf++;
+        api_connection_close(c);
+    }
+}
