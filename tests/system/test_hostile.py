@@ -266,7 +266,7 @@ class SmallMemory(Case):
                 rows = [line.split() for line in table]
             return sum(int(row[4].split(":")[0], 16) for row in rows if row[1].endswith(f":{node.client_port:04X}"))
 
-        until(lambda: node.metrics()["client_deaf_closed_total"] > 0, settings.timeout(20), node.tail)
+        until(lambda: node.metrics()["client_deaf_closed_total"] > 0, 20, node.tail)  # after 30 s any node closes them
         self.assertLess(unsent_bytes(), 32 << 20)
 
 

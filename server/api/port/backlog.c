@@ -133,6 +133,18 @@ void backlog_close(struct connection *connection)
     backlog_dequeue(connection);
 }
 
+/* Close the connection, unless a last measurement shows progress. Returns whether it was closed. */
+static bool backlog_evict(struct connection *connection)
+{
+    const int64_t delivered_bytes = connection->backlog.delivered_bytes;
+    backlog_refresh(connection);
+    if (!connection->backlog.is_queued || connection->backlog.delivered_bytes != delivered_bytes) return false;
+
+    connection->api->counters.closed_deaf++;
+    api_connection_close(connection);
+    return true;
+}
+
 /* Whether clients use more than this. The pool's free blocks are released first. */
 static bool backlogs_exceed(struct api *api, size_t bytes)
 {
@@ -158,11 +170,19 @@ void backlogs_shed(struct api *api)
             if (!backlog_is_stalled(c)) continue;
         }
 
-        const int64_t delivered_bytes = c->backlog.delivered_bytes;
-        backlog_refresh(c);
-        if (!c->backlog.is_queued || c->backlog.delivered_bytes != delivered_bytes) continue;
-
-        api->counters.closed_deaf++;
-        api_connection_close(c);
+        (void)backlog_evict(c);
     }
+}
+
+bool backlogs_make_way(struct api *api, const struct connection *newcomer)
+{
+    struct connection *next;
+
+    for (struct connection *c = TAILQ_FIRST(&api->backlogs.queue); c != NULL && !backlog_is_recent(c); c = next) {
+        next = TAILQ_NEXT(c, backlog.link);
+
+        const bool frees_place = c != newcomer && c->port != PORT_MONITOR && !c->quota->is_unidentified;
+        if (frees_place && backlog_is_stalled(c) && backlog_evict(c)) return true;
+    }
+    return false;
 }

@@ -34,6 +34,8 @@ struct backlogs {
 void backlogs_open(struct api *api);
 /* Close stalled connections while memory is short. Call once per iteration, outside of the codecs' callbacks. */
 void backlogs_shed(struct api *api);
+/* Z3: close the client connection that has been stalled for longest, to admit another. Returns false if there is none. */
+bool backlogs_make_way(struct api *api, const struct connection *newcomer);
 
 /* Call this after serving a connection. Makes a system call only once in 16 KiB of traffic. */
 void backlog_update(struct connection *connection);

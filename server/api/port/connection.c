@@ -602,6 +602,7 @@ bool connection_admit(struct connection *connection, const char *name)
     bool is_over_quota = connection->quota->used[QUOTA_CONNECTIONS] > quota_limit(api, QUOTA_CONNECTIONS);
     if (!is_over_quota && api->connection_count <= api->options.connections_max) return true;
     struct connection *idle = is_over_quota ? TAILQ_FIRST(&connection->quota->idle) : TAILQ_FIRST(&api->quotas.idle);
+    if (idle == NULL && !is_over_quota && backlogs_make_way(api, connection)) return true;
     if (idle != NULL)
         connection_evict(idle);
     else if (is_over_quota)

@@ -133,3 +133,16 @@ TEST(stalled_connection_makes_way_for_other_connections_of_its_client)
     ck_assert_int_eq(query_status(reader), GRPC_OK);
     rig_close(&rig);
 }
+
+TEST(stalled_connection_makes_way_at_the_connection_limit) /* Z3 */
+{
+    open_with_quota(100);
+    rig.api->options.connections_max = 1;
+    const int fd = send_and_stall(stalls[0].request, 0);
+    rig_wait(&rig, 3000);
+
+    ck_assert_int_eq(query_status(client_open(&rig, 0)), GRPC_OK);
+    ck_assert_uint_eq(rig.api->counters.closed_deaf, 1);
+    close(fd);
+    rig_close(&rig);
+}
