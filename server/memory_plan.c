@@ -5,7 +5,7 @@
  *         + buffers   what clients can make the node hold: half of the remainder, and at most a third of the limit
  *         + machine   the rest: the state, its snapshots, and the sessions
  *
- * Any new buffer that can grow to megabytes belongs in this sum. The page cache does not, because the kernel reclaims it. */
+ * Any new buffer that can grow to megabytes belongs in this sum. The page cache is reclaimable, and does not. */
 #include "server/memory_plan.h"
 
 #include <inttypes.h>

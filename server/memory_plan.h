@@ -14,7 +14,7 @@ enum memory_fit {
 
 struct memory_plan {
     enum memory_fit fit;
-    char text[384]; /* the sum, or what is wrong with it and what to do */
+    char text[384]; /* the sum, or what is wrong and what to do */
 
     /* These three add up to the limit if the plan fits. */
     uint64_t fixed_bytes, buffers_bytes, machine_bytes;
@@ -25,7 +25,7 @@ struct memory_plan {
     uint64_t forward_backlog_bytes; /* for each peer */
     uint64_t topics_bytes, monitor_bytes;
 
-    uint64_t json_bytes; /* a JSON process borrows this from machine_bytes while it converts a message */
+    uint64_t json_bytes; /* a JSON process borrows this from machine_bytes during a conversion */
 };
 
 /* Plan for options->memory_limit_bytes. */

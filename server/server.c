@@ -405,7 +405,7 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
 static int peer_port_open(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
-    /* the members according to the log, if it has a configuration */
+    /* the members according to the log, once there is a configuration */
     const struct node_options *node = node_options_of(server->node);
     struct tcp_options tcp = {
         .loop = loop_uv(server->loop),

@@ -61,7 +61,7 @@ static uint64_t cgroup_limit_read(const char *mounts, const struct cgroup_limit 
 /* The lowest limit of the group and its ancestors. */
 static uint64_t cgroup_limit_find(const char *mounts, const struct cgroup_limit *limit, const char *path)
 {
-    /* A container may have only a subtree mounted. Drop the leading directories that lie outside of it. */
+    /* A container may have only a subtree mounted. Drop the leading directories that lie outside. */
     for (; *path != 0; path = strchrnul(path + 1, '/')) {
         FILE *processes = cgroup_file_open(mounts, limit->controller, path, "cgroup.procs");
         if (processes == NULL) continue;

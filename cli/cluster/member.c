@@ -65,7 +65,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
         snprintf(text, sizeof text, "%s", learner ? "is a learner now" : done[run->change.change]);
         if (run->change.sets_priority) text_append(text, sizeof text, ", with priority %" PRIu32, run->change.priority);
     }
-    /* The leader died after it had removed the member, and the repeated call found no such member: that is a
+    /* The leader died after removing the member, and the repeated call found no such member: that is a
      * success. */
     bool gone = result->error == LOCKSTEP_ENOTFOUND && run->change.change == CHANGE(REMOVE) && run->was_there;
     if (result->error == 0 || gone)

@@ -645,7 +645,7 @@ int group_remove(struct group *group, uint32_t number)
     if (rc != 0) return rc;
     bool answers = group_asks(group, number);
     if (shard->status != SHARD_STATUS_REMOVED) {
-        /* SH15: any command now comes after the shard's last event. A query would not do, because it has no position. */
+        /* SH15: any command now comes after the shard's last event. A query has no position. */
         const bool has_position = answers && group_send_map(group, number, KIND_TEACH, word_of("")) == 0;
         shard->last_position = has_position ? group->answer.position : UINT64_MAX;
     }

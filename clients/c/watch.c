@@ -118,7 +118,7 @@ static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
 }
 
 /* SH15: return whether this is the branch of a removed shard that needs no more of that shard's events.
- * Its bookmark then says so. Otherwise a resumed watch could not tell whether it had begun after the removal. */
+ * Its bookmark then says so. Otherwise a resumed watch could not tell a bookmark from before the removal. */
 static bool branch_try_complete(struct lockstep_watch *branch)
 {
     if (branch->trunk == NULL || !watch_is_at_removed_shard(branch)) return false;
@@ -206,7 +206,7 @@ static void branch_event(void *context, const struct lockstep_event *event)
     if (!trunk->has_ended) trunk->options.event(trunk->options.context, event);
 }
 
-/* The first progress promises that no later command is missed, so it waits for all branches. */
+/* The first progress promises that no later command is missed, and so waits for all branches. */
 static void branch_progress(void *context, const struct lockstep_bookmark *next)
 {
     struct lockstep_watch *trunk = context;

@@ -157,7 +157,7 @@ struct node_change_request {
     char peer[NODE_ADDRESS_BYTES_MAX];
     bool learner;       /* ADD: the new member stays a learner */
     bool force;         /* REMOVE: also remove a voter that is not heard */
-    bool sets_priority; /* false: the member keeps its priority, or inherits that of the member it replaces */
+    bool sets_priority; /* false: the member keeps its priority, or inherits that of the replaced member */
     uint8_t priority;
     uint64_t timeout_ns; /* the change ends after this time; its completed steps remain */
 };

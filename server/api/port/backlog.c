@@ -133,7 +133,7 @@ void backlog_close(struct connection *connection)
     backlog_dequeue(connection);
 }
 
-/* Close the connection, unless a last measurement shows progress. Returns whether it was closed. */
+/* Close the connection, unless a last measurement shows progress. Returns true if closed. */
 static bool backlog_evict(struct connection *connection)
 {
     const int64_t delivered_bytes = connection->backlog.delivered_bytes;

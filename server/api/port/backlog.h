@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backlog.h - takes memory back from stalled clients (Z8). Thread: loop.
  *
- * A connection has a backlog while it holds memory that only its client can free: replies that the client has not read, or a
- * request that the client has not finished. Data in the kernel's socket buffers counts, because the cgroup is charged for it.
+ * A connection has a backlog while holding memory that only its client can free: replies that the client has not read, or a
+ * request that the client has not finished. Data in the kernel's socket buffers counts, because the cgroup pays for them.
  * Connections with a backlog are queued by the time of their last progress. When memory is short, the first ones are closed. */
 #ifndef LOCKSTEP_SERVER_API_PORT_BACKLOG_H
 #define LOCKSTEP_SERVER_API_PORT_BACKLOG_H
@@ -16,7 +16,7 @@ struct api;
 struct connection;
 
 struct backlog {
-    int64_t traffic_bytes;            /* read from the socket or handed to it; connection.c adds to this */
+    int64_t traffic_bytes;            /* read and written; connection.c adds to this */
     int64_t measured_bytes;           /* traffic_bytes when the socket was last measured */
     int64_t delivered_bytes;          /* the traffic that had reached its receiver at the last progress */
     uint64_t progress_ns;             /* the last progress, or the start of the backlog */
@@ -41,7 +41,7 @@ bool backlogs_make_way(struct api *api, const struct connection *newcomer);
 void backlog_update(struct connection *connection);
 /* As backlog_update(), but also measures a socket that may have drained or filled by itself. */
 void backlog_refresh(struct connection *connection);
-/* Whether the connection is stalled while its client's other calls are rejected for lack of memory. Refresh it first. */
+/* Whether the connection is stalled while its client's other calls are rejected for lack of memory. Refresh first. */
 bool backlog_starves_client(const struct connection *connection);
 /* Call this just before the socket is closed. Discards the socket's backlog, unless the node is stopping. */
 void backlog_close(struct connection *connection);

@@ -17,7 +17,7 @@
  *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
  *   - Every connection has limits for memory (grpc/server.h, and the pool) and for time. A connection is closed and
  *     counted if its client sends no request, does not read its answers, or has had no call for long.
- *   - If the socket takes only a part of a write, the rest is copied and libuv finishes it. Until then no more
+ *   - If the socket takes only a part of a write, the rest is copied and libuv writes the copy. Until then no more
  *     output is taken from the codec, so a client that does not read costs at most this copy beyond the codec's
  *     limits. */
 #include <errno.h>
@@ -646,7 +646,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
         connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
         bool is_between_calls = connection->has_called && !in_has_request(connection);
-        if (connection->backlog.send_bytes > 0 && !connection_has_output(connection)) return; /* is_deaf() watches it */
+        if (connection->backlog.send_bytes > 0 && !connection_has_output(connection)) return; /* is_deaf() applies */
         if (quiet_ns <= (is_between_calls ? idle_ns_max : api->options.silence_ns_max)) return;
         api->counters.closed_silent++;
         api_connection_close(connection);
