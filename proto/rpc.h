@@ -46,6 +46,10 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
     X(RPC_ENTITY_WATCH, method_entity_watch, "/lockstep.v1.Entities/Watch", PERMISSION_READ, RPC_STREAMING)            \
     X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate",                                                       \
       PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL | PERMISSION_MONITOR, RPC_IDEMPOTENT)                       \
+    X(RPC_PING, method_ping, "/lockstep.v1.Lockstep/Ping",                                                             \
+      PERMISSION_MONITOR | PERMISSION_READ | PERMISSION_WRITE | PERMISSION_OPERATE | PERMISSION_DEPLOY |               \
+          PERMISSION_BACKUP,                                                                                           \
+      RPC_IDEMPOTENT)                                                                                                  \
     X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", PERMISSION_WRITE,                    \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", PERMISSION_WRITE,                          \

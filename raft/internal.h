@@ -71,9 +71,11 @@ struct commit_timing {
 struct transfer {
     raft_member target; /* 0 = no transfer is running */
     uint64_t deadline_ns;
-    bool asked;   /* TimeoutNow was sent, or leaves with the next take */
-    bool ask_due; /* send TimeoutNow with the next take */
-    int done;     /* raft_effects.transfer_done of the next take */
+    bool asked;       /* TimeoutNow was sent, or leaves with the next take */
+    bool ask_due;     /* send TimeoutNow with the next take */
+    bool is_draining; /* TimeoutNow is held back */
+    bool has_drained; /* it was held back, and is not held back again */
+    int done;         /* raft_effects.transfer_done of the next take */
 };
 
 /* When the leader may next hand over to a voter with a higher priority. */
@@ -267,6 +269,7 @@ int raft_transfer_start(struct raft *r, raft_member target);
  * leadership. */
 bool raft_transfer_is_retired(const struct raft *r);
 void raft_transfer_acked(struct raft *r);
+void raft_transfer_drain(struct raft *r, bool is_draining);
 void raft_transfer_time(struct raft *r);
 void raft_transfer_end(struct raft *r, int done);
 void raft_handle_timeout_now(struct raft *r, const struct raft_message *m);

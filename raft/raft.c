@@ -184,6 +184,7 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
             ret->error = LOCKSTEP_ENOTLEADER;
         break;
     case RAFT_EVENT_TRANSFER: ret->error = raft_transfer_start(r, event->as.transfer.target); break;
+    case RAFT_EVENT_DRAIN: raft_transfer_drain(r, event->as.drain.is_draining); break;
     case RAFT_EVENT_COMPACTED: raft_log_compact(&r->log, event->as.compacted.index); break;
     case RAFT_EVENT_INSTALL: ret->error = raft_install_begin(r, event); break;
     case RAFT_EVENT_INSTALLED: raft_install_end(r, event); break;

@@ -134,6 +134,7 @@ enum raft_event_type {
     RAFT_EVENT_HANGUP,    /* the connection that brings a member's messages has ended; step all of its messages first */
     RAFT_EVENT_READ,      /* a client wants a linearizable read; sets result.read_ticket */
     RAFT_EVENT_TRANSFER,  /* hand leadership to `target`, or to the most caught-up voter if 0; sets result.error */
+    RAFT_EVENT_DRAIN,     /* during a transfer: whether the caller still owes answers, for which TimeoutNow waits */
     RAFT_EVENT_COMPACTED, /* the log now begins after this committed entry; earlier entries exist only in snapshots */
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
     RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no entries follow */
@@ -183,6 +184,9 @@ struct raft_event {
         struct {
             raft_member target;
         } transfer;
+        struct {
+            bool is_draining;
+        } drain;
         struct {
             raft_index index; /* at most the commit index */
         } compacted;

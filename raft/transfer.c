@@ -17,6 +17,8 @@
  * - The leader accepts no proposals during a transfer (T15). So it sends unacknowledged entries to the target again at
  *   once, because an AppendEntries may be lost.
  * - The transfer ends after an election timeout and a few commit latencies, so a dead target blocks nothing (T16).
+ * - TimeoutNow waits while the caller answers the commands that were appended, because their outcomes would become
+ *   unknown. It waits for one timeout at most, since a stalled state machine may be the reason for the transfer.
  * - The target campaigns without a pre-vote. The vote requests say so, and voters then ignore their promise to the
  *   leader. */
 #include "raft/internal.h"
@@ -116,6 +118,18 @@ void raft_transfer_acked(struct raft *r)
     r->reads.lease_over = true;
 }
 
+void raft_transfer_drain(struct raft *r, bool is_draining)
+{
+    struct transfer *transfer = &r->transfer;
+    if (transfer->target == 0 || transfer->has_drained || transfer->is_draining == is_draining) return;
+
+    transfer->is_draining = is_draining;
+    transfer->has_drained = !is_draining;
+
+    /* The time for which TimeoutNow was held back does not count against the target. */
+    if (transfer->has_drained && transfer->ask_due) transfer->deadline_ns = r->now_ns + transfer_timeout_ns(r);
+}
+
 void raft_transfer_lead_start(struct raft *r)
 {
     r->handover.wait_ns = STABLE_TIMEOUTS * r->options.election_timeout_ns_min;
@@ -139,6 +153,8 @@ static void transfer_to_preferred(struct raft *r)
 
 void raft_transfer_time(struct raft *r)
 {
+    if (r->transfer.is_draining && r->now_ns >= r->transfer.deadline_ns) raft_transfer_drain(r, false);
+
     bool tried = r->transfer.target != 0 && r->now_ns >= r->transfer.deadline_ns;
     if (tried) raft_transfer_end(r, -1);
     if (r->transfer.target != 0) return;
@@ -165,7 +181,7 @@ void raft_handle_timeout_now(struct raft *r, const struct raft_message *m)
 
 void raft_transfer_take(struct raft *r, struct raft_effects *fx)
 {
-    if (r->transfer.ask_due) {
+    if (r->transfer.ask_due && !r->transfer.is_draining) {
         struct raft_message m = raft_message_to(r, r->transfer.target, RAFT_TIMEOUT_NOW);
         raft_emit(fx, &m);
         r->transfer.ask_due = false;

@@ -41,6 +41,25 @@ bool node_hands_over(const struct node *node)
     return node_is_operational(node) && !node->stopping && (node->holds_commands || raft_is_transferring(node->raft));
 }
 
+bool node_is_serving(struct node *node, const struct node_status *status)
+{
+    if (!node_is_operational(node)) return false;
+
+    /* A slow query makes this replica lag, but would do the same to the next replica. */
+    const struct child *child = node->machine->child;
+    uint64_t stuck_ns = child_runs(child) ? child->stuck_ns : 0;
+    if (status->runner.call.kind == CALL_QUERY && stuck_ns > 0) return true;
+
+    bool is_frozen = status->runner.call.kind == CALL_NONE && stuck_ns > node->options.election_timeout_ns;
+    const struct report *leader = node->leader != 0 ? node_report_of(&node->apply, node->leader) : NULL;
+    bool is_behind = leader != NULL && leader->applied_index > status->runner.applied_index;
+    if (is_frozen || (is_behind && node_machine_is_late(&node->apply))) return false;
+
+    /* A slow command makes all nodes unready, so no other node would answer sooner. */
+    if (status->machine_is_slow && status->runner.call.kind == CALL_APPLY) return node->leader != 0;
+    return node_health_own_trouble(&node->health, status) == NULL;
+}
+
 void node_host_set(struct node *node, const struct node_host *host)
 {
     node->host = *host;

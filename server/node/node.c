@@ -166,6 +166,7 @@ static void owner_connected(void *context, unsigned peer)
 {
     struct node *node = context;
     node_era_connected(&node->replication, peer);
+    node_forwards_reconnected(&node->requests, peer);
 }
 
 static bool owner_can_spare(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count)
@@ -247,6 +248,7 @@ static void step_ask_core(struct node *node)
     node_limits_step(&node->membership);
     node_change_step(&node->membership);
     node_proposals_step(&node->requests);
+    node_proposals_drain_step(&node->requests);
 }
 
 /* 4. Give committed entries to the machine, take its replies and events, and keep it running. */

@@ -259,6 +259,7 @@ struct node_command {
     /* M13: if the leader is lost, wait for the next, and look for the command in the log. The outcome is then seldom EUNKNOWN, but may
      * come after those of later commands. Only for a command of the machine without a session or a key. */
     bool is_traced;
+    uint64_t timeout_ns; /* how long the caller waits for a forwarded command; 0 = not known */
 };
 
 /* Propose one command. Its bytes are copied before the function returns. Like the other functions that request
@@ -510,6 +511,10 @@ struct node_status {
     uint32_t warning_count;
 };
 void node_status_read(struct node *node, struct node_status *ret);
+
+/* SV26: whether a client should keep waiting for the requests that it has sent to this node.
+ * status  freshly read by node_status_read() */
+bool node_is_serving(struct node *node, const struct node_status *status);
 const struct node_options *node_options_of(const struct node *node);
 /* The limits of the cluster, or those of the configuration file before bootstrap. */
 const struct session_limits *node_sessions(const struct node *node);

@@ -406,7 +406,7 @@ class WithoutQuorum(Case):
         for node in cluster.followers(leader):
             node.pause()
         request = pb.ProposeRequest(command=b"put k " + b"x" * (500 << 10))
-        calls = [leader.client.lockstep.Propose.future(request, timeout=settings.timeout(60)) for _ in range(30)]
+        calls = [leader.client.lockstep.Propose.future(request, timeout=settings.timeout(60), metadata=api.NO_RETRY) for _ in range(30)]
         errors = [call.exception() for call in calls]
         self.assertEqual({(error.code().name, api.fate(error)) for error in errors},
                          {("ABORTED", api.UNKNOWN), ("RESOURCE_EXHAUSTED", api.NOT_APPENDED)})

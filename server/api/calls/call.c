@@ -100,6 +100,7 @@ static void call_release(struct call *call, enum grpc_status status)
     if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
     call->connection->active_ns = api_now_ns(api);
     connection_touch(call->connection);
+    pool_give(&call->connection->budget, call->retry.request);
     pool_give(&call->connection->budget, call->denial);
     pool_give(&call->connection->budget, call);
 }

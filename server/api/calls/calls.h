@@ -31,6 +31,17 @@ struct method_counts {
     struct histogram durations; /* from the arrival of a request to its answer, or to the call's end */
 };
 
+/* The attempts at a call's current command or query. Zero before the first attempt. */
+struct retry {
+    uint64_t until_ns;    /* when to give up; 0: no attempt has failed */
+    uint64_t began_ns;    /* when the node got the first copy that may be applied */
+    bool may_be_applied;  /* the outcome of an earlier copy is unknown */
+    bool is_of_session;   /* the session table makes a second copy harmless */
+    uint8_t leaders_lost; /* how many leaders disconnected while they had the query */
+    uint32_t request_bytes;
+    uint8_t *request; /* from retry_begin(); NULL: none */
+};
+
 /* An open call, from call_begin() to its end. */
 struct call {
     struct connection *connection;
@@ -49,10 +60,12 @@ struct call {
     uint32_t work;     /* slot in api->works, of a unary call or a service call */
     struct key_id key; /* SV11; zero: the call has no idempotency key */
     bool unary, has_default_deadline, key_is_brief, may_forward, may_wait;
+    bool may_retry;          /* false: the client retries, and wants each error immediately */
     bool asked, half_closed; /* the first message has come; and the last */
     bool
         may_be_applied; /* an earlier copy of the command, or an earlier command without a response, may be in the log */
     bool asks_again;    /* the next command was granted before, but the node did not take it */
+    struct retry retry;
     struct audit_entry audit;
     struct method_counts *counts; /* NULL: the call is not counted by its method */
     struct watcher *watcher;      /* of a watch; or of a call that sleeps until an event */
@@ -233,16 +246,20 @@ int admission_grant_audited(struct call *call, enum permission permission, const
 void admission_call_review(struct call *call, void *unused);
 void admission_call_dismiss(struct call *call, void *why);
 
-/* retry.c */
-/* The attempts at one command or query. Zero before the first attempt. */
-struct retry {
-    uint64_t until_ns;   /* when to give up; 0: no attempt has failed */
-    uint64_t began_ns;   /* when the node got the first copy that may be applied */
-    bool may_be_applied; /* the outcome of an earlier copy is unknown */
-};
-/* Call this before each attempt. false = the outcome is unknown, and the cluster may have forgotten the call's key. */
-bool retry_may_propose(struct retry *retry, const struct call *call);
-/* An attempt has failed. Returns whether a later attempt can help, and can do no harm. */
-bool retry_may_wait(struct retry *retry, const struct call *call, const struct reply *reply);
+/* retry.c: SV4, the path on which all calls wait and ask the node again. */
+/* Call this before each attempt at a command. Returns false if an earlier attempt has an unknown outcome, and the
+ * cluster may have forgotten the call's key. */
+bool retry_may_propose(struct call *call);
+/* An attempt has failed with this reply. If another attempt can help and can do no harm, queue the call until the next
+ * tick or change of leader, and return true. Otherwise the caller must end the call. */
+bool retry_later(struct call *call, const struct reply *reply, struct call_queue *delayed);
+
+/* For a unary method whose `message` makes one attempt. `message` begins with retry_begin(), which keeps a copy of the
+ * request, and returns false if the call has ended. The method's `resume` is retry_resume(), which repeats `message`. */
+bool retry_begin(struct call *call, const uint8_t *request, size_t bytes);
+void retry_resume(struct call *call);
+/* Pass each of the node's errors for such a call here. Returns true if the call is now queued, or has ended with an
+ * unknown outcome. Otherwise the caller must end the call with the reply. */
+bool retry_handles(struct call *call, const struct reply *reply);
 
 #endif

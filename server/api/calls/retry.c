@@ -1,36 +1,96 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* retry.c - decides whether the API server asks the node again for a client that would not do so itself. Thread: loop.
  * Rules: SV4 wait-for-a-leader, in README.md; SV11 once-by-key, in statemachine/README.md. */
+#include <string.h>
 #include <sys/param.h>
 
 #include "server/api/calls/calls.h"
 
 enum { RETRY_WAIT_MS = 3000 };
 
-/* SV11: whether the cluster surely remembers the command's key, if an earlier copy was applied. */
-static bool retry_may_repeat(const struct retry *retry, const struct call *call)
+/* Whether the cluster would recognise a second copy of the command. SV11: it remembers a key only for a while. */
+static bool retry_may_repeat(const struct call *call)
 {
-    const struct api *api = call->connection->api;
-    return call->key.seq != 0 && api_now_ns(api) - retry->began_ns < node_sessions(api->node)->expiry_ns / 2;
+    const struct api *api = call_api(call);
+    if (call->retry.is_of_session) return true;
+    return call->key.seq != 0 && api_now_ns(api) - call->retry.began_ns < node_sessions(api->node)->expiry_ns / 2;
 }
 
-bool retry_may_propose(struct retry *retry, const struct call *call)
+bool retry_may_propose(struct call *call)
 {
-    if (retry->may_be_applied) return retry_may_repeat(retry, call);
-    retry->began_ns = api_now_ns(call->connection->api);
+    if (call->retry.may_be_applied) return retry_may_repeat(call);
+    call->retry.began_ns = api_now_ns(call_api(call));
     return true;
 }
 
-bool retry_may_wait(struct retry *retry, const struct call *call, const struct reply *reply)
+static bool retry_can_help(const struct call *call, const struct reply *reply)
 {
-    const struct api *api = call->connection->api;
-    uint64_t now_ns = api_now_ns(api);
-    retry->may_be_applied |= reply->error == LOCKSTEP_EUNKNOWN;
+    switch (reply->error) {
+    case LOCKSTEP_ENOTLEADER:
+    case LOCKSTEP_EUNAVAILABLE: return true;
+    case LOCKSTEP_EUNKNOWN: return retry_may_repeat(call);
     /* A full table of keys is noticed only after the log, so further copies would add to the load. */
-    bool may_pass = reply->error == LOCKSTEP_ENOTLEADER || reply->error == LOCKSTEP_EUNAVAILABLE ||
-                    (reply->error == LOCKSTEP_EFULL && reply->code != SESSIONS_CODE_KEY) ||
-                    (reply->error == LOCKSTEP_EUNKNOWN && retry_may_repeat(retry, call));
+    case LOCKSTEP_EFULL: return reply->code != SESSIONS_CODE_KEY;
+    /* One leader may have been restarted. After two, the query itself may be what crashes them. */
+    case LOCKSTEP_ECLOSED: return call->retry.leaders_lost < 2;
+    default: return false;
+    }
+}
+
+bool retry_later(struct call *call, const struct reply *reply, struct call_queue *delayed)
+{
+    const struct api *api = call_api(call);
+    struct retry *retry = &call->retry;
+    uint64_t now_ns = api_now_ns(api);
+
+    if (reply->error == LOCKSTEP_EUNKNOWN) retry->may_be_applied = call->may_be_applied = true;
+    if (reply->error == LOCKSTEP_ECLOSED) retry->leaders_lost++;
     if (retry->until_ns == 0)
         retry->until_ns = now_ns + MIN((uint64_t)RETRY_WAIT_MS * API_MS, call_left_ns(call, 2 * API_TICK_MS));
-    return may_pass && !api->stopping && now_ns < retry->until_ns;
+
+    if (!call->may_retry || api->stopping || now_ns >= retry->until_ns || !retry_can_help(call, reply)) return false;
+    call_enqueue(call, delayed);
+    return true;
+}
+
+/* --- unary methods that repeat their message --- */
+
+bool retry_begin(struct call *call, const uint8_t *request, size_t bytes)
+{
+    struct retry *retry = &call->retry;
+    call->may_retry &= call->may_forward; /* a client that declines forwarding looks for the leader itself */
+    if (!call->may_retry) return true;
+
+    if (!retry_may_propose(call)) {
+        call_fail(call, LOCKSTEP_EUNKNOWN, "the request");
+        return false;
+    }
+    if (retry->request != NULL) return true;
+
+    /* Without memory for the copy, the call still gets one attempt. */
+    if (connection_has_memory(call->connection, bytes))
+        retry->request = pool_take(&call->connection->budget, bytes + 1);
+    call->may_retry = retry->request != NULL;
+    if (call->may_retry && bytes > 0) memcpy(retry->request, request, bytes);
+    retry->request_bytes = (uint32_t)bytes;
+    return true;
+}
+
+void retry_resume(struct call *call)
+{
+    call->asks_again = true; /* F7: the audit log has the request already */
+    call->method->message(call, call->retry.request, call->retry.request_bytes);
+}
+
+bool retry_handles(struct call *call, const struct reply *reply)
+{
+    /* These methods pass back-pressure on to the client, which is told how long to back off. */
+    if (reply->error != LOCKSTEP_EFULL && retry_later(call, reply, &call_api(call)->methods.delayed)) return true;
+
+    /* Most errors describe only the last copy. After "no such session", for example, the client would send a command
+     * that is already applied again in a new session. */
+    bool covers_all_copies = reply->error == LOCKSTEP_EREPLIED || reply->error == LOCKSTEP_ESKIPPED;
+    if (!call->retry.may_be_applied || covers_all_copies) return false;
+    call_fail(call, LOCKSTEP_EUNKNOWN, "the request");
+    return true;
 }

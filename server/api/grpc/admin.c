@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.c - the small RPCs of the service Admin, and Locate. Thread: loop.
+/* admin.c - the small RPCs of the service Admin, Locate and Ping. Thread: loop.
  * They are called rarely, so protobuf-c encodes and decodes their messages. */
 
 #include "proto/admin.pb-c.h"
@@ -69,6 +69,26 @@ static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
         call_answer(call, buffer_bytes(response), buffer_count(response));
     else
         call_fail(call, LOCKSTEP_EFULL, "the request");
+}
+
+static void ping_check_call(struct call *call, void *is_serving)
+{
+    if (method_call_misses_shard(call)) *(bool *)is_serving = false;
+}
+
+static void ping_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    (void)bytes, (void)n; /* PingRequest has no fields */
+    struct api *api = call_api(call);
+    node_status_read(api->node, &api->status);
+
+    bool is_serving = node_is_serving(api->node, &api->status);
+    if (node_shards(api->node) != 0) connection_visit_calls(call->connection, ping_check_call, &is_serving);
+
+    if (is_serving)
+        call_answer(call, (const uint8_t *)"", 0);
+    else
+        call_finish(call, GRPC_UNAVAILABLE, "this node cannot serve requests now; ask another node");
 }
 
 static void init_cluster_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -167,6 +187,7 @@ static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
     if (!work_await(call, work, rc)) rewind_answered(call, &(struct reply){.error = rc});
 }
 
+const struct method method_ping = {.message = ping_message};
 const struct method method_locate = {.message = locate_message};
 const struct method method_init_cluster = {.message = init_cluster_message};
 const struct method method_transfer = {.message = transfer_message};

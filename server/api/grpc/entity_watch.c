@@ -21,7 +21,6 @@ struct entity_watch {
     struct address address; /* the key of a type's watch is empty */
     bool has_key, is_absent;
     enum entity_watch_state { WATCH_SHOWING, WATCH_FOLLOWING, WATCH_BLOCKED, WATCH_ENDING } state;
-    struct retry retry;
     uint64_t epoch, told_ns;
     struct forwarder *forwarder;
     struct forward *forward;
@@ -254,7 +253,7 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
     const bool has_moved = watch->has_key && is_shard && marked_id != cluster_id + shown.epoch;
     const bool begins = watch->place_count == 0 || has_moved;
     bool is_sent = true;
-    watch->retry = (struct retry){0};
+    call->retry = (struct retry){0};
     if (watch->has_key && is_shard) watch->epoch = shown.epoch;
     if (!begins && watch->has_key && is_shard) watch->places->cluster_id = cluster_id;
     if (begins && (watch->has_key || !is_shard))
@@ -286,9 +285,7 @@ static void entity_watch_answered(struct call *call, const struct reply *answer)
                        *failure = answer->code == LOCKSTEP_MOVED ? moved : answer;
     if (failure->error == 0)
         entity_watch_shown(call, answer, node_cluster_id(api->node));
-    else if (retry_may_wait(&call->entity_watch->retry, call, failure))
-        call_enqueue(call, &api->methods.delayed);
-    else
+    else if (!retry_later(call, failure, &api->methods.delayed))
         call_fail_reply(call, failure, "the watch");
 }
 

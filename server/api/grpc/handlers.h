@@ -37,6 +37,8 @@ void method_call_answered(struct call *call, const struct reply *answer);
 void method_calls_serve(struct api *api);         /* let the ready calls go on, within the iteration's budget */
 bool method_calls_are_due(const struct api *api); /* whether work is left for the next iteration */
 bool method_call_waits(const struct call *call);  /* for a reply or a job; takes any call */
+/* Whether the call was forwarded to another shard, and this node has trouble reaching other shards. */
+bool method_call_misses_shard(const struct call *call);
 /* SV17: end a call that waits. why  a clause such as "this node is stopping" */
 void method_call_give_up(struct call *call, enum grpc_status status, const char *why);
 /* The functions of struct method. They take a Query that does not wait. */

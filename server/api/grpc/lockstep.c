@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* lockstep.c - Propose and Query: unary calls. Thread: loop.
  * A command is copied from the received bytes directly into the open entry; a reply from the machine's reply queue
- * directly into the bytes to send. */
+ * directly into the bytes to send. Each `message` function makes one attempt, and retry.c repeats it (SV4). */
 #include <stdio.h>
 
 #include "server/api/grpc/handlers.h"
@@ -23,6 +23,12 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, rc, "the command");
         return;
     }
+
+    call->retry.is_of_session = request.session != 0;
+    if (!retry_begin(call, bytes, n)) return;
+
+    /* M13: the cluster cannot recognise a copy of such a command, so the node must find out what became of it. */
+    const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;
     uint32_t work = work_admit(call, WORK_COMMAND, request.command.bytes);
     if (work == WORK_NONE) return;
     struct node_command command = {.session =
@@ -30,10 +36,12 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .seq = call->key.seq != 0 ? call->key.seq : request.seq,
                                    .kind = (uint16_t)request.kind,
                                    .client = quota_name(call->connection->quota),
+                                   .is_traced = call->may_retry && is_anonymous,
+                                   .timeout_ns = call->may_forward ? call_left_ns(call, 0) : 0,
                                    .payload = (const uint8_t *)request.command.text,
                                    .payload_bytes = (uint32_t)request.command.bytes};
     rc = node_propose(api->node, &command, call->may_forward, work);
-    if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
+    if (!work_await(call, work, rc)) call->method->applied(call, &(struct reply){.error = rc});
 }
 
 /* rc  of call_put(). Without the trailer, clients would take the request for too large. */
@@ -49,7 +57,7 @@ static void call_finish_put(struct call *call, int rc, const char *if_unread)
 static void propose_answered(struct call *call, const struct reply *outcome)
 {
     if (outcome->error != 0) {
-        call_fail_reply(call, outcome, "the command");
+        if (!retry_handles(call, outcome)) call_fail_reply(call, outcome, "the command");
     } else if (call->grpc == NULL) {
         call->carrier->reply(call, outcome);
     } else {
@@ -95,6 +103,8 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, rc, "the query");
         return;
     }
+    if (!retry_begin(call, bytes, n)) return;
+
     uint32_t work = work_admit(call, WORK_QUERY, request.query.bytes);
     if (work == WORK_NONE) return;
     query_forget_other_shard(api->node, &request);
@@ -109,18 +119,30 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
                                .query_bytes = (uint32_t)request.query.bytes,
                                .ret_place = &api->works[work].place};
     rc = node_query(api->node, &query, call->may_forward, work);
-    if (work_await(call, work, rc)) return;
+    if (work_await(call, work, rc) || retry_handles(call, &(struct reply){.error = rc})) return;
     if (rc == LOCKSTEP_ENOTFOUND)
         fail_other_cluster(call, request.cluster_id);
     else
         call_fail(call, rc, "the query");
 }
 
-static void query_answered(struct call *call, const struct reply *answer)
+static void query_resume(struct call *call)
 {
     if (call->method_call != NULL)
+        method_call_resume(call);
+    else
+        retry_resume(call);
+}
+
+static void query_answered(struct call *call, const struct reply *answer)
+{
+    if (call->method_call != NULL) {
         method_call_answered(call, answer);
-    else if (answer->error == LOCKSTEP_EINVAL)
+        return;
+    }
+    if (answer->error != 0 && retry_handles(call, answer)) return;
+
+    if (answer->error == LOCKSTEP_EINVAL)
         call_finish(call, GRPC_UNIMPLEMENTED, "the machine does not answer this query; check the query's text");
     else if (answer->error == LOCKSTEP_ETIMEDOUT)
         call_finish(call, GRPC_DEADLINE_EXCEEDED,
@@ -147,10 +169,10 @@ void query_respond(struct call *call, const struct reply *answer)
         call_finish_put(call, call_put(call, &response), "too many answers wait on this connection; read them");
 }
 
-const struct method method_propose = {.message = propose_message, .applied = propose_answered};
+const struct method method_propose = {.message = propose_message, .applied = propose_answered, .resume = retry_resume};
 const struct method method_query = {.message = query_message,
                                     .queried = query_answered,
-                                    .resume = method_call_resume,
+                                    .resume = query_resume,
                                     .expire = method_call_expire,
                                     .review = method_call_review,
                                     .stop = method_call_stop,

@@ -32,7 +32,6 @@ struct method_call {
     struct word request;
     char *memory; /* of the request */
     char key[KEY_TEXT_BYTES_MAX + 1];
-    struct retry retry;
     struct forwarder *forwarder;
     struct forward *forward;
     bool is_redirected; /* this shard has refused, although the node had taken the bucket for served */
@@ -160,25 +159,23 @@ static void method_call_failed(struct call *call, const struct reply *reply)
     struct method_call *m = call->method_call;
     struct api *api = call_api(call);
     const bool is_query = pb_method_of(m->kind)->is_query || (m->kind == KIND_TAKE && !m->take.sees_jobs);
-    bool may_pass = m->is_waiting ? !api->stopping && api_now_ns(api) - m->woken_ns < (uint64_t)WAIT_FAILING_MS * API_MS
-                                  : retry_may_wait(&m->retry, call,
-                                                   is_query && reply->error == LOCKSTEP_ECLOSED
-                                                       ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE}
-                                                       : reply);
+    if (!m->is_waiting) {
+        if (!retry_later(call, reply, &api->methods.delayed))
+            call_fail_reply(call, reply, is_query ? "the query" : "the command");
+        return;
+    }
+
     call->may_be_applied |= reply->error == LOCKSTEP_EUNKNOWN;
-    if (m->is_waiting &&
-        reply->error == LOCKSTEP_ENOTFOUND) /* NOT_FOUND would make a client send the command again in a new session */
+    if (reply->error == LOCKSTEP_ENOTFOUND) /* NOT_FOUND would make a client send the command again in a new session */
         call_finish(call, GRPC_UNAVAILABLE,
                     "the cluster was restored or recovered while the reply was pending; the outcome is unknown");
-    else if (may_pass)
+    else if (!api->stopping && api_now_ns(api) - m->woken_ns < (uint64_t)WAIT_FAILING_MS * API_MS)
         call_enqueue(call, &api->methods.delayed);
-    else if (m->is_waiting)
+    else
         method_call_give_up(call, GRPC_UNAVAILABLE,
                             api->stopping                    ? "this node is stopping"
                             : reply->error == LOCKSTEP_EFULL ? "this node is full"
                                                              : "this node has no leader or no working machine");
-    else
-        call_fail_reply(call, reply, is_query ? "the query" : "the command");
 }
 
 /* --- waiting --- */
@@ -407,6 +404,8 @@ static int method_call_ask_node(struct call *call, struct method_request request
     const struct node_command command = {.kind = (uint16_t)request.kind,
                                          .session = key.session,
                                          .seq = key.seq,
+                                         .is_traced = call->may_retry && key.seq == 0,
+                                         .timeout_ns = call_left_ns(call, 0),
                                          .client = quota_name(call->connection->quota),
                                          .payload = (const uint8_t *)request.bytes.text,
                                          .payload_bytes = (uint32_t)request.bytes.bytes};
@@ -451,10 +450,10 @@ void method_call_resume(struct call *call)
         request = (struct method_request){
             .kind = KIND_GET_QUEUE,
             .bytes = word_between(look, pb_write(look, &(struct pb_queue_name){take_queue(m)}))};
-    int rc = m->is_waiting && call_api(call)->stopping               ? LOCKSTEP_EUNAVAILABLE
-             : !m->is_waiting && !retry_may_propose(&m->retry, call) ? LOCKSTEP_EUNKNOWN
-             : is_for_others                                         ? method_call_forward(call, request)
-                                                                     : method_call_ask_node(call, request);
+    int rc = m->is_waiting && call_api(call)->stopping    ? LOCKSTEP_EUNAVAILABLE
+             : !m->is_waiting && !retry_may_propose(call) ? LOCKSTEP_EUNKNOWN
+             : is_for_others                              ? method_call_forward(call, request)
+                                                          : method_call_ask_node(call, request);
     if (rc != 0) method_call_failed(call, &(struct reply){.error = rc});
 }
 
@@ -532,7 +531,14 @@ void method_call_await(struct call *call, const struct reply *pending)
 
 bool method_call_waits(const struct call *call)
 {
-    return call->method->resume == method_call_resume && call->method_call != NULL && call->method_call->is_waiting;
+    return call->method->end == method_call_end && call->method_call != NULL && call->method_call->is_waiting;
+}
+
+bool method_call_misses_shard(const struct call *call)
+{
+    const struct method_call *m = call->method == &method_of_runtime ? call->method_call : NULL;
+    if (m == NULL || m->forward == NULL || m->is_waiting) return false;
+    return lockstep_client_trouble(forwarder_root(m->forwarder))[0] != 0;
 }
 
 bool method_call_expire(struct call *call)

@@ -139,6 +139,7 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                          .key_is_brief = request_says(request, "lockstep-key-minutes", "1"),
                          .may_forward = route.is_unary ? !request_says(request, "lockstep-forward", "no")
                                                        : request_says(request, "lockstep-forward", "yes"),
+                         .may_retry = !request_says(request, "lockstep-retry", "no"),
                          .may_wait = !request_says(request, "lockstep-wait", "no")};
     connection->api->counters.calls++;
     if (route.of_service != NULL) first.counts = method_counts_begin_call(connection->api, route.of_service);

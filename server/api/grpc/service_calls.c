@@ -41,8 +41,7 @@ struct service_call {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
     bool streams_requests, streams_responses, needs_operate, is_pipelined;
-    struct retry retry; /* of the present command or step */
-    bool is_repeated;   /* SV11: the answer is that of an earlier command with the call's key */
+    bool is_repeated; /* SV11: the answer is that of an earlier command with the call's key */
     STAILQ_HEAD(, service_call_message) messages;
     size_t message_count;   /* of all that have come */
     bool has_asked_message; /* the command or step in the node has the first of `messages` */
@@ -133,7 +132,7 @@ static void service_call_fail(struct service_call *service_call, const struct re
 {
     struct call *call = service_call->call;
     struct reply told = *reply;
-    if (told.error == LOCKSTEP_EUNKNOWN || (service_call->retry.may_be_applied && error_is_not_appended(told.error))) {
+    if (told.error == LOCKSTEP_EUNKNOWN || (call->retry.may_be_applied && error_is_not_appended(told.error))) {
         call_finish(call, GRPC_UNAVAILABLE,
                     "the leader was lost, and the call may have been applied; repeat it only if it has an "
                     "idempotency-key, or does no harm twice");
@@ -157,8 +156,7 @@ static void service_call_fail_pipeline(struct call *call)
 static void service_call_fail_memory(struct service_call *service_call)
 {
     struct call *call = service_call->call;
-    if (service_call->kind == LOCKSTEP_METHOD_COMMAND &&
-        (call->work != WORK_NONE || service_call->retry.may_be_applied))
+    if (service_call->kind == LOCKSTEP_METHOD_COMMAND && (call->work != WORK_NONE || call->retry.may_be_applied))
         call_finish(call, GRPC_UNAVAILABLE,
                     "this client has used up its memory in the node; send less at a time. Any unanswered message may "
                     "have been applied");
@@ -179,9 +177,7 @@ static void service_call_fail_malformed(struct call *call, struct validator_mist
 /* SV4: try again later if that can help, and can do no harm. */
 static void service_call_delay(struct service_call *service_call, const struct reply *reply)
 {
-    if (retry_may_wait(&service_call->retry, service_call->call, reply))
-        call_enqueue(service_call->call, &service_call_api(service_call)->service_calls.delayed);
-    else
+    if (!retry_later(service_call->call, reply, &service_call_api(service_call)->service_calls.delayed))
         service_call_fail(service_call, reply);
 }
 
@@ -209,12 +205,13 @@ static bool service_call_validate(const struct service_call *service_call, struc
 static int service_call_propose(struct service_call *service_call, const struct service_call_message *message)
 {
     struct call *call = service_call->call;
-    if (!retry_may_propose(&service_call->retry, call)) return LOCKSTEP_EUNKNOWN;
+    if (!retry_may_propose(call)) return LOCKSTEP_EUNKNOWN;
     const struct node_command command = {.session = call->key.session,
                                          .seq = call->key.seq,
                                          .kind = COMMAND_CALL,
                                          .is_traced = call->key.seq == 0 && !service_call->is_pipelined,
                                          .client = quota_name(call->connection->quota),
+                                         .timeout_ns = call->unary ? call_left_ns(call, 0) : 0,
                                          .payload = message->bytes,
                                          .payload_bytes =
                                              (uint32_t)(service_call->path_bytes + 1 + message->request_bytes)};
@@ -405,7 +402,7 @@ static void service_call_go_on(struct service_call *service_call)
         first->work = WORK_NONE;
         service_call->ahead_count--;
     }
-    service_call->retry.until_ns = 0;
+    service_call->call->retry.until_ns = 0;
     service_call_make_ready(service_call);
 }
 
@@ -496,7 +493,7 @@ static void service_call_pass_part(struct service_call *service_call)
     grpc_outbox_move(&service_call->parts, &service_call->responses);
     if (call->grpc != NULL) call_send(call, &service_call->parts);
     call_lift_default_deadline(call);
-    service_call->retry.until_ns = 0;
+    call->retry.until_ns = 0;
     service_call_make_ready(service_call);
 }
 

@@ -20,11 +20,15 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
         command.payload_bytes = (uint32_t)strlen(address);
     }
     int rc = node_propose(api->node, &command, call->may_forward, work);
-    if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
+    if (work_await(call, work, rc) || retry_handles(call, &(struct reply){.error = rc})) return;
+    call_fail(call, rc, "the request");
 }
 
 static void session_message(struct call *call, const uint8_t *bytes, size_t n)
 {
+    call->retry.is_of_session = true; /* a second copy of OpenSession leaves an unused session, which expires */
+    if (!retry_begin(call, bytes, n)) return;
+
     struct pb_keep_alive_request request; /* CloseSessionRequest has the same form */
     if (call->method == &method_open_session)
         session_propose(call, COMMAND_SESSION_OPEN, 0);
@@ -47,8 +51,11 @@ static void session_answered(struct call *call, const struct reply *outcome)
         call_fail_full(call, "as many sessions are open as the group allows; unused ones end after a while");
         return;
     }
-    if (outcome->error != 0) {
-        call_fail(call, outcome->error, "the request");
+
+    bool was_closed_by_earlier_copy =
+        call->method == &method_close_session && call->retry.may_be_applied && outcome->error == LOCKSTEP_ENOTFOUND;
+    if (outcome->error != 0 && !was_closed_by_earlier_copy) {
+        if (!retry_handles(call, outcome)) call_fail(call, outcome->error, "the request");
         return;
     }
     const struct session_limits *limits = node_sessions(api->node);
@@ -61,6 +68,9 @@ static void session_answered(struct call *call, const struct reply *outcome)
                 call->method == &method_open_session ? (size_t)(pb_write(bytes, &response) - (char *)bytes) : 0);
 }
 
-const struct method method_open_session = {.message = session_message, .applied = session_answered};
-const struct method method_keep_alive = {.message = session_message, .applied = session_answered};
-const struct method method_close_session = {.message = session_message, .applied = session_answered};
+const struct method method_open_session = {
+    .message = session_message, .applied = session_answered, .resume = retry_resume};
+const struct method method_keep_alive = {
+    .message = session_message, .applied = session_answered, .resume = retry_resume};
+const struct method method_close_session = {
+    .message = session_message, .applied = session_answered, .resume = retry_resume};

@@ -54,6 +54,7 @@ struct child_private {
     /* The snapshot that this child is writing. */
     enum state_purpose wanted, streaming;
     raft_index streaming_index;
+    bool had_queries;                /* at the previous look, queries could have run */
     uint64_t paused_ns;              /* for how long the paused runner has written nothing */
     uint64_t hung_ns;                /* MS11: the part of stuck_ns since the call has last made progress */
     struct mailbox *sink;            /* NULL: the bytes are dropped */
@@ -289,8 +290,15 @@ static void child_look(const struct apply *apply, struct child_private *c)
     raft_index paused_index = board->paused_index;
     c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + apply->passed_ns : 0;
     if (c->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
-    bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
-                     board->answers.wanted == 0 && paused_index == 0;
+
+    /* A query may wait for committed entries, so it counts as input only once those are applied. */
+    bool has_queries =
+        board->queries.head != board->queries.tail && now->applied_index >= raft_commit_index(apply->raft);
+    bool has_work = board->inbox.head != board->inbox.tail || (has_queries && c->had_queries);
+    c->had_queries = has_queries;
+
+    bool has_input =
+        has_work && now->started && !now->parked && !now->at_end && board->answers.wanted == 0 && paused_index == 0;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + apply->passed_ns : 0;

@@ -126,6 +126,8 @@ void node_cluster_health_describe(const struct health *health, const struct pres
 void node_health_describe(struct health *health, const struct node_status *status, struct report_body *own);
 /* Why /readyz fails, by a status that all modules have filled; NULL = the node is ready. The node owns the text. */
 const char *node_health_not_ready(struct health *health, const struct node_status *status);
+/* The same, without the leader's trouble, which a client would meet at every node. */
+const char *node_health_own_trouble(struct health *health, const struct node_status *status);
 
 /* --- alerts.c --- */
 

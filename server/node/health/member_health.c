@@ -223,7 +223,7 @@ static const char *health_stopped_by(const struct node_status *status)
     return NULL;
 }
 
-const char *node_health_not_ready(struct health *health, const struct node_status *status)
+const char *node_health_own_trouble(struct health *health, const struct node_status *status)
 {
     const char *problem = health_stopped_by(status);
     const struct report_body *leader = health_leader_report(health);
@@ -250,6 +250,14 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
     if (leader == NULL) return NULL;
     if (node_view_misses(node_view_of(health, replication_leader(&health->replication)), health->identity.member_id))
         return "the leader receives nothing from this node; check the network to the leader's peer address";
+    return NULL;
+}
+
+const char *node_health_not_ready(struct health *health, const struct node_status *status)
+{
+    const char *trouble = node_health_own_trouble(health, status);
+    const struct report_body *leader = health_leader_report(health);
+    if (trouble != NULL || leader == NULL) return trouble;
     return leader->health.state.refuses ? "the leader cannot serve commands; see `lockstep status`" : NULL;
 }
 

@@ -10,14 +10,16 @@
  * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.
  * If no answer can come any more, a command's outcome is unknown, or doubts.c looks for it; a query ends with an error and may be repeated, since reading
  * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
- * leader. If a request or an answer was lost, it happens after NODE_FORWARD_TIMEOUT_NS. */
+ * leader. If a connection was replaced, it happens an election timeout later. Otherwise the request is only slow, and
+ * is kept for as long as its caller waits. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "server/node/requests/requests.h"
 
-#define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* longer than any default deadline, so the client has given up */
+#define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* beyond the caller's own timeout */
 #define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
 
 /* For each peer. Beyond this, answers lose their bodies. Only a peer that has stopped reading reaches twice as much. */
@@ -63,7 +65,7 @@ static_assert(sizeof(struct forward_reply) == 32, "no padding on the wire");
 struct node_forward_slot {
     uint64_t id; /* 0 = this slot is free. The leader's answer repeats the id. No id is used twice. */
     uint64_t tag;
-    uint64_t sent_ns;
+    uint64_t give_up_ns;
     raft_term term;          /* of a traced command; otherwise 0 */
     raft_index commit_index; /* when that command was sent */
     uint8_t kind;
@@ -134,7 +136,7 @@ static void forward_give_up(struct requests *requests, struct node_forward_slot 
 
 /* A request with client_bytes must be part of a struct forward_named. */
 static int forward_send(struct requests *requests, struct forward_request *request, const uint8_t *payload,
-                        uint32_t bytes, uint64_t tag)
+                        uint32_t bytes, uint64_t timeout_ns, uint64_t tag)
 {
     unsigned peer = node_peer_of(&requests->replication, requests->leader);
     if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
@@ -145,8 +147,11 @@ static int forward_send(struct requests *requests, struct forward_request *reque
                        payload, bytes);
     if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
     if (rc != 0) return rc;
-    *slot = (struct node_forward_slot){
-        .id = request->id, .tag = tag, .sent_ns = requests->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
+    *slot = (struct node_forward_slot){.id = request->id,
+                                       .tag = tag,
+                                       .give_up_ns = requests->now_ns + timeout_ns + NODE_FORWARD_TIMEOUT_NS,
+                                       .kind = request->kind,
+                                       .peer = (uint8_t)peer};
     requests->forwards->count++;
     return 0;
 }
@@ -172,7 +177,7 @@ int node_forward_command(struct requests *requests, const struct node_command *c
         .term = command->is_traced ? raft_current_term(requests->raft) : 0,
     };
     forward_name(&named, command->client);
-    int rc = forward_send(requests, &named.request, command->payload, command->payload_bytes, tag);
+    int rc = forward_send(requests, &named.request, command->payload, command->payload_bytes, command->timeout_ns, tag);
     if (rc != 0 || !command->is_traced) return rc;
     struct node_forward_slot *slot = &requests->forwards->table[named.request.id % NODE_FORWARDS_MAX];
     slot->term = named.request.term;
@@ -186,7 +191,7 @@ int node_forward_query(struct requests *requests, const struct node_query *query
     named.request =
         (struct forward_request){.kind = FORWARD_QUERY, .command_kind = query->kind, .min_index = query->min_index};
     forward_name(&named, query->client);
-    int rc = forward_send(requests, &named.request, query->query, query->query_bytes, tag);
+    int rc = forward_send(requests, &named.request, query->query, query->query_bytes, query->timeout_ns, tag);
     if (rc == 0 && query->ret_place != NULL)
         *query->ret_place = requests->options.queries_max + (uint32_t)(named.request.id % NODE_FORWARDS_MAX);
     return rc;
@@ -207,7 +212,7 @@ bool node_forward_cancel(struct requests *requests, uint32_t place)
 int node_forward_index(struct requests *requests, uint64_t ticket)
 {
     struct forward_request request = {.kind = FORWARD_INDEX};
-    return forward_send(requests, &request, NULL, 0, ticket);
+    return forward_send(requests, &request, NULL, 0, 0, ticket);
 }
 
 /* false = the transport has no space. A peer without a connection has given up its forwards, and needs no answer. */
@@ -370,6 +375,15 @@ void node_forwards_hangup(struct requests *requests, unsigned peer)
             forward_give_up(requests, &requests->forwards->table[i], LOCKSTEP_ECLOSED);
 }
 
+void node_forwards_reconnected(struct requests *requests, unsigned peer)
+{
+    uint64_t give_up_ns = requests->now_ns + requests->options.election_timeout_ns;
+    for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
+        struct node_forward_slot *slot = &requests->forwards->table[i];
+        if (slot->id != 0 && slot->peer == peer) slot->give_up_ns = MIN(slot->give_up_ns, give_up_ns);
+    }
+}
+
 void node_forwards_step(struct requests *requests)
 {
     for (unsigned peer = 0; peer < requests->peers_used; peer++) forward_backlog_send(requests, peer);
@@ -377,7 +391,7 @@ void node_forwards_step(struct requests *requests)
     requests->forwards->sweep_ns = requests->now_ns + NODE_FORWARD_SWEEP_NS;
     for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
         struct node_forward_slot *slot = &requests->forwards->table[i];
-        if (slot->id != 0 && requests->now_ns - slot->sent_ns > NODE_FORWARD_TIMEOUT_NS)
+        if (slot->id != 0 && requests->now_ns > slot->give_up_ns)
             forward_give_up(requests, slot, LOCKSTEP_EUNAVAILABLE);
     }
 }

@@ -42,6 +42,7 @@ struct node_proposals {
     uint64_t open_came_ns;   /* when that command came */
     bool term_entry_due;     /* this leader still has to publish the first entry of its term */
     uint32_t markers_due;    /* a bit for each enum entry_type that node_propose_marker() has asked for */
+    bool is_draining;        /* a leadership transfer waits for the answers to sealed commands */
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
@@ -345,6 +346,31 @@ void node_proposals_step(struct requests *requests)
         proposals_seal(requests);
 }
 
+/* Whether the state machine will still answer sealed commands. Those of the open entry are in no log. */
+static bool proposals_await_answers(const struct requests *requests)
+{
+    const struct node_proposals *p = requests->proposals;
+    log_position sealed_end = p->open != NULL ? p->open_first : p->next;
+    return p->answered < sealed_end && !apply_machine_refuses(&requests->apply);
+}
+
+void node_proposals_drain_step(struct requests *requests)
+{
+    struct node_proposals *p = requests->proposals;
+    p->is_draining = false;
+    if (!raft_is_transferring(requests->raft)) return;
+
+    p->is_draining = proposals_await_answers(requests);
+    node_step(&requests->replication,
+              (struct raft_event){.type = RAFT_EVENT_DRAIN, .as.drain.is_draining = p->is_draining});
+}
+
+static uint64_t proposals_deadline_ns(const struct requests *requests)
+{
+    bool has_drained = requests->proposals->is_draining && !proposals_await_answers(requests);
+    return has_drained ? requests->now_ns : UINT64_MAX;
+}
+
 int node_proposals_clear(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -503,4 +529,4 @@ static int proposals_open(struct requests *requests)
 }
 
 const struct requests_module node_proposals_module = {NODE_STATE(proposals), .open = proposals_open,
-                                                      .status = proposals_status};
+                                                      .deadline_ns = proposals_deadline_ns, .status = proposals_status};

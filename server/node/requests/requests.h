@@ -39,8 +39,9 @@ extern const struct requests_module node_backups_module, node_doubts_module, nod
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void requests_step(struct requests *requests);
-requests_step node_observers_step, node_upgrade_step, node_read_round_step, node_proposals_step, node_events_step,
-    node_skip_promises_step, node_reads_step, node_backups_step, node_forwards_step, node_doubts_step, node_ticks_step;
+requests_step node_observers_step, node_upgrade_step, node_read_round_step, node_proposals_step,
+    node_proposals_drain_step, node_events_step, node_skip_promises_step, node_reads_step, node_backups_step,
+    node_forwards_step, node_doubts_step, node_ticks_step;
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 struct node_watch_view requests_watch_view(struct requests *requests);
@@ -93,6 +94,8 @@ bool node_forwards_idle(const struct requests *requests);
 void node_forwards_leader_changed(struct requests *requests);
 /* The connection has ended, so no answer will come from this peer. */
 void node_forwards_hangup(struct requests *requests, unsigned number);
+/* A connection with this peer has opened, so requests or answers may have been lost with its predecessor. */
+void node_forwards_reconnected(struct requests *requests, unsigned peer);
 
 void node_forward_request_message(struct requests *requests, const struct transport_message *message);
 void node_forward_reply_message(struct requests *requests, const struct transport_message *message);

@@ -27,6 +27,7 @@ OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # else two channels to one address share its connection
 )
 NO_FORWARD = (("lockstep-forward", "no"),)
+NO_RETRY = (("lockstep-retry", "no"),)  # a test sees each refusal immediately, and retries with again()
 CALL_SECONDS = settings.timeout(10)  # the deadline of a call that must be answered; detects only a hang
 
 
@@ -125,11 +126,11 @@ class Client:
 
     def propose(self, command, timeout=CALL_SECONDS, forward=True, **fields):
         return self.lockstep.Propose(pb.ProposeRequest(command=command, **fields), timeout=timeout,
-                                     metadata=() if forward else NO_FORWARD)
+                                     metadata=NO_RETRY if forward else NO_FORWARD)
 
     def query(self, query, timeout=CALL_SECONDS, forward=True, **fields):
         return self.lockstep.Query(pb.QueryRequest(query=query, **fields), timeout=timeout,
-                                   metadata=() if forward else NO_FORWARD)
+                                   metadata=NO_RETRY if forward else NO_FORWARD)
 
     def ask(self, address, message, fields="", timeout=CALL_SECONDS, metadata=()):
         return self.entities.Ask(entities_pb2.AskRequest(address=address, message=message, fields=fields), timeout=timeout, metadata=metadata)

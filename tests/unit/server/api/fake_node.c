@@ -201,6 +201,12 @@ size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_M
     return 0;
 }
 
+bool node_is_serving(struct node *node, const struct node_status *status)
+{
+    (void)node;
+    return status->ready;
+}
+
 bool node_hands_over(const struct node *node)
 {
     return node->hands_over;

@@ -253,6 +253,7 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_WATCH] = "read or tail",
                                         [RPC_ENTITY_WATCH] = "read",
                                         [RPC_LOCATE] = "monitor or read or write or tail",
+                                        [RPC_PING] = "monitor read write operate deploy backup",
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_REWIND_TIME] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",

@@ -149,7 +149,8 @@ TEST(change_of_leader_has_a_status_that_clients_repeat)
     int fd = begin(POST("/v1/propose", ""));
     await_asked(1);
     fake_answer(&rig.node, 1, LOCKSTEP_ENOTLEADER);
-    RIG_IDLE_UNTIL(&rig, has_come(fd, "not-appended"));
+    rig.node.refuse = LOCKSTEP_ENOTLEADER; /* until the node stops retrying */
+    RIG_RUN_UNTIL(&rig, has_come(fd, "not-appended"));
     ck_assert(has_come(fd, "HTTP/1.1 503"));
     close(fd);
 }

@@ -36,6 +36,13 @@ static size_t propose_bytes(uint8_t *to, const char *command)
     return (size_t)(pb_write(to, &request) - (char *)to);
 }
 
+static void propose_without_retries(void)
+{
+    uint8_t bytes[64];
+    const struct word request = word_of_bytes(bytes, propose_bytes(bytes, "x"));
+    rig_request(client, 0, LOCKSTEP "Propose", request, 0, METADATA("lockstep-retry", "no"));
+}
+
 static void propose(unsigned index, const char *command)
 {
     uint8_t bytes[256];
@@ -108,7 +115,7 @@ TEST(errors_are_told_by_status_and_trailers)
     for (size_t i = 0; i < sizeof refusals / sizeof refusals[0]; i++) {
         for (int later = 0; later < 2; later++) { /* refused at once, or as the outcome */
             rig.node.refuse = later ? 0 : refusals[i].error;
-            propose(0, "x");
+            propose_without_retries();
             rig_settle(&rig);
             if (later) fake_answer(&rig.node, 1, refusals[i].error);
             rig_settle(&rig);
@@ -128,7 +135,7 @@ TEST(errors_are_told_by_status_and_trailers)
     ck_assert_int_eq(seen(0)->status, GRPC_OUT_OF_RANGE);
     rig.node.leader = RAFT_MEMBERS_MAX; /* no leader is known */
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
-    propose(0, "x");
+    propose_without_retries();
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_UNAVAILABLE);
     rig_close(&rig);
@@ -207,6 +214,92 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     ck_assert_int_eq(seen(0)->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_str_eq(seen(0)->outcome, "not-appended");
     ck_assert_str_eq(seen(0)->retry_after, "1000");
+    rig_close(&rig);
+}
+
+static void fail_attempt(int error)
+{
+    RIG_RUN_UNTIL(&rig, fake_open_count(&rig.node) == 1);
+    fake_answer(&rig.node, 1, error);
+    rig_settle(&rig);
+}
+
+TEST_LOOP(unary_calls_wait_for_the_next_leader, 0, 5) /* SV4 */
+{
+    static const enum rpc rpcs[] = {RPC_PROPOSE, RPC_QUERY, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
+    const struct word request =
+        _i < 2 ? rig_wrap(rpcs[_i], KIND_PLAIN, word_of("abc")) : ENCODED((struct pb_keep_alive_request){17});
+    set_up();
+
+    rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
+    rig_request(client, 0, rpc_path(rpcs[_i]), request, 0, NULL);
+    rig_wait(&rig, 200);
+    rig.node.refuse = 0;
+    fail_attempt(LOCKSTEP_ENOTLEADER);
+    RIG_RUN_UNTIL(&rig, fake_open_count(&rig.node) == 1);
+    if (_i < 2) ck_assert_mem_eq(fake_oldest(&rig.node)->bytes, "abc", 3);
+    fake_answer(&rig.node, 1, 0);
+    RIG_RUN_UNTIL(&rig, seen(0)->ends > 0);
+
+    ck_assert_int_eq(seen(0)->status, GRPC_OK);
+    ck_assert_uint_eq(fake_open_count(&rig.node), 0);
+    rig_close(&rig);
+}
+
+TEST(a_command_that_finds_no_leader_in_time_is_not_appended) /* SV4 */
+{
+    set_up();
+    rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
+    propose(0, "x");
+    RIG_RUN_UNTIL(&rig, seen(0)->ends > 0);
+
+    ck_assert_int_eq(seen(0)->status, GRPC_UNAVAILABLE);
+    ck_assert_str_eq(seen(0)->outcome, "not-appended");
+    rig_close(&rig);
+}
+
+TEST(a_command_without_a_session_is_traced_and_not_repeated_after_an_unknown_outcome) /* SV4, M13 */
+{
+    set_up();
+    rig_request(client, 0, LOCKSTEP "Propose", rig_wrap(RPC_PROPOSE, KIND_PLAIN, word_of("x")), 0, NULL);
+    fail_attempt(LOCKSTEP_EUNKNOWN);
+
+    ck_assert(rig.node.asked[0].command.is_traced);
+    ck_assert_int_eq(seen(0)->status, GRPC_ABORTED);
+    rig_close(&rig);
+}
+
+TEST_LOOP(the_rejection_of_a_second_copy_leaves_the_outcome_unknown, 0, 2) /* SV4 */
+{
+    set_up();
+    propose(0, "x");
+    fail_attempt(LOCKSTEP_EUNKNOWN);
+    fail_attempt(_i == 0 ? LOCKSTEP_ENOTFOUND : LOCKSTEP_EFULL);
+
+    ck_assert_int_eq(seen(0)->status, GRPC_ABORTED);
+    ck_assert_str_eq(seen(0)->outcome, "");
+    rig_close(&rig);
+}
+
+TEST(a_session_that_the_first_copy_has_closed_counts_as_closed)
+{
+    set_up();
+    ask_about("CloseSession", 17);
+    fail_attempt(LOCKSTEP_EUNKNOWN);
+    fail_attempt(LOCKSTEP_ENOTFOUND);
+
+    ck_assert_uint_eq(seen(0)->messages, 1);
+    rig_close(&rig);
+}
+
+TEST(a_query_that_may_crash_leaders_is_not_sent_to_a_third)
+{
+    set_up();
+    rig_request(client, 0, LOCKSTEP "Query", rig_wrap(RPC_QUERY, KIND_PLAIN, word_of("x")), 0, NULL);
+    fail_attempt(LOCKSTEP_ECLOSED);
+    fail_attempt(LOCKSTEP_ECLOSED);
+
+    ck_assert_int_eq(seen(0)->status, GRPC_ABORTED);
     rig_close(&rig);
 }
 

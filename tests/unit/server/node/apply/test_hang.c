@@ -118,3 +118,35 @@ TEST(a_replica_that_always_lags_is_compared) /* D1 */
     }
     cluster_close(cluster);
 }
+
+static bool is_serving(struct cluster *cluster, unsigned i)
+{
+    const struct node_status status = status_of(cluster, i);
+    return node_is_serving(cluster_node(cluster, i), &status);
+}
+
+TEST(a_node_in_a_slow_command_is_serving_until_another_node_does_better) /* SV26 */
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4e)});
+    unsigned leader = leader_of(cluster), follower = (leader + 1) % 3, other = (leader + 2) % 3;
+    cluster_run(cluster, SECOND);
+
+    for (unsigned i = 0; i < 3; i++) cluster_machine_hang(cluster, i, true);
+    cluster_propose(cluster, leader, false);
+    for (unsigned step = 0; step < 4; step++) {
+        cluster_run(cluster, 2 * SECOND);
+        for (unsigned i = 0; i < 3; i++) ck_assert(is_serving(cluster, i));
+    }
+
+    cluster_machine_hang(cluster, leader, false);
+    cluster_machine_hang(cluster, other, false);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert(is_serving(cluster, other));
+    ck_assert(!is_serving(cluster, follower));
+
+    cluster_pause(cluster, leader, true);
+    cluster_pause(cluster, follower, true);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert(!is_serving(cluster, other));
+    cluster_close(cluster);
+}

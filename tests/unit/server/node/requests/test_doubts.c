@@ -121,3 +121,17 @@ TEST(outcome_stays_unknown_if_the_command_has_left_the_ring)
     cluster_kill(cluster, leader);
     ck_assert_int_eq(outcome_of(command).error, LOCKSTEP_EUNKNOWN);
 }
+
+TEST(a_transfer_first_answers_the_appended_commands)
+{
+    cluster_machine_slow(cluster, leader, 30 * CLUSTER_MS);
+    uint32_t commands[3];
+    for (unsigned i = 0; i < 3; i++) {
+        commands[i] = cluster_propose(cluster, leader, false);
+        cluster_run(cluster, 2 * CLUSTER_MS);
+    }
+
+    hand_over(leader, other);
+
+    for (unsigned i = 0; i < 3; i++) ck_assert_int_eq(outcome_of(commands[i]).state, PROPOSAL_APPLIED);
+}

@@ -61,3 +61,28 @@ TEST_LOOP(beyond_the_backlog_a_command_is_still_known_to_be_applied, 0, 2)
     ck_assert_uint_eq(outcome_of(command).position, 2);
     ck_assert_int_eq(answer_of(query), LOCKSTEP_EFULL);
 }
+
+TEST(slow_requests_are_kept_for_as_long_as_their_callers_wait)
+{
+    begin_full();
+    uint32_t command = cluster_propose_as(cluster, follower, (struct node_command){.timeout_ns = 20 * SECOND});
+    uint32_t query = cluster_query_with(cluster, follower, &(struct node_query){.timeout_ns = 20 * SECOND}, true);
+
+    cluster_run(cluster, 18 * SECOND);
+    is_full = false;
+
+    ck_assert_int_eq(outcome_of(command).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq(answer_of(query), 0);
+}
+
+TEST(a_request_that_may_be_lost_with_a_replaced_connection_is_given_up_soon)
+{
+    begin_full();
+    struct node *node = cluster_node(cluster, follower);
+    uint32_t command = cluster_propose(cluster, follower, true);
+
+    node_transport_owner(node).connected(node, node_leader(node));
+    cluster_run(cluster, SECOND);
+
+    ck_assert_int_eq(cluster_proposal(cluster, command)->error, LOCKSTEP_EUNKNOWN);
+}
