@@ -5,8 +5,8 @@
  *    program is recognised before a command is sent there, and the command is certainly not appended. A refusal of our
  *    certificate also arrives before the settings (K1).
  * 2  If a dial takes long, the next endpoint is dialled as well. The first endpoint that is ready gets the calls.
- * 3  A connection that owes answers and has been silent for a second is avoided while another endpoint is
- *    ready, because the node may hang. Requests on it that may be repeated are sent elsewhere; the rest wait
+ * 3  A connection that owes answers is pinged while it is silent (C11). After a second without a successful ping, it is
+ *    avoided while another endpoint is ready. Requests on it that may be repeated are sent elsewhere; the rest wait
  *    for their deadlines.
  * 4  Nothing here waits for the network: a separate thread looks up names. Each endpoint has at most one lookup. If a
  *    lookup takes longer than its dial, the next dial uses the result. */
@@ -88,11 +88,57 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
     return 0;
 }
 
+/* --- pings (C11) --- */
+
+static void ping_call_end(void *owner, struct endpoint *endpoint, const struct grpc_client_result *result)
+{
+    (void)owner;
+    struct endpoint_ping *ping = &endpoint->ping;
+    uint64_t now_ns = client_now_ns();
+
+    ping->is_running = false;
+    ping->failed_ns = result->status == GRPC_OK ? 0 : now_ns;
+    if (result->status == GRPC_OK) ping->trusted_ns = now_ns;
+}
+
+static struct call_owner ping_owner = {.end = ping_call_end};
+
+static uint64_t ping_interval_ns(const struct endpoint *endpoint)
+{
+    return endpoint->client->quiet_ms * CLIENT_MS_NS / CLIENT_PINGS_PER_QUIET;
+}
+
+static uint64_t ping_due_ns(const struct endpoint *endpoint)
+{
+    if (endpoint->owed == 0 || endpoint->state != ENDPOINT_READY || endpoint->ping.is_running) return UINT64_MAX;
+    return MAX(endpoint->answered_ns, endpoint->ping.sent_ns) + ping_interval_ns(endpoint);
+}
+
+static bool ping_has_failed(const struct endpoint *endpoint)
+{
+    return endpoint->ping.failed_ns > endpoint->answered_ns;
+}
+
+static void ping_send(struct endpoint *endpoint, uint64_t now_ns)
+{
+    struct endpoint_ping *ping = &endpoint->ping;
+    struct grpc_client_call *call;
+    int rc = endpoint_start_unary(endpoint, rpc_path(RPC_PING), 0, NULL, 0, word_of(""), &ping_owner, &call);
+    ping->is_running = rc == 0;
+    ping->sent_ns = now_ns;
+
+    /* The ping is late if the application has not polled. The server still gets its full time to answer. */
+    if (ping->is_running && !ping_has_failed(endpoint))
+        ping->trusted_ns = MAX(ping->trusted_ns, now_ns - ping_interval_ns(endpoint));
+}
+
 /* --- the codec's callbacks --- */
 
-static void call_message(void *endpoint, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
+static void call_message(void *context, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
 {
+    struct endpoint *endpoint = context;
     struct call_owner *owner = grpc_client_user(call);
+    if (owner != &ping_owner) endpoint->answered_ns = endpoint->heard_ns;
     grpc_client_consumed(call, n); /* first: the owner's callback may close other streams and watches */
     if (owner->answer != NULL) owner->answer(owner, endpoint, bytes, n);
 }
@@ -401,7 +447,7 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
 
 void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns)
 {
-    if (endpoint->owed++ == 0) endpoint->heard_ns = now_ns;
+    if (endpoint->owed++ == 0) endpoint->heard_ns = endpoint->answered_ns = now_ns;
 }
 
 void endpoint_paid(struct endpoint *endpoint, uint32_t count)
@@ -410,9 +456,15 @@ void endpoint_paid(struct endpoint *endpoint, uint32_t count)
     endpoint->owed -= count;
 }
 
+uint64_t endpoint_alive_ns(const struct endpoint *endpoint)
+{
+    uint64_t heard_ns = ping_has_failed(endpoint) ? endpoint->answered_ns : endpoint->heard_ns;
+    return MAX(heard_ns, endpoint->ping.trusted_ns);
+}
+
 bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_t quiet_ms)
 {
-    return endpoint->owed > 0 && now_ns > endpoint->heard_ns + quiet_ms * CLIENT_MS_NS;
+    return endpoint->owed > 0 && now_ns > endpoint_alive_ns(endpoint) + quiet_ms * CLIENT_MS_NS;
 }
 
 struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns)
@@ -521,6 +573,12 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
             endpoint_fail(endpoint, endpoint->state == ENDPOINT_RESOLVING ? "resolve" : "connect", "no answer in time",
                           now_ns);
     }
+
+    /* The answer to a ping may have arrived while the application did not poll. */
+    if (endpoint->ping.is_running && endpoint_is_quiet(endpoint, now_ns, endpoint->client->quiet_ms))
+        read_socket(endpoint, now_ns);
+    if (now_ns >= ping_due_ns(endpoint)) ping_send(endpoint, now_ns);
+
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) endpoint_give_up(endpoint, now_ns);
 }
 
@@ -530,7 +588,7 @@ uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
     /* Bytes were queued since the last iteration. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;
-    return UINT64_MAX;
+    return ping_due_ns(endpoint);
 }
 
 void client_endpoint_learn(struct lockstep_client *client, const char *address)
@@ -553,7 +611,10 @@ uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client)
     const struct endpoint *leader = client->search.presumed;
     if (leader == NULL || leader->state == ENDPOINT_IDLE) return UINT64_MAX;
     if (leader->state != ENDPOINT_READY) return leader->dialled_ns;
-    return leader->owed > 0 ? leader->heard_ns : UINT64_MAX;
+    if (leader->owed == 0) return UINT64_MAX;
+
+    /* Pings do not end the silence: a leader that has been replaced may still answer them. */
+    return leader->ping.sent_ns > leader->answered_ns ? leader->answered_ns : leader->heard_ns;
 }
 
 uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client)

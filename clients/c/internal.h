@@ -53,6 +53,7 @@ enum {
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
     CLIENT_SEARCH_MS = 200,       /* C8: by default, no election ends sooner after a leader has frozen */
     CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
+    CLIENT_PINGS_PER_QUIET = 3,   /* C11: how often such a connection is pinged in that time */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
     CLIENT_WINDOW_MAX = 1024,
     /* C7: a call waits at a node for a deferred reply for so long, and is then made again. So a hanging node is noticed. */
@@ -78,6 +79,14 @@ enum endpoint_state {
 
 enum locate_state { LOCATE_NONE, LOCATE_WANTED, LOCATE_SENT };
 
+/* C11: the last Ping call of an endpoint. */
+struct endpoint_ping {
+    bool is_running;
+    uint64_t sent_ns;
+    uint64_t failed_ns;  /* when a ping last failed; 0 = a later ping has succeeded */
+    uint64_t trusted_ns; /* silence before this time does not count */
+};
+
 struct endpoint {
     struct lockstep_client *client;
     char address[LOCKSTEP_ENDPOINT_BYTES_MAX]; /* HOST:PORT, as given */
@@ -96,13 +105,15 @@ struct endpoint {
     uint32_t owed;                 /* how many answers the server owes, for calls and stream messages */
     uint32_t awaiting;             /* calls that wait for deferred replies; the server may be silent about them */
     uint64_t heard_ns;             /* when bytes last arrived, or when the first owed answer was requested */
-    uint64_t failed_ns;            /* when the last dial failed; 0 = never */
-    uint64_t retry_ns;             /* no dial before this time */
-    uint32_t failures;             /* failed dials in a row */
-    uint32_t late_greetings;       /* those of them that connected, but got no greeting in time */
-    enum locate_state locate;      /* the search's call */
-    uint64_t member_id;            /* from the last answer to that call; 0 = not known */
-    uint8_t *out;                  /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
+    uint64_t answered_ns;          /* like heard_ns, but only for complete answers other than those to pings */
+    struct endpoint_ping ping;
+    uint64_t failed_ns;       /* when the last dial failed; 0 = never */
+    uint64_t retry_ns;        /* no dial before this time */
+    uint32_t failures;        /* failed dials in a row */
+    uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
+    enum locate_state locate; /* the search's call */
+    uint64_t member_id;       /* from the last answer to that call; 0 = not known */
+    uint8_t *out;             /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };
@@ -388,7 +399,9 @@ void endpoint_write(struct endpoint *endpoint);
  * no longer expected. */
 void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns);
 void endpoint_paid(struct endpoint *endpoint, uint32_t count);
-/* Whether the server owes answers and has been silent for quiet_ms. */
+/* The last sign that the server works on the answers that it owes. A failed ping is no such sign. */
+uint64_t endpoint_alive_ns(const struct endpoint *endpoint);
+/* Whether the server owes answers and has given no such sign for quiet_ms. */
 bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_t quiet_ms);
 /* Whether any endpoint is connected or being dialled. */
 bool endpoint_any_hope(const struct lockstep_client *client);
@@ -396,7 +409,7 @@ bool endpoint_any_hope(const struct lockstep_client *client);
 uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);
 /* The error if no endpoint works: EHANDSHAKE if TLS is a cause, otherwise EUNREACHABLE. */
 int endpoint_all_failed_error(const struct lockstep_client *client);
-/* Give up a dial that takes too long, and close a connection that has finished. */
+/* Give up a dial that takes too long, ping a silent server, and close a connection that has finished. */
 void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
 /* When endpoint_step() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);

@@ -425,9 +425,9 @@ bool client_may_be_forwarded(const struct lockstep_client *client)
 }
 
 /* Look at the operation again when the connection may have been silent for quiet_ms. */
-static void check_silence_later(struct operation *operation, uint64_t now_ns)
+static void check_silence_later(struct operation *operation, uint64_t since_ns)
 {
-    operation_schedule(operation, now_ns + (operation->quiet_ms + 1) * CLIENT_MS_NS);
+    operation_schedule(operation, since_ns + (operation->quiet_ms + 1) * CLIENT_MS_NS);
 }
 
 /* Write the metadata of the next attempt, and return their count. */
@@ -436,6 +436,8 @@ static size_t attempt_metadata(const struct operation *operation, struct grpc_pa
     size_t count = 0;
     if (rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client))
         ret[count++] = (struct grpc_pair){{"lockstep-forward", 16}, {"no", 2}};
+    else if (rpc_is(operation->rpc, RPC_FORWARDED))
+        ret[count++] = (struct grpc_pair){{"lockstep-retry", 14}, {"no", 2}};
     if (operation->kind == KIND_AWAIT_REPLY && !operation->awaits)
         ret[count++] = (struct grpc_pair){{"lockstep-wait", 13}, {"no", 2}};
     if (appends(operation) && operation->key_is_brief)
@@ -565,7 +567,7 @@ void operation_leader_found(const struct endpoint *leader, uint64_t now_ns)
 static void is_overdue(struct operation *operation, uint64_t now_ns)
 {
     if (!operation->awaits && !endpoint_is_quiet(operation->at, now_ns, operation->quiet_ms)) {
-        check_silence_later(operation, now_ns);
+        check_silence_later(operation, endpoint_alive_ns(operation->at));
         return;
     }
     struct attempt failed = {.error = LOCKSTEP_EUNKNOWN};

@@ -296,7 +296,7 @@ uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
     if (stream->message_count == 0) return deadline_ns;
     deadline_ns = MIN(deadline_ns, stream->messages[stream->message_first].deadline_ns);
     if (stream->state != STREAM_OPEN || !stream->in_session || stream->at->owed == 0) return deadline_ns;
-    return MIN(deadline_ns, stream->at->heard_ns + (stream->quiet_ms + 1) * CLIENT_MS_NS);
+    return MIN(deadline_ns, endpoint_alive_ns(stream->at) + (stream->quiet_ms + 1) * CLIENT_MS_NS);
 }
 
 /* --- messages --- */

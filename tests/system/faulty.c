@@ -100,6 +100,10 @@ static int faulty_query(void *machine, const uint8_t *query, size_t query_bytes,
 {
     char text[24];
     crash_if(query_bytes >= 4 && memcmp(query, "null", 4) == 0);
+    if (query_bytes == 4 && memcmp(query, "wait", 4) == 0) {
+        the_host->log(the_host->context, "a query waits");
+        while (is_on("wait")) usleep(10000);
+    }
     if (query_bytes == 5 && memcmp(query, "minus", 5) == 0) return -1;
     snprintf(text, sizeof text, "%" PRIu64, ((struct faulty *)machine)->head.count);
     replies->answer(replies, LOCKSTEP_OK, 0, text, strlen(text));

@@ -114,6 +114,7 @@ system_tests = {
   'replay': ['replay'],
   'replay_guide': ['guide', 'FindingABug'],
   'restart': ['restart'],
+  'retries': ['retries'],
   'rooms': ['rooms'],
   'runtimes': ['runtimes'],
   'sandbox': ['sandbox'],

@@ -550,6 +550,9 @@ class FakeNode(rpc.LockstepServicer):
     def OpenSession(self, request, context):
         return pb.OpenSessionResponse(session=next(self.sessions), expiry_ms=300, window=8)
 
+    def Ping(self, request, context):
+        context.abort(grpc.StatusCode.UNIMPLEMENTED, "as in release 0.3")
+
     def KeepAlive(self, request, context):
         self.is_kept.set()
         return pb.KeepAliveResponse()

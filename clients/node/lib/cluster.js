@@ -11,6 +11,10 @@ const { Message } = require('./wire');
 
 const REQUEST_BYTES_MAX = 4 << 20, PAUSE_MS_MAX = 160;
 const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a silent node may hang; each further attempt may take twice as long
+// C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities,
+// and a second copy of them runs nothing twice.
+const PINGED = /^(Lockstep\/|Entities\/(Read|Show|List))/;
+const PINGED_MS_MAX = 600000; // the longest deadline that a node grants
 const ANSWER_MS = 500; // after an attempt's deadline, for the node to say what has become of the request
 const DIAL_WAIT_MS = 1000; // then the caller tries another node, while the dial goes on
 const NO_REPLY = 1010, ELSEWHERE = [1015, 1016]; // LOCKSTEP_MOVED and LOCKSTEP_FENCED
@@ -186,9 +190,11 @@ class Cluster {
       const endpoint = this.current, wasUnsure = request.mayBeApplied;
       const result = await this.connect(endpoint, request, async (connection) => {
         if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
-        const ms = Math.max(1, Math.ceil(Math.min(attemptMs, request.endsAt - performance.now())));
-        let call = connection.begin(method, bytes, { 'grpc-timeout': `${ms}m`, ...metadata }), read;
-        try { return read = await request.wait(call.read(ms + ANSWER_MS)); } finally { call.end(Buffer.isBuffer(read)); }
+        const pings = PINGED.test(method);
+        const ms = Math.max(1, Math.ceil(Math.min(pings ? PINGED_MS_MAX : attemptMs, request.endsAt - performance.now())));
+        const headers = { 'grpc-timeout': `${ms}m`, ...metadata, ...(pings && { 'lockstep-retry': 'no' }) }; // another node may have a leader
+        let call = connection.begin(method, bytes, headers), read;
+        try { return read = await request.wait(call.read(pings ? attemptMs : ms + ANSWER_MS, pings)); } finally { call.end(Buffer.isBuffer(read)); }
       });
       if (Buffer.isBuffer(result)) return new Message(result);
       let waitMs = 0;

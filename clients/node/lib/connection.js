@@ -13,6 +13,8 @@ const CALLS_MAX = 1000; // further calls get another connection, so watches neve
 const CONNECT_MS = 3000, DIAL_MS = 10000; // for one address of the name; for all of them, with the handshake
 const HEAD_BYTES = 5; // of a message
 const SILENCE_STEPS = 10; // a stall of this process counts as one step; else a busy client would repeat all its calls, and stay busy
+const STEPS_BEFORE_PING = 2;
+const PING_MS = 2000, PING_PAUSE_MS = 300; // for a ping's answer; between two pings
 const Status = { INVALID_ARGUMENT: 3, DEADLINE_EXCEEDED: 4, NOT_FOUND: 5, ALREADY_EXISTS: 6, PERMISSION_DENIED: 7, RESOURCE_EXHAUSTED: 8,
   ABORTED: 10, OUT_OF_RANGE: 11, UNIMPLEMENTED: 12, UNAVAILABLE: 14, UNAUTHENTICATED: 16 };
 
@@ -24,6 +26,8 @@ class Connection {
   isRetired = false;
   dialledAt = performance.now();
   #calls = 0;
+  #pongs = 0; // how many pings have succeeded
+  #nextPingAt = 0;
   #socket = new net.Socket();
   #session = /** @type {http2.ClientHttp2Session | undefined} */ (undefined);
 
@@ -67,7 +71,21 @@ class Connection {
     if (this.#calls === 0) for (const part of [this.#session, this.#socket]) part?.destroy();
   }
 
+  /** Ask the node whether it is serving. All calls of the connection share one ping. */
+  async #ping() {
+    if (performance.now() < this.#nextPingAt || this.#session?.closed || this.#session?.destroyed) return;
+    this.#nextPingAt = Infinity;
+
+    const call = this.begin('Lockstep/Ping', Buffer.alloc(0), {});
+    const isServing = Buffer.isBuffer(await call.read(PING_MS));
+    call.end(isServing);
+
+    if (isServing) this.#pongs++;
+    this.#nextPingAt = performance.now() + PING_PAUSE_MS;
+  }
+
   /** Begin a call. read() resolves to its next message, or to its Failure, also if no message comes in time. The caller must end() the call.
+   * With `pings`, that time starts again whenever the node confirms that it is serving (C11).
    * @param {string} method @param {Buffer} request @param {Record<string, string>} metadata */
   begin(method, request, metadata) {
     const stream = /** @type {http2.ClientHttp2Session} */ (this.#session).request(
@@ -81,10 +99,16 @@ class Connection {
     this.isRetired ||= (stream.id ?? 0) > 2 ** 30;
     if (this.#calls++ === 0) this.#socket.ref();
 
-    /** @type {(ms: number) => Promise<Buffer | Failure>} */
-    const read = async (ms) => {
-      let steps = 0;
-      const heard = this.#socket.bytesRead, timer = setInterval(() => ++steps === SILENCE_STEPS && wake(), ms / SILENCE_STEPS);
+    /** @type {(ms: number, pings?: boolean) => Promise<Buffer | Failure>} */
+    const read = async (ms, pings = false) => {
+      let steps = 0, pongs = this.#pongs;
+      const heard = this.#socket.bytesRead;
+      const timer = setInterval(() => {
+        steps = pings && this.#pongs > pongs ? 0 : steps + 1;
+        pongs = this.#pongs;
+        if (steps >= SILENCE_STEPS) wake();
+        else if (pings && steps >= STEPS_BEFORE_PING) this.#ping();
+      }, ms / SILENCE_STEPS);
       try {
         for (;;) {
           const size = HEAD_BYTES + (received.length < HEAD_BYTES ? 0 : received.readUInt32BE(1)), whole = received;

@@ -19,6 +19,10 @@ from ._wire import Fixed64, Message, encode
 
 REQUEST_BYTES_MAX = 4 << 20
 ATTEMPT_SECONDS, ATTEMPT_SECONDS_MAX = 2.0, 16.0  # a silent node may hang; each further attempt may take twice as long
+# C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities,
+# and a second copy of them runs nothing twice.
+PINGED = ("Lockstep/", "Entities/Read", "Entities/Show", "Entities/List")
+PINGED_SECONDS_MAX = 600.0  # the longest deadline that a node grants
 ANSWER_SECONDS = 0.5  # after an attempt's deadline, for the node to say what has become of the request
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.005, 0.16  # between attempts
 DIAL_WAIT_SECONDS = 1.0  # then the caller tries another node, while the dial goes on
@@ -197,10 +201,14 @@ class Cluster:
             if connection := await self.connect(endpoint, attempts):
                 if method in ("Lockstep/Propose", "Entities/Ask"):
                     attempts.note_command()
-                seconds = max(0.001, min(attempts.seconds, attempts.ends - time.monotonic()))
-                call = connection.begin(method, request, (("grpc-timeout", f"{math.ceil(seconds * 1000)}m"), *metadata))
+                pings = method.startswith(PINGED)
+                seconds = max(0.001, min(PINGED_SECONDS_MAX if pings else attempts.seconds, attempts.ends - time.monotonic()))
+                headers = [("grpc-timeout", f"{math.ceil(seconds * 1000)}m"), *metadata]
+                if pings:
+                    headers.append(("lockstep-retry", "no"))  # another node may have a leader
+                call = connection.begin(method, request, headers)
                 try:
-                    return Message(await call.read(seconds + ANSWER_SECONDS))
+                    return Message(await call.read(attempts.seconds if pings else seconds + ANSWER_SECONDS, pings))
                 except Failure as error:
                     failure = error
                 finally:

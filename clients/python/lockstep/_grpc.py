@@ -22,6 +22,8 @@ CALLS_MAX = 1000  # further calls get another connection, so watches never hold 
 CONNECT_SECONDS, DIAL_SECONDS = 3.0, 10.0  # for one address of the name; for all of them, with the handshake
 STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES, FIRST_WINDOW_BYTES = 1 << 18, 1 << 30, 65535
 FRAME_HEAD_BYTES, FRAME_BYTES_MAX, MESSAGE_HEAD_BYTES, SILENCE_STEPS = 9, 1 << 14, 5, 10
+STEPS_BEFORE_PING = 2
+PING_SECONDS, PING_PAUSE_SECONDS = 2.0, 0.3  # for a ping's answer; between two pings
 DATA, HEADERS, _, RST_STREAM, SETTINGS, _, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
 END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY, NO_TABLE = 1, 1, 4, 8, 32, b"\x20"  # flags; and HPACK's table size 0, which every node accepts
 ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, REFUSED_STREAM, CANCEL = 2, 3, 4, 7, 8  # settings, and error codes
@@ -58,18 +60,25 @@ class Call:
         self.end = self.end or end
         self.has_news.set()
 
-    def _note_silence(self, seconds: float, steps: int, since: float) -> None:
+    def _note_silence(self, seconds: float, steps: int, since: float, pings: bool) -> None:
         """A stall of this loop counts as one step only. Otherwise a loop that is busy with many calls would repeat them all, and stay busy."""
+        if pings and self._connection.serving_at > since:
+            steps = SILENCE_STEPS
+            since = time.monotonic()
+        elif pings and 0 < steps <= SILENCE_STEPS - STEPS_BEFORE_PING:
+            self._connection.ping()
+
         if steps:
-            self._timer = self._connection.loop.call_later(seconds, self._note_silence, seconds, steps - 1, since)
+            self._timer = self._connection.loop.call_later(seconds, self._note_silence, seconds, steps - 1, since, pings)
             return
         if self._connection.heard_at <= since:  # TCP would keep a connection that a router has lost for a quarter of an hour
             self._connection.retire()
         self.finish(Failure(Status.DEADLINE_EXCEEDED, "does not answer"))
 
-    async def read(self, seconds: float) -> bytes:
-        """Return the next message. Raises Failure at the call's end, or if no message comes in time."""
-        self._note_silence(seconds / SILENCE_STEPS, SILENCE_STEPS, time.monotonic())
+    async def read(self, seconds: float, pings: bool = False) -> bytes:
+        """Return the next message. Raises Failure at the call's end, or if no message comes in time.
+        With `pings`, that time starts again whenever the node confirms that it is serving (C11)."""
+        self._note_silence(seconds / SILENCE_STEPS, SILENCE_STEPS, time.monotonic(), pings)
         try:
             while len(self.received) < (size := MESSAGE_HEAD_BYTES + int.from_bytes(self.received[1:MESSAGE_HEAD_BYTES])):
                 if self.end:
@@ -93,6 +102,8 @@ class Connection(asyncio.Protocol):
         self.is_ready = self.is_retired = self.is_slow = False
         self.tls_cause: str | None = None
         self.dialled_at = self.heard_at = time.monotonic()
+        self.serving_at = 0.0  # when a ping last succeeded
+        self._is_pinging = False
         self._head = _literals([(":method", "POST"), (":scheme", "https" if identity.ca else "http"), (":authority", endpoint), ("content-type", "application/grpc"), ("te", "trailers")])
         self._decoder, self._settings = hpack.Decoder(), {MAX_CONCURRENT_STREAMS: CALLS_MAX, INITIAL_WINDOW_SIZE: FIRST_WINDOW_BYTES}  # the node's
         self._last_id, self._window_bytes, self._unacknowledged_bytes = -1, FIRST_WINDOW_BYTES, 0
@@ -130,6 +141,23 @@ class Connection(asyncio.Protocol):
 
     def has_space(self) -> bool:
         return len(self._calls) < min(CALLS_MAX, self._settings[MAX_CONCURRENT_STREAMS] or 1)  # at 0 the call is refused, and pauses
+
+    def ping(self) -> None:
+        """Ask the node whether it is serving. All calls of the connection share one ping."""
+        if not self._is_pinging:
+            self._is_pinging = True
+            _loop.spawn(self._ping())
+
+    async def _ping(self) -> None:
+        if len(self._calls) < self._settings[MAX_CONCURRENT_STREAMS]:
+            call = self.begin("Lockstep/Ping", b"", ())
+            with contextlib.suppress(Failure):
+                await call.read(PING_SECONDS)
+                self.serving_at = time.monotonic()
+            self.end(call)
+
+        await asyncio.sleep(PING_PAUSE_SECONDS)
+        self._is_pinging = False
 
     def retire(self) -> None:
         """Take no more calls, and close after the last."""

@@ -13,6 +13,7 @@ use gRPC, because a late copy of a repeated query could undo a later order. The 
     expiry MS (of sessions) · cluster ID (the id in the status; 0: not bootstrapped yet) · hints: counts the new addresses
     again (the cluster begins another incarnation with a new id and no sessions, and positions start again)
     mortal: the port of an extra node that closes each connection at the first call (seen mortal: counts these calls)
+    serving yes, serving no: whether pings succeed; at first they fail
     reply X: gives a deferred reply
     map serving N, map fenced N (the cluster is the only shard, and its map names only node N) · map none
     seen X, applied X: how often command X arrived, was applied · totals (of sessions)
@@ -93,6 +94,7 @@ class Cluster:
         self.cluster_id = 1 << 63
         self.hint = None
         self.hints = 0
+        self.is_serving = False
         self.position = 0
         self.seen = {}
         self.applied = {}
@@ -380,6 +382,11 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
         yield pb.WatchResponse(events=[pb.Event(position=1)], next=pb.Bookmark(position=2))
         self.hang(context)
 
+    def Ping(self, request, context):
+        if not self.cluster.is_serving:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "cannot serve")
+        return pb.PingResponse()
+
     def Locate(self, request, context):
         cluster = self.cluster
         cluster.see(b"Locate")
@@ -432,6 +439,8 @@ def obey(order):
     word, _, rest = order.rstrip("\n").partition(" ")
     if word == "leader":
         cluster.leader = int(rest)
+    elif word == "serving":
+        cluster.is_serving = rest == "yes"
     elif word == "hint":
         cluster.hint = rest or None
     elif word == "stop":

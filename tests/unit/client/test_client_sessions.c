@@ -557,6 +557,39 @@ TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked) /* C8 */
     ck_assert_int_le(seen("Locate") - before, 13);
 }
 
+/* Let time pass in steps of step_ms, and wait for the answer to each ping. */
+static void pass_with_pings(unsigned total_ms, unsigned step_ms)
+{
+    for (unsigned ms = 0; ms < total_ms; ms += step_ms) {
+        clock_advance_ms(step_ms);
+        ck_assert_int_eq(lockstep_client_poll(client, 0), 0);
+        POLL_UNTIL(client, !client->endpoints[0].ping.is_running);
+    }
+}
+
+TEST(slow_calls_and_streams_stay_at_a_node_for_as_long_as_it_is_serving) /* C11 */
+{
+    struct stream_test t;
+    static int error;
+    tell("leader 0");
+    tell("serving yes");
+    stream_open(&t, 0);
+    send_two(&t, 0, "hang1 ping1", "echo ping2");
+    POLL_UNTIL(client, applied("hang1 ping1") == 1);
+    propose_to_silence("hang1 ping3", &error);
+
+    pass_with_pings(1500, 100);
+    pass_with_pings(1500, 1500); /* the application does not poll */
+    tell("serving no");
+    ck_assert_int_eq(seen("hang1 ping1") + seen("hang1 ping3"), 2);
+    ck_assert_int_eq(t.losses, 0);
+
+    pass_with_pings(1200, 100);
+    POLL_UNTIL(client, error != 1 && t.next_tag == 1);
+    ck_assert_int_eq(error, 0);
+    lockstep_stream_close(t.stream);
+}
+
 TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
 {
     static int error;
