@@ -157,5 +157,6 @@ def sampled_releases():
 
 if __name__ == "__main__":
     print("from {} to {}".format(*upgrade()))
+    next_level()
     for sampled in sampled_releases():
         of_commit(sampled["commit"])
