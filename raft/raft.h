@@ -377,8 +377,6 @@ raft_term raft_term_at(const struct raft *r, raft_index index); /* 0 = not known
 raft_index raft_durable_index(const struct raft *r);
 /* Leader only: the newest committed entry that this member has acknowledged; 0 = none. */
 raft_index raft_acked_index(const struct raft *r, raft_member id);
-/* Whether this node leads and this member needs a snapshot, because the next entry for it is compacted. */
-bool raft_peer_needs_snapshot(const struct raft *r, raft_member id);
 /* Copies the configuration in force, or with committed = true the newest that is known to be committed. For tests and
  * the simulator; the server reads configurations from its entries. */
 void raft_configuration_read(const struct raft *r, bool committed, struct raft_configuration *ret);

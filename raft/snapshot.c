@@ -23,13 +23,6 @@ bool raft_install_needed(const struct raft *r, const struct progress *p)
     return p->next_index <= r->log.base_index;
 }
 
-bool raft_peer_needs_snapshot(const struct raft *r, raft_member id)
-{
-    uint32_t i = raft_configuration_find(&r->configuration, id);
-    if (r->role != RAFT_LEADER || i == r->configuration.count || id == r->options.self) return false;
-    return raft_install_needed(r, &r->members[i].progress);
-}
-
 /* Sends InstallSnapshot, at most once a heartbeat. */
 void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects *fx)
 {
