@@ -232,8 +232,8 @@ class Kv(Upgrade):
         self.ask("machine", "upgrade", "--configured")
 
     def test_a_development_build_refuses_another_commit(self):
+        self.old = programs.TODAY
         cluster = self.cluster(nodes=2)
-        cluster.nodes[0].program = programs.TODAY.path
         cluster.start().ready()
         for node, program in zip(cluster.nodes, (programs.TODAY, programs.next_level())):
             self.assertEqual(node.terminate(), 0)
