@@ -18,13 +18,13 @@ struct flow {
     uint64_t window_bytes;
     uint64_t idle_round_trip_ns;
     uint64_t sent_bytes;          /* since the window was last scaled */
-    uint64_t timed_end, timed_ns; /* the message that is being timed, and when it was sent; timed_end 0 = none */
+    uint64_t timed_end, timed_ns; /* the message that is being timed, and its send time; timed_end 0 = none */
 };
 
 /* The size limit of the next message; 0 = the window is full. */
 uint64_t raft_flow_budget(const struct flow *flow, uint64_t inflight_bytes);
 /* A message was sent.
- * end             where it ends in the stream, as an index or an offset; not 0
+ * end             where the message ends in the stream, as an index or an offset; not 0
  * inflight_bytes  including this message */
 void raft_flow_sent(struct flow *flow, uint64_t end, uint64_t bytes, uint64_t inflight_bytes, uint64_t now_ns);
 /* The stream has arrived up to `end`. The window does not grow beyond window_bytes_max. */

@@ -40,6 +40,7 @@
 #include "server/crash_loop.h"
 #include "server/relay_process.h"
 #include "server/system.h"
+#include "storage/advice.h"
 #include "transport/shm/local.h"
 #include "transport/shm/local_unix.h"
 #include "transport/tcp/tcp.h"
@@ -80,12 +81,41 @@ struct server {
  * a crash of lockstep. */
 static void on_bus_error(int number)
 {
-    static const char text[] = "lockstep: a mapped file could not be read (SIGBUS): it was truncated by somebody, or "
-                               "its disk failed" TEXT_ADVICE_BREAK "look at "
-                               "the kernel's log and the data directory, then start again\n";
+    static const char text[] =
+        "lockstep: a mapped file could not be read (SIGBUS): it was truncated by somebody, data.mdb is corrupt, or "
+        "its disk failed" TEXT_ADVICE_BREAK "look at "
+        "the kernel's log and the data directory, then start again\n";
     (void)number;
     (void)!write(STDERR_FILENO, text, sizeof text - 1);
     _exit(SERVER_EXIT_CORRUPT);
+}
+
+static struct sigaction inherited_actions[NSIG];
+
+/* LMDB has no checksums, so a corrupt page causes a crash or a failed assertion. Any other crash takes its usual course. */
+static void on_crash_signal(int number, siginfo_t *about, void *context)
+{
+    static const char text[] = "lockstep: a page of data.mdb is corrupt" TEXT_ADVICE_BREAK ADVICE_CORRUPT "\n";
+    (void)context;
+    bool is_fault = about->si_code > 0;
+    if (kv_lmdb_is_running() && (is_fault || about->si_pid == getpid())) {
+        (void)!write(STDERR_FILENO, text, sizeof text - 1);
+        _exit(SERVER_EXIT_CORRUPT);
+    }
+
+    (void)sigaction(number, &inherited_actions[number], NULL);
+    if (!is_fault) (void)raise(number); /* a faulting instruction runs again */
+}
+
+static void crash_signals_catch(void)
+{
+    static const int numbers[] = {SIGSEGV, SIGABRT, SIGFPE};
+    const struct sigaction action = {.sa_sigaction = on_crash_signal, .sa_flags = SA_SIGINFO | SA_ONSTACK};
+    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) {
+        struct sigaction before;
+        (void)sigaction(numbers[i], &action, &before);
+        if (before.sa_sigaction != on_crash_signal) inherited_actions[numbers[i]] = before;
+    }
 }
 
 /* SIGHUP asks the next iteration to read the credentials again. The handler is not libuv's, because a node has no loop
@@ -109,6 +139,7 @@ static void process_prepare(struct server *server)
     (void)sigaction(SIGHUP, &reload, NULL);
     (void)sigaction(SIGBUS, &bus, NULL);
     (void)sigaction(SIGPIPE, &ignore, NULL);
+    crash_signals_catch();
     /* LMDB allocates the pages of each transaction anew. Without this, malloc would return them to the kernel each time. */
     (void)mallopt(M_MMAP_THRESHOLD, ENTRY_BYTES_MAX);
     (void)mallopt(M_TRIM_THRESHOLD, 4 * ENTRY_BYTES_MAX);

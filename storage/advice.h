@@ -7,6 +7,8 @@
 #define ADVICE_LOST                                                                                                    \
     "give the node an empty directory and run member replace; if the majority is lost too, restore a backup"
 #define ADVICE_REPAIR "start the node, which fetches an intact copy from the other members; if that fails, " ADVICE_LOST
+/* For corruption that a running node cannot repair. */
+#define ADVICE_CORRUPT "check the disk, then " ADVICE_REPAIR
 #define ADVICE_POWER_LOST                                                                                              \
     "while a majority of the others runs, give this node an empty directory and run member replace; if the hosts of "  \
     "a majority went down too, empty none of them: lockstep recover --config FILE --node NAME on one of them"

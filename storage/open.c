@@ -50,6 +50,7 @@ struct opening {
     uint64_t host_boot; /* 0 = not known */
     bool power_lost;    /* the host went down, and written frames that were not flushed may be missing */
     bool has_table;     /* data.mdb holds a state record */
+    bool restarts_log;  /* options->replacement ends after data.mdb, and no transaction has stored that yet */
     struct kv_txn *txn;
     struct recovery recovery;
     struct storage_recovered *result; /* collects what is corrupt */
@@ -248,7 +249,7 @@ static int snapshots_check(struct opening *o)
     char name[SNAPSHOT_NAME_BYTES] = "";
     uint32_t version = 0;
     if (!o->has_table) return 0;
-    int rc = storage_snapshot_check(o->storage, o->options->without_snapshot, name, &version);
+    int rc = storage_snapshot_check(o->storage, o->options->replacement != NULL, name, &version);
     o->result->snapshot_corrupt = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
     switch (rc) {
     case 0: return 0;
@@ -312,11 +313,13 @@ static int log_patch(struct opening *o)
 }
 
 /* Read the whole log from its end down. Each entry names its predecessor, so a corrupt or missing entry can be
- * identified. The state machine would read the log now anyway. */
+ * identified. The state machine would read the log now anyway.
+ * J7: a corrupt entry that the snapshot contains is not needed, so the log then begins after the snapshot. */
 static int log_check(struct opening *o)
 {
     struct storage *s = o->storage;
-    const struct table_state *table = &s->table;
+    struct table_state *table = &s->table;
+    uint64_t bytes_after_snapshot = 0;
     struct storage_missing run = {0};
     uint32_t expected = table->last_crc;
     raft_index bad = 0;
@@ -331,12 +334,22 @@ static int log_check(struct opening *o)
         if (good) {
             run.index = 0;
             expected = header.previous_crc;
+            if (i > table->snapshot.base.index) bytes_after_snapshot += header.bytes;
             continue;
+        }
+
+        if (i <= table->snapshot.base.index) {
+            o->result->dropped_entry = i;
+            table->base = table->snapshot.base;
+            expected = table->base.crc;
+            break;
         }
         bad = i;
         if (run.index == 0) run = (struct storage_missing){.index = i, .crc = expected};
         run.first = i;
     }
+    if (o->result->dropped_entry != 0 || o->options->replacement != NULL) table->entries_bytes = bytes_after_snapshot;
+
     if (run.index != 0) missing_add(o, &run);
     if (bad == 0 && o->has_table && expected != table->base.crc)
         bad = table->base.index + 1; /* no other record names this entry's checksum */
@@ -532,6 +545,68 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
     return 0;
 }
 
+/* --- J7: another member's snapshot ------------------------------------------------------------------------------------ */
+
+/* Treat the log as compacted up to the snapshot, as far as data.mdb reaches. The disk changes only in boot_commit(), so
+ * after an error or a crash the directory is as corrupt as before, and has forgotten nothing. */
+static int replacement_assume(struct opening *o)
+{
+    struct table_state *table = &o->storage->table;
+    if (o->options->replacement == NULL) return 0;
+
+    const struct storage_snapshot *snapshot = &o->options->replacement->snapshot;
+    if (snapshot->base.index < table->base.index)
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "the snapshot of entry %" PRIu64 " is older than its log; %s",
+                              snapshot->base.index, ADVICE_LOST);
+
+    const struct entry_base last = {.index = table->last_index, .crc = table->last_crc};
+    o->restarts_log = snapshot->base.index > last.index;
+    table->snapshot = *snapshot;
+    table->base = o->restarts_log ? last : snapshot->base;
+    return 0;
+}
+
+/* The journal has been replayed. Let data.mdb begin and end at the snapshot. */
+static int replacement_restart_log(struct opening *o)
+{
+    struct storage *s = o->storage;
+    s->stored_base = s->table.base = s->table.snapshot.base;
+    s->table.last_index = s->stored_base.index;
+    s->table.last_crc = s->stored_base.crc;
+
+    const struct storage_install_configuration *from = &o->options->replacement->configuration;
+    s->table.configuration_index = from->index;
+    s->configuration_count = 0;
+    if (from->index == 0) return 0;
+
+    struct storage_configuration *added = configuration_add(s, from->index);
+    if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
+    if (configuration_read(from->bytes, from->count, &added->configuration) != 0)
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "the received snapshot has a corrupt configuration; %s",
+                              ADVICE_LOST);
+    return ring_check(o, added->configuration.uncommitted_bytes_max);
+}
+
+static int replacement_publish(struct opening *o)
+{
+    const struct storage *s = o->storage;
+    if (o->options->replacement == NULL) return 0;
+
+    int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, s->table.snapshot.base.index);
+    return opening_check_disk(o, rc, "the received snapshot cannot be renamed");
+}
+
+static int replacement_store(struct opening *o, struct kv_txn *txn, struct table_state *next)
+{
+    const struct kv *kv = o->storage->kv;
+    const struct storage_install_configuration *configuration = &o->options->replacement->configuration;
+    o->restarts_log = false;
+
+    int rc = table_runs_trim(kv, txn, next, true);
+    if (rc != 0 || configuration->index == 0) return rc;
+    return kv->put(txn, TABLE_CONFIGURATIONS, configuration->index, configuration->bytes, configuration->count);
+}
+
 /* --- a new incarnation -------------------------------------------------------------------------------------------- */
 
 static int configuration_append(struct opening *o, const struct configuration *configuration, raft_term term)
@@ -641,6 +716,7 @@ static int boot_commit(struct opening *o)
     struct kv_txn *txn = NULL;
     int rc = s->kv->grow(s->map, 1 << 18, 0);
     if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
+    if (rc == 0 && o->restarts_log) rc = replacement_store(o, txn, &next);
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
     rc = table_finish(s->kv, txn, rc);
     if (rc == LOCKSTEP_EFULL) rc = LOCKSTEP_ENOSPC; /* the map is closed after either error */
@@ -737,7 +813,7 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new incarnation */
     int rc = table_runs_read(s->kv, o->txn, &s->table, more, &s->runs);
     if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some");
-    uint32_t count = (uint32_t)s->table.run_count;
+    uint32_t count = o->restarts_log ? 0 : (uint32_t)s->table.run_count;
     raft_index base = s->table.base.index;
     raft_term term = count != 0 && rc == 0 ? s->runs[count - 1].term : s->table.base.term;
     if (rc != 0 || term != s->stored_base.term)
@@ -777,11 +853,13 @@ static int open_steps(struct opening *o)
     /* An existing journal never shrinks, even if a smaller size is configured. */
     s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);
     s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->table.shape.frame_bytes_max);
-    rc = log_patch(o);
+    rc = replacement_assume(o);
+    if (rc == 0) rc = log_patch(o);
     if (rc == 0) rc = log_check(o);
     if (rc == 0) rc = table_last(o);
     if (rc == 0) rc = journal_find(o);
     if (rc == 0) rc = opening_replay(o);
+    if (rc == 0 && o->restarts_log) rc = replacement_restart_log(o);
     if (rc == 0) rc = recovered_runs(o, &run_count);
     if (rc == 0) rc = memory_open(o, entry_bytes_max);
     if (rc != 0) return rc;
@@ -797,6 +875,7 @@ static int open_steps(struct opening *o)
     if (options->level == DURABILITY_LEVEL_FSYNC) s->disk->bypass_cache(s->journal.file);
     rc = opening_relocate(o); /* flushed at every durability level, because data.mdb will rely on these frames */
     s->journal.unflushed = options->level != DURABILITY_LEVEL_FSYNC;
+    if (rc == 0) rc = replacement_publish(o);
     if (rc == 0) rc = boot_commit(o);
     if (rc == 0) rc = boot_commit(o); /* now both of LMDB's meta pages name this boot (J3) */
     if (rc == 0) rc = snapshots_recover(o);
@@ -816,8 +895,49 @@ static int open_steps(struct opening *o)
                                             .promise_ns = o->boot.promise_ns,
                                             .runs = s->runs,
                                             .run_count = run_count,
+                                            .dropped_entry = o->result->dropped_entry,
                                             .configurations = s->configurations,
                                             .configuration_count = s->configuration_count};
+    return 0;
+}
+
+/* NULL: no memory. */
+static struct storage *storage_allocate(const struct storage_options *options)
+{
+    struct storage *s = calloc(1, sizeof *s);
+    if (s == NULL) return NULL;
+
+    pthread_mutex_init(&s->newest_lock, NULL);
+    pthread_mutex_init(&s->boot_lock, NULL);
+    s->kv = options->kv;
+    s->disk = options->disk;
+    snprintf(s->directory, sizeof s->directory, "%s", options->directory);
+    s->ring_bytes = options->ring_bytes;
+    s->group = options->group;
+    s->wake = options->wake;
+    s->wake_context = options->wake_context;
+    s->flush_times = options->flush_times;
+    s->frame_mean_ns = STORAGE_SLOW_FRAME_NS;
+    s->clock_ns = options->clock_ns;
+    s->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
+    s->keep_bytes = options->keep_bytes;
+    s->keep_ns = options->keep_ns;
+    lk_assert(s->chunk_bytes <= SNAPSHOT_CHUNK_BYTES_MAX);
+    return s;
+}
+
+int storage_receiver_open(const struct storage_options *options, struct storage **ret)
+{
+    struct storage *s = storage_allocate(options);
+    if (s == NULL) return LOCKSTEP_ENOMEM;
+
+    s->install.bytes = malloc(SNAPSHOT_INSTALL_BYTES_MAX);
+    int rc = s->install.bytes != NULL ? storage_incoming_recover(s) : LOCKSTEP_ENOMEM;
+    if (rc != 0) {
+        storage_close(s);
+        return rc;
+    }
+    *ret = s;
     return 0;
 }
 
@@ -834,29 +954,15 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
                         .why_capacity = why_capacity};
     if (strlen(options->directory) >= sizeof o.storage->directory)
         return opening_refuse(&o, LOCKSTEP_EINVAL, "its path is too long; give it a shorter one");
-    o.storage = calloc(1, sizeof *o.storage);
+    o.storage = storage_allocate(options);
     if (o.storage == NULL) return opening_refuse(&o, LOCKSTEP_ENOMEM, "out of memory; free some");
-    pthread_mutex_init(&o.storage->boot_lock, NULL);
-    o.storage->kv = options->kv;
-    o.storage->disk = options->disk;
-    snprintf(o.storage->directory, sizeof o.storage->directory, "%s", options->directory);
-    o.storage->ring_bytes = options->ring_bytes;
-    o.storage->group = options->group;
-    o.storage->wake = options->wake;
-    o.storage->wake_context = options->wake_context;
-    o.storage->flush_times = options->flush_times;
-    o.storage->frame_mean_ns = STORAGE_SLOW_FRAME_NS;
-    o.storage->clock_ns = options->clock_ns;
-    o.storage->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
-    o.storage->keep_bytes = options->keep_bytes;
-    o.storage->keep_ns = options->keep_ns;
-    lk_assert(o.storage->chunk_bytes <= SNAPSHOT_CHUNK_BYTES_MAX);
     *ret_recovered = (struct storage_recovered){0};
     int rc = open_steps(&o);
     if (o.txn != NULL) options->kv->abort(o.txn);
     recovery_free(&o.recovery);
     if (rc == LOCKSTEP_ECORRUPT) {
         ret_recovered->boot = o.boot.boot;
+        ret_recovered->stored = o.storage->table.last_index;
         ret_recovered->base = o.storage->table.base;
         uint32_t count = o.storage->configuration_count;
         if (count != 0) ret_recovered->members = o.storage->configurations[count - 1];
@@ -925,6 +1031,7 @@ void storage_close(struct storage *s)
     storage_snapshot_close(s);
     ring_close(s->ring);
     pthread_mutex_destroy(&s->boot_lock);
+    pthread_mutex_destroy(&s->newest_lock);
     free(s->install.bytes);
     free(s->frames);
     free(s->runs);

@@ -212,8 +212,10 @@ struct storage {
     _Atomic bool log_stalled;
     _Atomic uint64_t base_index; /* entries at or below are removed, or are being removed */
     _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
-    _Atomic bool snapshot_failed; /* no space for the newest snapshot that this node tried to take */
-    _Atomic bool install_full;    /* no space for the newest chunk or install of a leader's snapshot */
+    pthread_mutex_t newest_lock;
+    struct storage_snapshot newest; /* as in the state record, so that readers do not depend on data.mdb */
+    _Atomic bool snapshot_failed;   /* no space for the newest snapshot that this node tried to take */
+    _Atomic bool install_full;      /* no space for the newest chunk or install of a leader's snapshot */
 
     /* --- any thread --- */
     /* Corruption that a reader found on this disk: the highest corrupt snapshot, and the highest corrupt entry. They
@@ -242,13 +244,15 @@ void storage_fail(struct storage *storage, int error, const char *why);
 
 /* snapshot.c */
 void storage_snapshot_close(struct storage *storage);
-/* Read and check the newest snapshot. without: the snapshot is known to be corrupt, so skip it. Opener.
+/* Read and check the newest snapshot. without: the snapshot is being replaced, so skip it. Opener.
  * ECORRUPT, EVERSION, EIO, EINVAL, ENOMEM: `name` is the file; after EVERSION, *ret_version is its version. */
 int storage_snapshot_check(struct storage *storage, bool without, char name[SNAPSHOT_NAME_BYTES],
                            uint32_t *ret_version);
 /* Continue or remove the snapshot files that an earlier process left unfinished. Opener, after all checks.
  * EIO, EINVAL. */
 int storage_snapshot_recover(struct storage *storage);
+/* The part of that for the incoming snapshot. */
+int storage_incoming_recover(struct storage *storage);
 /* Whether a reader found the snapshot of this entry corrupt. Any thread. */
 bool storage_snapshot_is_corrupt(const struct storage *storage, raft_index index);
 /* Do a bounded piece of work for snapshots or compaction. False: nothing to do. Log thread. */
@@ -272,7 +276,7 @@ int storage_grow(struct storage *storage, uint64_t bytes);
  * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
  * Every error is final but ENOSPC, which changes nothing. */
 int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot);
-/* Make the error of a transaction final, with a sentence that fits the error, and wake the loop. Log thread. */
+/* Make the error of a transaction final, with a sentence that fits the error, and wake the loop. Any thread. */
 void storage_transaction_failed(struct storage *storage, int error);
 /* Whether the journal has flushed this version of an applied entry that data.mdb does not have yet. Log thread. */
 bool storage_has_flushed(struct storage *storage, raft_index index);

@@ -290,12 +290,12 @@ int storage_reader_open(struct storage *s, struct storage_reader **ret)
     struct storage_reader *reader = calloc(1, sizeof *reader);
     if (reader == NULL) return LOCKSTEP_ENOMEM;
     reader->storage = s;
-    int rc = s->kv->begin_read(s->map, &reader->txn);
+    int rc = s->map != NULL ? s->kv->begin_read(s->map, &reader->txn) : 0; /* a receiver has no map */
     if (rc != 0) {
         free(reader);
         return rc;
     }
-    s->kv->reset(reader->txn);
+    if (reader->txn != NULL) s->kv->reset(reader->txn);
     *ret = reader;
     return 0;
 }
@@ -330,6 +330,13 @@ static void corruption_note(struct storage *s, _Atomic uint64_t *highest, raft_i
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
+/* For errors of data.mdb that no new snapshot repairs. Corruption is final then. */
+static int reader_error(struct storage *s, int rc)
+{
+    if (rc == LOCKSTEP_ECORRUPT) storage_transaction_failed(s, rc);
+    return rc;
+}
+
 static bool is_gone(const struct storage *s, raft_index index)
 {
     /* acquire: pairs with the release before the transaction that erases it. */
@@ -347,7 +354,7 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     if (!reader->active || index > reader->stored) {
         storage_read_end(reader);
         int rc = s->kv->renew(reader->txn);
-        if (rc != 0) return rc;
+        if (rc != 0) return reader_error(s, rc);
         reader->active = true;
         reader->stored = stored;
     }
@@ -389,25 +396,30 @@ int storage_configuration_at(struct storage_reader *reader, raft_index at, struc
     const struct kv *kv = reader->storage->kv;
     storage_read_end(reader);
     int rc = kv->renew(reader->txn);
-    if (rc != 0) return rc;
-    rc = table_configuration_at(kv, reader->txn, at, ret);
+    if (rc != 0) return reader_error(reader->storage, rc);
+
+    /* No checksum covers a row's key, and a wrong configuration would be blamed on the machine's snapshot (X1). So the
+     * state record names the newest row. */
+    struct table_state state;
+    if (table_state_read(kv, reader->txn, &state) != 0 || state.configuration_index > at) {
+        rc = table_configuration_at(kv, reader->txn, at, ret);
+    } else if (state.configuration_index != 0) {
+        rc = table_configuration_read(kv, reader->txn, state.configuration_index, &ret->configuration);
+        ret->index = state.configuration_index;
+    }
+
     kv->reset(reader->txn);
-    return rc;
+    return reader_error(reader->storage, rc == LOCKSTEP_EVERSION ? LOCKSTEP_ECORRUPT : rc);
 }
 
 /* The newest snapshot. ENOTFOUND: none. */
 static int snapshot_newest(struct storage_reader *reader, struct storage_snapshot *ret)
 {
-    const struct storage *s = reader->storage;
-    struct table_state state;
-    storage_read_end(reader);
-    int rc = s->kv->renew(reader->txn);
-    if (rc != 0) return rc;
-    rc = table_state_read(s->kv, reader->txn, &state);
-    s->kv->reset(reader->txn);
-    if (rc != 0) return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
-    *ret = state.snapshot;
-    return state.snapshot.base.index != 0 ? 0 : LOCKSTEP_ENOTFOUND;
+    struct storage *s = reader->storage;
+    pthread_mutex_lock(&s->newest_lock);
+    *ret = s->newest;
+    pthread_mutex_unlock(&s->newest_lock);
+    return ret->base.index != 0 ? 0 : LOCKSTEP_ENOTFOUND;
 }
 
 /* Open the newest snapshot's file. If the file is missing, a newer snapshot has just replaced it, or it is lost. */

@@ -40,6 +40,12 @@ struct storage_patch {
 };
 enum { STORAGE_MISSING_MAX = 16 /* reported at a time */ };
 
+/* Another member's snapshot, which storage_receive() has stored completely. */
+struct storage_replacement {
+    struct storage_snapshot snapshot;
+    struct storage_install_configuration configuration;
+};
+
 struct storage_options {
     const char *directory;         /* locked by identity_open */
     const char *journal_directory; /* NULL = directory */
@@ -79,9 +85,10 @@ struct storage_options {
      * new incarnation. This also works in a directory that counts as wiped: its log ends at the first unreadable frame
      * of the journal. */
     const struct incarnation *new_incarnation;
-    /* J7: the newest snapshot is corrupt, and builder_heal() will replace it. Open the storage without reading that
-     * snapshot. */
-    bool without_snapshot;
+    /* J7: put this snapshot in force, in place of the newest one and of all entries up to its own, corrupt or not. The
+     * votes stay, and so do later entries that can still be committed. ECORRUPT: the snapshot is older than the log, or
+     * contradicts a committed entry. NULL = none. */
+    const struct storage_replacement *replacement;
 };
 
 struct storage_hard_state {
@@ -101,7 +108,7 @@ struct storage_recovered {
     struct storage_snapshot snapshot;    /* at or above the base; the state machine starts from here; index 0 = none */
     struct entry_base last;              /* last live entry */
     raft_index commit;                   /* highest index known to be committed, from data.mdb or the newest frame */
-    raft_index stored;                   /* last entry in data.mdb */
+    raft_index stored;                   /* last entry in data.mdb; also after ECORRUPT */
     uint64_t boot;                       /* number of this start, stored durably */
     uint64_t promise_ns;                 /* longest lease promise that may still last, earlier processes included */
     const struct storage_term_run *runs; /* of entries base+1..last; owned by storage, valid until storage_close */
@@ -110,6 +117,7 @@ struct storage_recovered {
      * entries. Below them is the bootstrap record's. Owned by storage, valid until storage_close. */
     const struct storage_configuration *configurations;
     uint32_t configuration_count;
+    raft_index dropped_entry; /* J7: was corrupt, so the log now begins after the snapshot; 0 = none */
     /* After ECORRUPT only: entries that would repair the log, if given as patches at the next attempt; none = no entry
      * helps. Then `boot` is the newest stored start. This start was not stored, so its number must not be sent to other
      * nodes. */
@@ -129,6 +137,15 @@ struct storage_recovered {
  * loop. */
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
                  char *why, size_t why_capacity);
+/* J7: open only the incoming snapshot of a directory that storage_open() finds corrupt. The result serves
+ * storage_receive(), storage_receive_drop(), storage_incoming(), readers of STORAGE_SNAPSHOT_INCOMING, and
+ * storage_close(). It needs no threads. ENOMEM, EIO, ENOSPC, EVERSION. */
+int storage_receiver_open(const struct storage_options *options, struct storage **ret);
+/* As storage_install_chunk(), but waits for the disk. ECORRUPT: the chunks do not fit those that are stored, or the
+ * snapshot's checksum; all chunks are dropped. ENOSPC: try again. EIO is final. */
+int storage_receive(struct storage *storage, const struct storage_snapshot *snapshot, uint64_t offset,
+                    const uint8_t *bytes, size_t count);
+int storage_receive_drop(struct storage *storage);
 /* Check that the node's journal directory holds no journal. A node without a log must not overwrite such a journal: it
  * belongs to another node, or is all that is left of this node. journal_directory: NULL = none configured. EEXIST, EIO,
  * with `why`. */

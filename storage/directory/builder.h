@@ -27,13 +27,6 @@ int builder_snapshot(struct builder *builder, const struct storage_snapshot *sna
 int builder_install(struct builder *builder, const struct storage_snapshot *snapshot,
                     const struct storage_install_configuration *configuration);
 
-/* J7: replace a corrupt snapshot by the chunks that were added; options->without_snapshot was set. If the log holds the
- * snapshot's entry, the log stays as it is; else the log begins after the snapshot. In both cases the directory again
- * holds everything that the node has promised.
- * ECORRUPT: the snapshot ends before the log's first entry, or contradicts a committed entry. */
-int builder_heal(struct builder *builder, const struct storage_install_configuration *configuration);
-/* Remove the chunks that were added. */
-int builder_snapshot_drop(struct builder *builder);
 /* The open storage, for readers. */
 struct storage *builder_storage(struct builder *builder);
 

@@ -46,7 +46,7 @@ struct kv {
     /* J6: provide `bytes` of zero-filled, flushed file after the used part. Then a transaction finds its space, and no
      * commit depends on a new file size. Call this before every write transaction: LMDB does not write a new page that
      * the transaction has freed again, and open() refuses a file that ends before its last page.
-     * Writer's thread, without an open transaction. ENOSPC: nothing was changed; EIO.
+     * Writer's thread, without an open transaction. ENOSPC: nothing was changed; ECORRUPT; EIO.
      * left_bytes  keep this much of the disk free */
     int (*grow)(struct kv_map *map, uint64_t bytes, uint64_t left_bytes);
     uint64_t (*file_bytes)(struct kv_map *map);
@@ -60,5 +60,7 @@ struct kv {
 
 /* LMDB. Static. */
 const struct kv *kv_lmdb(void);
+/* Whether the calling thread is inside LMDB, where a crash means a corrupt page. Async-signal-safe. */
+bool kv_lmdb_is_running(void);
 
 #endif

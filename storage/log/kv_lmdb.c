@@ -7,7 +7,9 @@
  * LMDB maps the file and follows the page numbers in its pages, so a corrupt page could cause a SIGBUS later. Therefore
  * all trees are checked before LMDB opens the file (kv_lmdb_check.h). A new map is created as data.mdb.new, flushed,
  * and then renamed. So a data.mdb without a good meta page is always corruption, never an unfinished creation.
- * LMDB does not detect corrupt values; the callers check each value.
+ * LMDB does not detect corrupt values; the callers check each value. A page can also go bad while the file is open. So a
+ * write transaction checks the pages that it changes. A read can still crash LMDB, and kv_lmdb_is_running() lets a signal
+ * handler name the cause.
  *
  * LMDB writes to its lock file through a map. On a full copy-on-write disk, such a write causes a SIGBUS. So the lock
  * file is in memory: while LMDB opens data.mdb-lock, that name is a link to the file in memory. No other process needs
@@ -18,6 +20,7 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <lmdb.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -37,6 +40,7 @@
 
 enum {
     TABLES_MAX = 64,
+    META_BYTES = 152,          /* the used part of a meta page */
     GROW_STEP_BYTES = 1 << 20, /* small, because the journal's flushes wait while the disk writes a step */
     LEFT_FREE_BYTES = 1 << 20, /* on the disk, for the small files: a node must start on a full disk, too */
 };
@@ -57,12 +61,32 @@ struct kv_map {
     uint64_t file_bytes; /* at the open */
     uint32_t tables;
     MDB_dbi dbi[TABLES_MAX];
-    struct kv_txn write;  /* the only write transaction */
-    uint64_t grown_bytes; /* size of the file that is certainly flushed */
-    uint8_t *mapping;     /* where LMDB has mapped the file; NULL = not known */
-    uint64_t map_bytes;   /* the mapping has at least this size */
-    bool has_erased;      /* in the present write transaction */
+    struct kv_txn write;          /* the only write transaction */
+    uint8_t metas[2][META_BYTES]; /* as LMDB has last written them */
+    uint64_t grown_bytes;         /* size of the file that is certainly flushed */
+    uint8_t *mapping;             /* where LMDB has mapped the file; NULL = not known */
+    uint64_t map_bytes;           /* the mapping has at least this size */
+    /* The keys whose pages the present write transaction has checked, by table, for put() and for erase(). */
+    struct lmdb_keys checked[TABLES_MAX][2];
+    bool is_diagnosed; /* the pages were checked after the last successful commit */
+    bool has_erased;   /* in the present write transaction */
 };
+
+static _Thread_local volatile sig_atomic_t is_in_lmdb;
+
+static int lmdb_returned(int rc)
+{
+    is_in_lmdb = false;
+    return rc;
+}
+
+/* Wraps each call that follows the page numbers and offsets in the file. */
+#define IN_LMDB(call) (is_in_lmdb = true, lmdb_returned(call))
+
+bool kv_lmdb_is_running(void)
+{
+    return is_in_lmdb;
+}
 
 static int from_mdb(int rc)
 {
@@ -74,6 +98,14 @@ static int from_mdb(int rc)
     case EDQUOT:
     case EFBIG: return LOCKSTEP_ENOSPC;
     case MDB_READERS_FULL: return LOCKSTEP_EFULL;
+    case MDB_BAD_DBI: /* this file's calls are valid, so only the pages can cause these errors */
+    case MDB_BAD_TXN:
+    case MDB_BAD_VALSIZE:
+    case MDB_CURSOR_FULL:
+    case MDB_INCOMPATIBLE:
+    case MDB_KEYEXIST:
+    case MDB_MAP_RESIZED:
+    case MDB_PAGE_FULL:
     case MDB_CORRUPTED:
     case MDB_PAGE_NOTFOUND:
     case MDB_INVALID: return LOCKSTEP_ECORRUPT;
@@ -215,6 +247,29 @@ static int data_file_check(struct kv_map *map, const char *path, bool read_only,
     return kv_lmdb_check(map->fd, path, map->file_bytes, &map->page_bytes, why, why_capacity);
 }
 
+static int meta_page_copy(const struct kv_map *map, unsigned number, uint8_t ret[META_BYTES])
+{
+    if (map->mapping != NULL) {
+        memcpy(ret, map->mapping + number * map->page_bytes, META_BYTES);
+        return 0;
+    }
+
+    ssize_t count = pread(map->fd, ret, META_BYTES, (off_t)(number * map->page_bytes));
+    return count == META_BYTES ? 0 : count < 0 ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT;
+}
+
+/* LMDB trusts its meta pages. With a wrong root or size it would silently lose entries, or report a full disk. */
+static int metas_check(const struct kv_map *map)
+{
+    for (unsigned number = 0; number < 2; number++) {
+        uint8_t meta[META_BYTES];
+        int rc = meta_page_copy(map, number, meta);
+        if (rc != 0) return rc;
+        if (memcmp(meta, map->metas[number], META_BYTES) != 0) return LOCKSTEP_ECORRUPT;
+    }
+    return 0;
+}
+
 static void lmdb_close(struct kv_map *map)
 {
     if (map == NULL) return;
@@ -259,6 +314,11 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     bool read_only = mode == KV_READ;
     rc = data_file_check(map, path, read_only, why, why_capacity);
     if (rc != 0) goto fail;
+    for (unsigned number = 0; number < 2 && rc == 0; number++) rc = meta_page_copy(map, number, map->metas[number]);
+    if (rc != 0) {
+        snprintf(why, why_capacity, "%s: cannot be read; " ADVICE_DISK, path);
+        goto fail;
+    }
     /* NOLOCK: without it, LMDB would write to its lock file. */
     if (read_only) map_bytes = map->file_bytes;
     int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
@@ -280,6 +340,22 @@ fail:
     return rc;
 }
 
+static struct lmdb_view writer_view(const struct kv_map *map)
+{
+    return (struct lmdb_view){map->mapping, map->page_bytes, (mdb_txn_id(map->write.txn) - 1) % 2};
+}
+
+static int writer_pages_check(struct kv_map *map, uint32_t table, uint64_t key, bool erases)
+{
+    struct lmdb_keys *checked = &map->checked[table][erases];
+    if (map->mapping == NULL || (key >= checked->first && key <= checked->last)) return 0;
+
+    char name[16];
+    table_name(table, name);
+    const struct lmdb_view view = writer_view(map);
+    return kv_lmdb_check_path(&view, name, key, erases, checked);
+}
+
 static int lmdb_begin_write(struct kv_map *map, struct kv_txn **ret)
 {
     lk_assert(map->write.txn == NULL);
@@ -288,6 +364,17 @@ static int lmdb_begin_write(struct kv_map *map, struct kv_txn **ret)
         map->write.txn = NULL;
         return from_mdb(rc);
     }
+
+    const struct lmdb_view view = writer_view(map);
+    if (map->mapping != NULL && kv_lmdb_check_free_list(&view) != 0) {
+        mdb_txn_abort(map->write.txn);
+        map->write.txn = NULL;
+        return LOCKSTEP_ECORRUPT;
+    }
+
+    const struct lmdb_keys none = {.first = 1, .last = 0};
+    for (uint32_t table = 0; table < map->tables; table++)
+        map->checked[table][false] = map->checked[table][true] = none;
     map->write.map = map;
     map->has_erased = false;
     *ret = &map->write;
@@ -333,6 +420,21 @@ static int lmdb_renew(struct kv_txn *txn)
     return from_mdb(mdb_txn_renew(txn->txn));
 }
 
+/* A corrupt page can make a write transaction fail with any error, even with a full disk. So check the pages before
+ * the error is believed, once for each series of failures. Only the writer can, because the pages must not change. */
+static int txn_error_diagnose(const struct kv_txn *txn, int rc)
+{
+    struct kv_map *map = txn->map;
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_ECORRUPT || txn != &map->write || map->is_diagnosed)
+        return rc;
+    map->is_diagnosed = true;
+
+    char why[256];
+    uint64_t page_bytes;
+    int checked = kv_lmdb_check(map->fd, "", map->grown_bytes, &page_bytes, why, sizeof why);
+    return checked == LOCKSTEP_ECORRUPT ? checked : rc;
+}
+
 static MDB_val key_val(const uint64_t *key)
 {
     return (MDB_val){.mv_size = sizeof *key, .mv_data = (void *)(uintptr_t)key};
@@ -340,15 +442,24 @@ static MDB_val key_val(const uint64_t *key)
 
 static int lmdb_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *value, size_t bytes)
 {
+    if (writer_pages_check(txn->map, table, key, false) != 0) return LOCKSTEP_ECORRUPT;
+
     MDB_val k = key_val(&key), v = {.mv_size = bytes, .mv_data = (void *)(uintptr_t)value};
-    return from_mdb(mdb_put(txn->txn, txn->map->dbi[table], &k, &v, 0));
+    return txn_error_diagnose(txn, from_mdb(IN_LMDB(mdb_put(txn->txn, txn->map->dbi[table], &k, &v, 0))));
 }
 
 static int lmdb_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void **ret, size_t *ret_bytes)
 {
     MDB_val k = key_val(&key), v;
-    int rc = mdb_get(txn->txn, txn->map->dbi[table], &k, &v);
-    if (rc != 0) return from_mdb(rc);
+    int rc = IN_LMDB(mdb_get(txn->txn, txn->map->dbi[table], &k, &v));
+    if (rc != 0) return txn_error_diagnose(txn, from_mdb(rc));
+
+    /* A corrupt size would lead the caller out of the map. Beyond the file's end it causes a SIGBUS, which is reported. */
+    const struct kv_map *map = txn->map;
+    uint64_t offset = (uintptr_t)v.mv_data - (uintptr_t)map->mapping;
+    if (map->mapping != NULL && offset < map->map_bytes && v.mv_size > map->map_bytes - offset)
+        return LOCKSTEP_ECORRUPT;
+
     *ret = v.mv_data;
     *ret_bytes = v.mv_size;
     return 0;
@@ -356,9 +467,11 @@ static int lmdb_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void
 
 static int lmdb_erase(struct kv_txn *txn, uint32_t table, uint64_t key)
 {
+    if (writer_pages_check(txn->map, table, key, true) != 0) return LOCKSTEP_ECORRUPT;
+
     MDB_val k = key_val(&key);
     txn->map->has_erased = true;
-    return from_mdb(mdb_del(txn->txn, txn->map->dbi[table], &k, NULL));
+    return txn_error_diagnose(txn, from_mdb(IN_LMDB(mdb_del(txn->txn, txn->map->dbi[table], &k, NULL))));
 }
 
 /* Move a cursor to a key by an LMDB operation. */
@@ -367,19 +480,20 @@ static int cursor_go(struct kv_txn *txn, uint32_t table, MDB_cursor_op op, uint6
     if (txn->cursor != NULL && txn->cursor_table != table) cursor_drop(txn);
     MDB_cursor *cursor = txn->cursor;
     int rc = 0;
-    if (cursor == NULL) rc = mdb_cursor_open(txn->txn, txn->map->dbi[table], &cursor);
-    if (rc != 0) return from_mdb(rc);
+    if (cursor == NULL) rc = IN_LMDB(mdb_cursor_open(txn->txn, txn->map->dbi[table], &cursor));
+    if (rc != 0) return txn_error_diagnose(txn, from_mdb(rc));
     MDB_val k = key_val(&key), v;
-    rc = mdb_cursor_get(cursor, &k, &v, op);
+    rc = IN_LMDB(mdb_cursor_get(cursor, &k, &v, op));
     if (rc == 0 && k.mv_size != sizeof *ret_key) rc = MDB_CORRUPTED;
     if (rc == 0) memcpy(ret_key, k.mv_data, sizeof *ret_key);
-    if (txn == &txn->map->write) { /* LMDB frees the cursors of a write transaction at its end */
+    if (rc == 0 && *ret_key < key) rc = MDB_CORRUPTED; /* a scan would never end */
+    if (txn == &txn->map->write) {                     /* LMDB frees the cursors of a write transaction at its end */
         mdb_cursor_close(cursor);
     } else {
         txn->cursor = cursor;
         txn->cursor_table = table;
     }
-    return from_mdb(rc);
+    return txn_error_diagnose(txn, from_mdb(rc));
 }
 
 static int lmdb_first(struct kv_txn *txn, uint32_t table, uint64_t *ret_key)
@@ -429,7 +543,8 @@ static int meta_page_reserve(const struct kv_txn *txn)
 
 static int lmdb_commit(struct kv_txn *txn)
 {
-    const struct kv_map *map = txn->map;
+    struct kv_map *map = txn->map;
+    unsigned meta_number = mdb_txn_id(txn->txn) % 2;
     int rc = meta_page_reserve(txn);
     if (rc != 0) {
         lmdb_abort(txn);
@@ -437,10 +552,13 @@ static int lmdb_commit(struct kv_txn *txn)
     }
     cursor_drop(txn);
     errno = 0;
-    int error = mdb_txn_commit(txn->txn);
+    int error = IN_LMDB(mdb_txn_commit(txn->txn));
     /* When the space ends in the middle of a write, the write is short. LMDB calls that EIO, but no system call failed. */
     rc = error == EIO && errno == 0 ? LOCKSTEP_ENOSPC : from_mdb(error);
+    rc = txn_error_diagnose(txn, rc);
+    if (rc == 0) map->is_diagnosed = false;
     txn_end(txn);
+    if (rc == 0) rc = meta_page_copy(map, meta_number, map->metas[meta_number]);
     /* Erasing reads each value's first page, and the kernel maps the neighbours with it, so the whole log would become
      * resident. This call only unmaps the pages: they stay in the page cache, and readers' pointers stay valid. */
     if (rc == 0 && map->has_erased && map->mapping != NULL) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
@@ -449,8 +567,11 @@ static int lmdb_commit(struct kv_txn *txn)
 
 static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_bytes)
 {
+    int rc = metas_check(map);
+    if (rc != 0) return rc;
+
     MDB_envinfo info;
-    int rc = mdb_env_info(map->env, &info);
+    rc = mdb_env_info(map->env, &info);
     if (rc != 0) return from_mdb(rc);
     *ret_used = (info.me_last_pgno + 1) * map->page_bytes;
     *ret_map_bytes = info.me_mapsize;
@@ -505,8 +626,8 @@ static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *re
     if (rc != 0) return rc;
     rc = lmdb_begin_read(map, &txn);
     if (rc != 0) return rc;
-    int mdb_rc = mdb_cursor_open(txn->txn, 0, &cursor);
-    while (mdb_rc == 0 && (mdb_rc = mdb_cursor_get(cursor, &key, &value, MDB_NEXT)) == 0) {
+    int mdb_rc = IN_LMDB(mdb_cursor_open(txn->txn, 0, &cursor));
+    while (mdb_rc == 0 && (mdb_rc = IN_LMDB(mdb_cursor_get(cursor, &key, &value, MDB_NEXT))) == 0) {
         uint64_t count = 0;
         if (value.mv_size >= sizeof count) memcpy(&count, value.mv_data, sizeof count);
         pages += count;

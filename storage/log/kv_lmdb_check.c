@@ -108,6 +108,10 @@ struct walk {
     uint32_t table_count; /* number of trees in the tree of names */
     char *why;
     size_t why_capacity;
+
+    /* For a check of some pages of an open map. `used`, `pages` and `covered` are NULL then. */
+    const uint8_t *mapping;
+    uint64_t name; /* of the only table to note in `tables` */
 };
 
 struct tree {
@@ -130,6 +134,11 @@ __attribute__((format(printf, 3, 4))) static int corrupt(const struct walk *w, u
 
 static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t bytes)
 {
+    if (w->mapping != NULL) {
+        memcpy(to, w->mapping + offset, bytes);
+        return 0;
+    }
+
     for (size_t done = 0; done < bytes;) {
         ssize_t n = pread(w->fd, (uint8_t *)to + done, bytes - done, (off_t)(offset + done));
         if (n < 0 && errno == EINTR) continue;
@@ -147,7 +156,7 @@ static int walk_take_pages(struct walk *w, uint64_t page, uint64_t count, uint64
 {
     if (page < META_FIRST_PAGES || page > w->last_page || count - 1 > w->last_page - page)
         return corrupt(w, from, "names page %" PRIu64 ", which there is not", page);
-    for (uint64_t p = page; p < page + count; p++) {
+    for (uint64_t p = page; w->used != NULL && p < page + count; p++) {
         uint8_t bit = (uint8_t)(1u << (p & 7));
         if ((w->used[p >> 3] & bit) != 0) return corrupt(w, from, "names page %" PRIu64 ", which is in use", p);
         w->used[p >> 3] |= bit;
@@ -181,7 +190,7 @@ static int take_free(struct walk *w, const struct node *node, uint64_t page)
     if (rc != 0) return rc;
     if (node->value_bytes < sizeof count || count > node->value_bytes / sizeof count - 1)
         return corrupt(w, page, "holds a list of free pages that is longer than the page allows");
-    while (count > 0) {
+    while (count > 0 && w->used != NULL) {
         uint64_t some = count < 64 ? count : 64;
         at += sizeof count;
         rc = walk_read_at(w, at, numbers, some * sizeof numbers[0]);
@@ -204,7 +213,7 @@ static int walk_take_name(struct walk *w, const struct node *node, const uint8_t
         return corrupt(w, page, "holds a name without a tree");
     memcpy(&table, bytes + node->offset, sizeof table);
     if (table.flags != TABLE_INTEGER_KEYS) return corrupt(w, page, "holds a tree of another kind");
-    w->tables[w->table_count++] = table;
+    if (w->mapping == NULL || node->key == w->name) w->tables[w->table_count++] = table;
     return 0;
 }
 
@@ -262,32 +271,46 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
         return corrupt(w, page, "has its nodes from byte %u to byte %u", header.lower, header.upper);
     unsigned count = (header.lower - PAGE_HEADER_BYTES) / 2u;
     if (!leaf && count < 2 && tree->kind != TREE_FREE_PAGES) return corrupt(w, page, "is a branch with one child");
-    memset(w->covered, 0, w->page_bytes / 2);
+    uint64_t nodes_bytes = 0;
+    if (w->covered != NULL) memset(w->covered, 0, w->page_bytes / 2);
     for (unsigned i = 0; i < count; i++) {
         int rc = walk_node_read(w, bytes, tree->kind, i, &node);
         if (rc != 0) return rc;
-        for (uint64_t at = node.begin; at < node.end; at += 2)
+        nodes_bytes += node.end - node.begin;
+        for (uint64_t at = node.begin; w->covered != NULL && at < node.end; at += 2)
             if (w->covered[at / 2]++ != 0) return corrupt(w, page, "has node %u over another one", i);
         if (!leaf && i == 0) continue;
         if (node.key < first || node.key > last) return corrupt(w, page, "has key %" PRIu64 " out of order", node.key);
         if (i + 1 < count && node.key == UINT64_MAX) return corrupt(w, page, "has a key after the last one");
         first = node.key + 1;
     }
-    for (uint64_t at = header.upper; at < w->page_bytes; at += 2)
-        if (w->covered[at / 2] == 0) return corrupt(w, page, "has a hole at byte %" PRIu64, at);
+    if (nodes_bytes != w->page_bytes - header.upper) return corrupt(w, page, "has a hole between its nodes");
     *ret_count = count;
     return 0;
+}
+
+static int walk_page_read(struct walk *w, unsigned level, uint64_t page, uint64_t from, const uint8_t **ret)
+{
+    int rc = walk_take_pages(w, page, 1, from);
+    if (rc != 0) return rc;
+    if (w->mapping != NULL) {
+        *ret = w->mapping + page * w->page_bytes;
+        return 0;
+    }
+
+    uint8_t *copy = w->pages + level * w->page_bytes;
+    *ret = copy;
+    return walk_read_at(w, page * w->page_bytes, copy, w->page_bytes);
 }
 
 static int walk_page(struct walk *w, const struct tree *tree, unsigned level, uint64_t page, uint64_t from,
                      uint64_t first, uint64_t last)
 {
-    uint8_t *bytes = w->pages + level * w->page_bytes;
+    const uint8_t *bytes = NULL;
     bool leaf = level + 1u == tree->depth;
     unsigned count = 0;
     struct node node, next;
-    int rc = walk_take_pages(w, page, 1, from);
-    if (rc == 0) rc = walk_read_at(w, page * w->page_bytes, bytes, w->page_bytes);
+    int rc = walk_page_read(w, level, page, from, &bytes);
     if (rc == 0) rc = page_check(w, bytes, page, tree, leaf, first, last, &count);
     if (rc == 0) rc = walk_node_read(w, bytes, tree->kind, 0, &next);
     for (unsigned i = 0; i < count && rc == 0; i++) {
@@ -381,4 +404,85 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
     rc = walk_meta(&w, newest);
     *ret_page_bytes = w.page_bytes;
     return rc;
+}
+
+/* --- an open map --- */
+
+static void view_walk_begin(const struct lmdb_view *view, struct walk *ret, struct meta_page *ret_meta)
+{
+    memcpy(ret_meta, view->mapping + view->meta_page * view->page_bytes, sizeof *ret_meta);
+    *ret = (struct walk){.path = "",
+                         .page_bytes = view->page_bytes,
+                         .last_page = ret_meta->last_page,
+                         .transaction = ret_meta->transaction,
+                         .mapping = view->mapping};
+}
+
+int kv_lmdb_check_free_list(const struct lmdb_view *view)
+{
+    struct walk w;
+    struct meta_page meta;
+    view_walk_begin(view, &w, &meta);
+    return walk_tree(&w, &meta.tables[FREE_PAGES], TREE_FREE_PAGES, meta.page);
+}
+
+static int path_page_check(struct walk *w, const struct tree *tree, unsigned level, uint64_t page,
+                           struct lmdb_keys keys, unsigned *ret_count)
+{
+    const uint8_t *bytes = NULL;
+    int rc = walk_page_read(w, level, page, page, &bytes);
+    return rc != 0 ? rc : page_check(w, bytes, page, tree, level + 1u == tree->depth, keys.first, keys.last, ret_count);
+}
+
+/* Check a branch, move *page to its child for this key, and narrow *keys to that child. */
+static int path_descend(struct walk *w, const struct tree *tree, unsigned level, uint64_t key, bool erases,
+                        uint64_t *page, struct lmdb_keys *keys)
+{
+    unsigned count = 0;
+    int rc = path_page_check(w, tree, level, *page, *keys, &count);
+    if (rc != 0) return rc;
+
+    /* Search from the end, where entries are appended. */
+    const uint8_t *bytes = w->mapping + *page * w->page_bytes;
+    struct node node;
+    unsigned child = count - 1;
+    while ((rc = walk_node_read(w, bytes, tree->kind, child, &node)) == 0 && child > 0 && node.key > key) {
+        keys->last = node.key - 1;
+        child--;
+    }
+    if (rc != 0) return rc;
+    if (child > 0) keys->first = node.key;
+    *page = node.page;
+    if (!erases) return 0;
+
+    for (unsigned i = child > 0 ? child - 1 : 1; rc == 0 && i <= child + 1 && i < count; i += 2) {
+        rc = walk_node_read(w, bytes, tree->kind, i, &node);
+        if (rc == 0)
+            rc = path_page_check(w, tree, level + 1, node.page, (struct lmdb_keys){0, UINT64_MAX}, &(unsigned){0});
+    }
+    return rc;
+}
+
+int kv_lmdb_check_path(const struct lmdb_view *view, const char *table, uint64_t key, bool erases,
+                       struct lmdb_keys *ret)
+{
+    struct walk w;
+    struct meta_page meta;
+    view_walk_begin(view, &w, &meta);
+    memcpy(&w.name, table, strnlen(table, sizeof w.name));
+    w.name = __builtin_bswap64(w.name);
+    if (walk_tree(&w, &meta.tables[NAMES], TREE_NAMES, meta.page) != 0 || w.table_count != 1) return LOCKSTEP_ECORRUPT;
+
+    const struct tree tree = {.kind = TREE_VALUES, .depth = w.tables[0].depth};
+    uint64_t page = w.tables[0].root;
+    *ret = (struct lmdb_keys){0, UINT64_MAX};
+    if (tree.depth == 0) return page == NO_PAGE ? 0 : LOCKSTEP_ECORRUPT;
+
+    unsigned leaf_level = tree.depth - 1u;
+    for (unsigned level = 0; level < leaf_level; level++)
+        if (path_descend(&w, &tree, level, key, erases, &page, ret) != 0) return LOCKSTEP_ECORRUPT;
+
+    /* Erasing a large value also follows its first page. */
+    if (erases) return walk_page(&w, &tree, leaf_level, page, page, ret->first, ret->last);
+    return path_page_check(&w, &tree, leaf_level, page, *ret, &(unsigned){0});
 }

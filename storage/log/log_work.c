@@ -17,6 +17,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "storage/advice.h"
 #include "storage/state.h"
 
 static const uint64_t LINGER_NS = 100 * 1000000ull; /* how long a small amount waits for more entries */
@@ -190,12 +191,12 @@ void storage_transaction_failed(struct storage *s, int error)
 {
     const char *why = "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, "
                       "then start again";
+    if (error == LOCKSTEP_ENOTFOUND) error = LOCKSTEP_ECORRUPT; /* a key that was there a moment ago */
     if (error == LOCKSTEP_EFULL)
         why = "the disk became full in the middle of a commit to data.mdb, and nothing is lost; free some space, then "
               "start again";
     else if (error == LOCKSTEP_ECORRUPT)
-        why = "an entry or a term in data.mdb is corrupt or missing; the other nodes have it: keep this directory for "
-              "looking at its disk, give the node an empty one and run member replace";
+        why = "data.mdb is corrupt; " ADVICE_CORRUPT;
     storage_fail(s, error, why);
     s->wake(s->wake_context, STORAGE_LOOP);
 }

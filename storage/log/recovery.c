@@ -416,6 +416,7 @@ static int list_truncate(struct replay *r, const struct recovery_entry *entry, b
 static int predecessor_check(struct replay *r, const struct recovery_entry *entry)
 {
     if (r->list_count == 0) {
+        if (entry->index <= r->state->base.index) return 0; /* its predecessor is compacted */
         uint32_t crc = 0;
         int rc = stored_crc(r, entry->index - 1, &crc);
         if (rc != 0) return rc;
@@ -616,12 +617,13 @@ static const struct storage_patch *patch_find(const struct replay *r, const stru
 }
 
 /* J7: go down from the end of the list; each entry names its predecessor. Take missing entries from the patches, or
- * report them. */
+ * report them. Entries that the snapshot contains are not needed. */
 static int fill_holes(struct replay *r)
 {
     for (size_t i = r->list_count; r->holed && i-- > 0;) {
         struct recovery_entry *entry = &r->list[i];
         if (entry->bytes == 0) {
+            if (entry->index <= r->state->snapshot.base.index) return 0;
             lk_assert(entry->crc_known); /* from the next entry, or from a frame's group record */
             const struct storage_patch *patch = patch_find(r, entry);
             struct recovery_entry given;
@@ -649,6 +651,27 @@ static int fill_holes(struct replay *r)
     return rc;
 }
 
+/* J7: another member's snapshot ends after data.mdb. Only the entries that follow this snapshot stay in the list. If the
+ * list has a different entry at the snapshot's index, neither that entry nor a later one can ever be committed. */
+static int list_follow_snapshot(struct replay *r)
+{
+    const struct entry_base *snapshot = &r->state->snapshot.base;
+    size_t skip = 0;
+    while (skip < r->list_count && r->list[skip].index <= snapshot->index) skip++;
+
+    const struct recovery_entry *last = skip != 0 ? &r->list[skip - 1] : NULL;
+    bool reaches = last != NULL && last->index == snapshot->index;
+    bool matches = reaches && last->crc == snapshot->crc;
+    if (reaches && !matches && snapshot->index <= r->out->commit)
+        return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                             "the snapshot of entry %" PRIu64 " contradicts what is committed here; " ADVICE_LOST,
+                             snapshot->index);
+
+    if (!matches) r->list_count = 0;
+    r->stored = snapshot;
+    return 0;
+}
+
 /* Compare the list with data.mdb at the last entry that both have. The entries above are the live tail. */
 static int replay_finish(struct replay *r)
 {
@@ -657,7 +680,7 @@ static int replay_finish(struct replay *r)
     if (skip != 0) {
         const struct recovery_entry *last = &r->list[skip - 1];
         uint32_t held = last->crc;
-        if (last->index >= r->state->base.index) {
+        if (last->index >= r->state->base.index && last->index <= r->state->last_index) {
             int rc = stored_crc(r, last->index, &held);
             if (rc != 0) return rc;
         }
@@ -707,7 +730,16 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                  ? 0
                  : replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some");
     if (rc == 0) rc = replay_frames(&r);
+
+    /* A snapshot of a term that this node has never seen overrules the whole tail, even the entries that are missing. */
+    bool is_ahead = state->snapshot.base.index > state->last_index;
+    if (rc == 0 && is_ahead && state->snapshot.base.term > ret->hard_state.term) {
+        ret->hard_state = (struct storage_hard_state){.term = state->snapshot.base.term};
+        r.list_count = 0;
+    }
+
     if (rc == 0) rc = fill_holes(&r);
+    if (rc == 0 && is_ahead) rc = list_follow_snapshot(&r);
     if (rc == 0) rc = replay_finish(&r);
     free(r.buffer);
     free(r.scan);

@@ -308,6 +308,14 @@ static void show_snapshot(struct storage *s)
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
+/* Call before the previous snapshot's file is removed. */
+static void newest_show(struct storage *s)
+{
+    pthread_mutex_lock(&s->newest_lock);
+    s->newest = s->table.snapshot;
+    pthread_mutex_unlock(&s->newest_lock);
+}
+
 /* Remove the file of a replaced snapshot, unless the new snapshot is of the same entry and so has the same file
  * name. */
 static void file_replaced(struct storage *s, const struct storage_snapshot *snapshot)
@@ -365,6 +373,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     int rc = next.base.index > s->table.last_index ? log_replace(s, &next) : transact(s, 0, fill_snapshot, &next);
     if (rc == LOCKSTEP_ENOSPC) file_replaced(s, &next);
     if (rc != 0) return false;
+    newest_show(s);
     file_replaced(s, &before);
     atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
     compact_begin(s);
@@ -510,6 +519,7 @@ static bool command_install(struct storage *s)
     }
     snapshot_file_close(in->file);
     *in = (struct incoming){0};
+    newest_show(s);
     file_replaced(s, &before);
     s->install_seq = 0;
     s->stored_base = s->table.base;
@@ -602,7 +612,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         }
         if (intact && follows && erased >= going->corrupt && compaction_must_wait(s, next)) break;
         going->bytes_due -= count < going->bytes_due ? count : going->bytes_due;
-        next->entries_bytes -= count;
+        next->entries_bytes -= MIN(count, next->entries_bytes); /* the size may be corrupt, too */
         rc = s->kv->erase(txn, TABLE_ENTRIES, ++erased);
         if (rc != 0) return rc;
         if (intact) next->base = entry_base_after(&header);
@@ -640,6 +650,28 @@ static bool clean_up(struct storage *s)
     return true;
 }
 
+/* --- receiving without threads -------------------------------------------------------------------------------------- */
+
+int storage_receive_drop(struct storage *s)
+{
+    storage_install_drop(s);
+    (void)run_command(s);
+    return storage_failed(s, NULL);
+}
+
+int storage_receive(struct storage *s, const struct storage_snapshot *snapshot, uint64_t offset, const uint8_t *bytes,
+                    size_t count)
+{
+    uint32_t discarded = s->incoming_shown.discarded;
+    if (storage_install_chunk(s, snapshot, offset, bytes, count) != 0)
+        return storage_receive_drop(s) != 0 ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT;
+
+    (void)run_command(s);
+    if (storage_failed(s, NULL) != 0) return LOCKSTEP_EIO;
+    if (s->incoming_shown.discarded != discarded) return LOCKSTEP_ECORRUPT;
+    return atomic_load_explicit(&s->install_full, memory_order_relaxed) ? LOCKSTEP_ENOSPC : 0;
+}
+
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
 /* Read all chunks of the newest snapshot, and check that they match its record. */
@@ -664,7 +696,6 @@ int storage_snapshot_check(struct storage *s, bool without, char name[SNAPSHOT_N
     struct snapshot_file_header header = {0};
     raft_index newest = s->table.snapshot.base.index;
     int rc = 0;
-    if (without) atomic_store_explicit(&s->corrupt_snapshot, newest, memory_order_relaxed);
     snapshot_file_name(name, newest);
     if (newest != 0 && !without) rc = newest_read(s, name, ret_version);
     if (rc != 0) return rc;
@@ -719,20 +750,27 @@ static int incoming_recover(struct storage *s)
     return rc;
 }
 
+int storage_incoming_recover(struct storage *s)
+{
+    int rc = incoming_recover(s);
+    storage_incoming_show(s);
+    return rc;
+}
+
 int storage_snapshot_recover(struct storage *s)
 {
     const struct table_state *table = &s->table;
     struct kv_txn *txn = NULL;
     uint64_t key = 0;
     int rc = files_clean(s);
-    if (rc == 0) rc = incoming_recover(s);
+    if (rc == 0) rc = storage_incoming_recover(s);
     if (rc == 0) rc = s->kv->begin_read(s->map, &txn);
     if (rc != 0) return rc;
     rc = s->kv->first(txn, TABLE_ENTRIES, &key);
     s->kv->abort(txn);
     s->dead_entries_due = rc == 0 && key <= table->base.index;
     compact_begin(s);
-    storage_incoming_show(s);
+    newest_show(s);
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
 }
 

@@ -84,7 +84,7 @@ int storage_pin_read(struct storage *storage, const struct storage_pin *pin, uin
 void storage_pin_close(struct storage_pin *pin); /* takes a closed pin */
 
 /* The configuration in force at the entry of a snapshot. If that is the bootstrap record's, *ret is unchanged.
- * ECORRUPT, EIO. */
+ * ECORRUPT, which is final for the storage; EIO. */
 int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret);
 
 /* Drop the newest snapshot from the page cache, so that the next reads come from the disk. Any thread. */

@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Corrupts the files of one of three nodes. A start must repair the corruption from the peers or report it, and never serve
-corrupt data. LOCKSTEP_FULL=1 runs a thousand cases. A start must also refuse an older copy of the whole directory."""
+corrupt data. LOCKSTEP_FULL=1 runs a thousand cases. A start must also refuse an older copy of the whole directory.
+A running node must survive corruption of its data.mdb, or name it and exit with 7."""
+import contextlib
 import shutil
+import struct
+
+import grpc
 
 from harness import settings
 from harness.case import Case, main, say
@@ -10,6 +15,111 @@ from harness.cluster import until
 PAGE = 4096
 ENTRY_MAGIC = b"LSLK"
 FILES = ("journal", "data.mdb", "identity", "boot")
+
+
+def lmdb_targets(content):
+    """The byte ranges of data.mdb that are in use, by their kind. storage/log/kv_lmdb_check.c describes the layout."""
+    page_bytes, = struct.unpack_from("<I", content, 40)
+    targets = {"meta page": [(0, 152), (page_bytes, 152)]}
+
+    def walk(tree, number):
+        if number == 2**64 - 1:
+            return
+        page = number * page_bytes
+        flags, lower = struct.unpack_from("<HH", content, page + 10)
+        targets.setdefault(f"page header of {tree}", []).append((page, lower))
+
+        for offset, in struct.iter_unpack("<H", content[page + 16:page + lower]):
+            node = page + offset
+            size, node_flags, key_bytes = struct.unpack_from("<IHH", content, node)
+            value = node + 8 + key_bytes
+            targets.setdefault(f"node of {tree}", []).append((node, 8 + key_bytes))
+            if flags & 1:  # a branch, whose size field is a page number
+                walk(tree, size)
+            elif node_flags & 1:  # the value has pages of its own
+                first, = struct.unpack_from("<Q", content, value)
+                targets.setdefault(f"overflow page of {tree}", []).extend([(value, 8), (first * page_bytes, 80)])
+            else:
+                targets.setdefault(f"value of {tree}", []).append((value, size))
+                if node_flags & 2:  # the value is a table
+                    walk(content[node + 8:value].decode(), *struct.unpack_from("<Q", content, value + 40))
+
+    meta = max(0, page_bytes, key=lambda at: struct.unpack_from("<Q", content, at + 144))
+    walk("the free list", *struct.unpack_from("<Q", content, meta + 80))
+    walk("the tables", *struct.unpack_from("<Q", content, meta + 128))
+    return targets
+
+
+class RunningNode(Case):
+    def setUp(self):
+        super().setUp()
+        self.nodes = self.cluster(nodes=1, ring=8 << 20, sections={"storage": {"snapshot_after": "64KiB"}}).start()
+        self.node = self.nodes.leader()
+        self.compact()
+        for _ in range(12):  # several pages of entries
+            self.node.write(b"put k " + b"x" * 1000)
+        self.node.terminate()
+        self.copy = shutil.copytree(self.node.data, self.nodes.directory / "copy")
+
+    def compact(self):
+        """Write until two more snapshots have shortened the log, or the node has exited."""
+        def snapshots():
+            return self.node.output.read_text(errors="replace").count("snapshot: index")
+
+        def step():
+            with contextlib.suppress(grpc.RpcError):  # the node may exit at any moment
+                for _ in range(30):
+                    self.node.client.propose(b"put k " + b"x" * self.random.choice((1000, 1000, 1000, 5000)))
+            return not self.node.running() or snapshots() >= goal
+
+        goal = snapshots() + 2
+        until(step, settings.timeout(30), self.node.tail)
+
+    def survive(self, choose):
+        """Let choose(targets, content) return an offset and the bytes to write there. Returns the exit code."""
+        node = self.node
+        shutil.rmtree(node.data)
+        shutil.copytree(self.copy, node.data)
+        node.output.write_bytes(b"")
+        node.start()
+        self.nodes.leader()
+
+        node.pause()
+        with open(node.data / "data.mdb", "r+b") as file:
+            content = file.read()
+            offset, garbage = choose(lmdb_targets(content), content)
+            file.seek(offset)
+            file.write(garbage)
+        node.resume()
+
+        self.compact()
+        code = node.terminate() if node.running() else node.wait_exit()
+        text = node.output.read_text(errors="replace")
+        self.assertIn(code, (0, 7), text)
+        self.assertNotRegex(text, "machine.* failed|halted|disk is full")
+        if code == 7:
+            self.assertRegex(text, r"data\.mdb is corrupt|corrupt.* in data\.mdb")
+        return code
+
+    def test_corruption_anywhere_in_data_mdb_is_survived_or_named(self):
+        def choose(targets, content):
+            kind = self.random.choice(sorted(targets))
+            start, count = self.random.choice(targets[kind])
+            offset = start + self.random.randrange(count)
+            flipped = bytes([content[offset] ^ 1 << self.random.randrange(8)])
+            garbage = self.random.choice((flipped, flipped, self.random.randbytes(8), self.random.randbytes(512), bytes(512)))
+            say(f"{len(garbage)} bytes at byte {offset - start} of a {kind}")
+            return offset, garbage
+
+        codes = [self.survive(choose) for _ in range(settings.by_length(1, 2, 500))]
+        say(f"{codes.count(0)} survived, {codes.count(7)} named")
+
+    def test_a_page_that_makes_lmdb_abort_is_named(self):
+        def choose(targets, _):
+            oldest_leaf, _ = targets["page header of t1"][1]
+            return oldest_leaf + 10, struct.pack("<HH", 1, 18)  # a branch with a single child
+
+        self.assertEqual(self.survive(choose), 7)
 
 
 class Corruption(Case):

@@ -79,7 +79,7 @@ class Snapshots(Case):
         lost.kill()
         self.corrupt_snapshot(lost)
         lost.start()
-        until(lambda: b"has taken the corrupt one's place" in lost.output.read_bytes(), settings.timeout(60),
+        until(lambda: b"repair: done" in lost.output.read_bytes(), settings.timeout(60),
               lambda: f"a snapshot from another node\n{cluster.tails()}")
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)

@@ -175,16 +175,38 @@ static void child_give_up(struct apply *apply, struct child *child, enum fault_c
     child_end(apply, child, (struct machine_fault){.cause = (uint16_t)cause, .detail = error}, details);
 }
 
+static void child_entry_unreadable(struct apply *apply, struct child *child, raft_index index, int error)
+{
+    char entry[48];
+    snprintf(entry, sizeof entry, "entry %" PRIu64 " in data.mdb", index);
+    child->has_unreadable_log |= !child_has_ended(child) && (error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EIO);
+    child_give_up(apply, child, CAUSE_LOG, error, entry);
+}
+
+/* J9: the machine reads its range in data.mdb, where an entry can go bad after it was checked. End the child if that has
+ * happened, and return false. No job may run. */
+static bool child_range_check(struct apply *apply, struct child_private *c)
+{
+    for (uint32_t i = 0; c->mapped_index != 0 && i < c->range.count; i++) {
+        const struct iovec *entry = &c->range.entries[i];
+        raft_index index = c->mapped_index - c->range.count + 1 + i;
+        struct entry_header header;
+        if (entry_header_read(entry->iov_base, entry->iov_len, &header) == 0 && header.index == index &&
+            header.bytes == entry->iov_len && entry_body_check(entry->iov_base, &header) == 0)
+            continue;
+
+        child_entry_unreadable(apply, &c->child, index, LOCKSTEP_ECORRUPT);
+        return false;
+    }
+    return true;
+}
+
 static void child_job_failed(struct apply *apply, struct child_private *c)
 {
-    char entry[32];
-    snprintf(entry, sizeof entry, "entry %" PRIu64, c->given + 1);
-    c->child.has_unreadable_log |= c->step == STEP_ENTRIES && !child_has_ended(&c->child) &&
-                                   (c->error == LOCKSTEP_ECORRUPT || c->error == LOCKSTEP_EIO);
     if (c->error == LOCKSTEP_EGONE || c->error == LOCKSTEP_ENOTFOUND)
         child_give_up(apply, &c->child, CAUSE_OUTDATED, 0, "");
     else if (c->step == STEP_ENTRIES)
-        child_give_up(apply, &c->child, CAUSE_LOG, c->error, entry);
+        child_entry_unreadable(apply, &c->child, c->given + 1, c->error);
     else
         child_give_up(apply, &c->child, CAUSE_STATE, c->error,
                       c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
@@ -337,7 +359,16 @@ static bool child_has_timed_out(const struct apply *apply, const struct child_pr
     return overdue_ns >= CHILD_BACKTRACE_NS;
 }
 
-static void child_judge(struct apply *apply, struct child_private *c, bool had_started)
+/* Whether the machine has failed, but its input may be the cause. While a job reads entries, that is not known yet. */
+static bool child_fault_is_excused(struct apply *apply, struct child_private *c, bool is_idle)
+{
+    const struct child *child = &c->child;
+    bool has_fault =
+        child->status.failed || child->process->ended != CAUSE_NONE || c->hung_ns >= apply->options.call_timeout_ns;
+    return has_fault && c->step == STEP_ENTRIES && (!is_idle || !child_range_check(apply, c));
+}
+
+static void child_judge(struct apply *apply, struct child_private *c, bool had_started, bool is_idle)
 {
     struct child *child = &c->child;
     const struct channel *channel = &child->channel;
@@ -349,6 +380,8 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
         child->status.shards = 0;
         child_give_up(apply, child, CAUSE_PROCESS, LOCKSTEP_EDENIED,
                       "the machine is a shard; write allow_shards = true into this node's file, and restart this node");
+    } else if (child_fault_is_excused(apply, c, is_idle)) {
+        return;
     } else if (child->status.failed) {
         char why[CHANNEL_TEXT_BYTES_MAX];
         text_printable(why, sizeof why, channel->board->why, strnlen(channel->board->why, sizeof why));
@@ -652,6 +685,7 @@ static void child_release_range(struct apply *apply, struct child_private *c)
     c->range_ns += apply->passed_ns;
     if (child->status.applied_index >= c->mapped_index ||
         (c->copied_index == c->mapped_index && child->channel.board->unmapped_index == c->mapped_index)) {
+        if (!child_range_check(apply, c)) return;
         storage_read_end(c->reader);
         c->mapped_index = 0;
     } else if (c->range_ns >= STORAGE_RANGE_NS && c->copied_index != c->mapped_index) {
@@ -659,6 +693,7 @@ static void child_release_range(struct apply *apply, struct child_private *c)
         const uint64_t left = MIN(c->mapped_index - child->status.applied_index, c->range.count);
         for (uint64_t i = c->range.count - left; i < c->range.count; i++)
             if (c->spaces[i] != NULL) memcpy(c->spaces[i], c->range.entries[i].iov_base, c->range.entries[i].iov_len);
+        if (!child_range_check(apply, c)) return;
         child->channel.board->copied_index = c->copied_index = c->mapped_index;
         child->process->wake(child->process, RUNNER_MACHINE);
     } else if (c->range_ns >= STORAGE_RANGE_NS + 2 * (apply->options.call_timeout_ns + CHILD_BACKTRACE_NS)) {
@@ -793,7 +828,7 @@ void node_children_step(struct apply *apply)
                 node_wake(apply, NODE_LOOP); /* the owner may have had its step */
             child_log_lines(apply, &c->child);
             child_stream(apply, c);
-            child_judge(apply, c, had_started);
+            child_judge(apply, c, had_started, is_idle);
         }
         enum child_job job = is_idle ? child_advance(apply, c) : JOB_NONE;
         child_wake_for_entries(apply, c);

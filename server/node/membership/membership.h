@@ -61,13 +61,12 @@ void node_limits_look(struct membership *membership);
  * Always returns an error:
  * EUNAVAILABLE  the repair has begun
  * ECORRUPT      there is no other member to ask
- * others        the repair cannot begin, for the reason in `why` */
-int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, char *why,
-                      size_t why_capacity);
+ * ENOMEM */
+int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, const char *why);
 bool node_repair_runs(const struct membership *membership);
 void node_repair_step(struct membership *membership); /* during a repair */
-/* The entries that other members have given, for storage_open(). The repair owns them until the node is operational. */
-const struct storage_patch *node_repair_patches(const struct membership *membership, uint32_t *ret_count);
+/* Add what other members have given. The repair owns it until the node is operational. */
+void node_repair_options(const struct membership *membership, struct storage_options *options);
 /* The number of entries and snapshots that were repaired since the start. */
 uint64_t node_repair_count(const struct membership *membership);
 

@@ -12,27 +12,29 @@
  *             Checksums alone prove that the entry is right: header_crc covers the header, and the header covers the
  *             body and the previous entry.
  *   snapshot  The chunks of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
- *             is checked, and then replaces the corrupt snapshot (builder_heal()). The node's votes and
- *             the log after the snapshot stay.
+ *             is checked, and then replaces this node's snapshot and the log before it. The node's votes and the log
+ *             after the snapshot stay.
  *
- * Entries come first: a snapshot is requested when nothing else is missing. */
+ * Entries come first. If the members have compacted them, the node also fetches a snapshot, and takes whichever arrives. */
 #include <inttypes.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/membership/membership.h"
 #include "storage/advice.h"
-#include "storage/directory/builder.h"
 
 struct node_repair {
     bool opening; /* a repair runs: the storage is corrupt and not open yet */
-    /* Not NULL: only the newest snapshot is corrupt, and the builder stores the snapshot that another member sends.
-     * NULL: entries are missing. */
-    struct builder *builder;
-    raft_index needed; /* the new snapshot must contain the log up to this entry at least */
+    bool wants_snapshot;
+    struct storage *receiver;               /* stores that snapshot; NULL = not opened yet */
+    struct storage_replacement replacement; /* snapshot.base.index 0 = no snapshot is complete and checked */
+    raft_index needed;                      /* the new snapshot must contain the log up to this entry at least */
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
+    uint32_t lacking_peers;        /* a bit for each peer that lacks the next entry */
     struct storage_patch *patches; /* the entries that other members gave; each is allocated by itself */
     uint32_t patch_count;
     uint64_t repaired; /* entries and snapshots repaired since the start */
@@ -55,52 +57,59 @@ static void repair_forget(struct node_repair *repair)
     repair->patch_count = 0;
 }
 
-/* Returns 0, or ECORRUPT if there is no other member to ask. */
-static int entries_begin(struct membership *membership, const struct storage_recovered *recovered)
+/* Say in the status what is corrupt, and what the node waits for. */
+__attribute__((format(printf, 2, 3))) static void repair_explain(struct membership *membership, const char *format, ...)
 {
     struct node_repair *repair = membership->repair;
-    if (node_configuration(&membership->replication)->configuration.member_count < 2 && membership->listed_count < 2)
-        return LOCKSTEP_ECORRUPT;
-    memcpy(repair->missing, recovered->missing, sizeof repair->missing);
-    repair->missing_count = recovered->missing_count;
-    snprintf(repair->why, sizeof repair->why,
-             "entry %" PRIu64
-             " in %.512s is corrupt: this node neither votes nor leads until another member has sent a good copy",
-             repair->missing[0].index, membership->options.data_directory);
-    return 0;
+    char what[48] = "the snapshot", rest[400];
+    if (repair->missing_count != 0) snprintf(what, sizeof what, "entry %" PRIu64, repair->missing[0].index);
+
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(rest, sizeof rest, format, arguments);
+    va_end(arguments);
+    snprintf(repair->why, sizeof repair->why, "%s in %.512s is corrupt%s", what, membership->options.data_directory,
+             rest);
 }
 
-/* Returns 0, ENOMEM, ECORRUPT if there is no other member to ask, or an error of storage_open() with its sentence in
- * `why`. */
-static int snapshot_begin(struct membership *membership, const struct storage_recovered *recovered, char *why,
-                          size_t why_capacity)
+static void repair_want_snapshot(struct membership *membership)
 {
-    struct node_repair *repair = membership->repair;
-    struct storage_options options;
-    if (node_configuration(&membership->replication)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
-    node_storage_options(membership, &options);
-    options.without_snapshot = true;
-    int rc = builder_open(&options, &repair->builder, why, why_capacity);
-    if (rc != 0) return rc;
-    repair->missing_count = 0;
-    repair->needed = recovered->base.index != 0 ? recovered->base.index : 1;
-    snprintf(repair->why, sizeof repair->why,
-             "the snapshot in %.512s is corrupt: this node neither votes nor leads until another one has given it the "
-             "state; if no other member is left, restore a backup",
-             membership->options.data_directory);
-    return 0;
+    membership->repair->wants_snapshot = true;
+    node_log(membership, NODE_LOG_WARN, "repair: requesting a snapshot from peers: of entry %" PRIu64 " or a later one",
+             membership->repair->needed);
 }
 
-int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, char *why,
-                      size_t why_capacity)
+/* The first entry whose snapshot may help. An entry in the journal may never have been committed, and then an earlier
+ * snapshot can prove that. */
+static raft_index repair_snapshot_needed(const struct node_repair *repair, const struct storage_recovered *recovered)
+{
+    raft_index needed = recovered->base.index;
+    if (recovered->missing_count != 0) needed = MIN(recovered->missing[0].index, recovered->stored + 1);
+
+    raft_index insufficient = repair->replacement.snapshot.base.index;
+    return MAX(needed, insufficient + 1);
+}
+
+int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, const char *why)
 {
     struct node_repair *repair = membership->repair;
     bool entries = recovered->missing_count != 0;
     if (!entries && !recovered->snapshot_corrupt) return LOCKSTEP_ECORRUPT;
+
     int rc = node_configurations_assume(&membership->replication, &recovered->members);
     if (rc != 0) return rc;
-    rc = entries ? entries_begin(membership, recovered) : snapshot_begin(membership, recovered, why, why_capacity);
-    if (rc != 0) return rc;
+    /* With entries missing, a later configuration may be among them. */
+    bool is_alone = node_configuration(&membership->replication)->configuration.member_count < 2;
+    if (is_alone && (!entries || membership->listed_count < 2)) return LOCKSTEP_ECORRUPT;
+
+    memcpy(repair->missing, recovered->missing, sizeof repair->missing);
+    repair->missing_count = recovered->missing_count;
+    repair->needed = repair_snapshot_needed(repair, recovered);
+    repair->wants_snapshot = false;
+    repair->lacking_peers = 0;
+    repair_explain(membership, ": this node neither votes nor leads until another member has sent a good copy%s",
+                   entries ? "" : "; if no other member is left, restore a backup");
+
     /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
     if (!repair->opening)
@@ -109,8 +118,7 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
         node_log(membership, NODE_LOG_WARN, "repair: requesting entries from peers: entries=%u first=%llu crc=%08x",
                  repair->missing_count, (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
     else
-        node_log(membership, NODE_LOG_WARN, "repair: requesting a snapshot from peers: of entry %llu or a later one",
-                 (unsigned long long)repair->needed);
+        repair_want_snapshot(membership);
     repair->due_ns = membership->now_ns;
     membership->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
     repair->opening = true;
@@ -143,15 +151,19 @@ static void open_again(struct membership *membership)
     struct node_repair *repair = membership->repair;
     char why[NODE_WHY_BYTES_MAX] = "";
     uint32_t count = repair->patch_count;
+    raft_index snapshot = repair->replacement.snapshot.base.index;
+    storage_close(repair->receiver);
+    repair->receiver = NULL;
+
     int rc = node_become_operational(membership, why, sizeof why);
     if (rc == LOCKSTEP_EUNAVAILABLE) return;
     if (rc != 0) {
         node_fail(membership, rc, "%s", why);
         return;
     }
-    node_log(membership, NODE_LOG_INFO, "repair: done: entries=%u", count);
+    node_log(membership, NODE_LOG_INFO, "repair: done: entries=%u snapshot=%" PRIu64, count, snapshot);
     repair->opening = false;
-    repair->repaired += count;
+    repair->repaired += count + (snapshot != 0);
     repair->missing_count = 0;
     repair_forget(repair);
     node_peers_handshake_update(&membership->replication); /* the handshake contains the number of this start */
@@ -164,8 +176,8 @@ static void open_again(struct membership *membership)
 static struct storage_incoming repair_incoming(const struct membership *membership)
 {
     struct storage_incoming ret;
-    bool idle = storage_incoming(builder_storage(membership->repair->builder), &ret);
-    lk_assert(idle); /* the builder has completed each command */
+    bool idle = storage_incoming(membership->repair->receiver, &ret);
+    lk_assert(idle); /* the receiver has completed each command */
     return ret;
 }
 
@@ -179,7 +191,7 @@ static int repair_snapshot_read(struct membership *membership, struct storage_in
     struct runner_configuration configuration;
     uint8_t bytes[RUNNER_PEEK_BYTES];
     size_t count = 0;
-    int rc = storage_reader_open(builder_storage(membership->repair->builder), &reader);
+    int rc = storage_reader_open(membership->repair->receiver, &reader);
     if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
     if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
     if (rc == 0) rc = runner_snapshot_peek(bytes, count, membership->options.plugin->name, &base, &configuration);
@@ -194,69 +206,81 @@ static int repair_snapshot_read(struct membership *membership, struct storage_in
     return rc;
 }
 
-/* The whole snapshot is here: check it, then replace the corrupt one. */
-static void snapshot_place(struct membership *membership)
+static void repair_disk_failed(struct membership *membership, int error)
+{
+    node_fail(membership, error, "%s: the snapshot for its repair cannot be stored: %s; " ADVICE_DISK,
+              membership->options.data_directory, lockstep_error_text(error));
+}
+
+/* The whole snapshot is here: check the content, then open the storage. */
+static void snapshot_place(struct membership *membership, const struct storage_snapshot *snapshot)
 {
     struct node_repair *repair = membership->repair;
-    struct storage_install_configuration configuration;
-    raft_index index = repair_incoming(membership).snapshot.base.index;
-    int rc = repair_snapshot_read(membership, &configuration);
-    if (rc != 0) {
-        node_log(membership, NODE_LOG_WARN,
-                 "repair: the snapshot of entry %llu cannot be used: %s; it is asked for again",
-                 (unsigned long long)index, lockstep_error_text(rc));
-        rc = builder_snapshot_drop(repair->builder);
-        if (rc == 0) return;
-    }
-    if (rc == 0) rc = builder_heal(repair->builder, &configuration);
-    if (rc != 0) {
-        node_fail(membership, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
+    int rc = repair_snapshot_read(membership, &repair->replacement.configuration);
+    if (rc == 0) {
+        repair->replacement.snapshot = *snapshot;
+        open_again(membership);
         return;
     }
-    builder_close(repair->builder);
-    repair->builder = NULL;
-    repair->repaired++;
-    node_log(membership, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the corrupt one's place",
-             (unsigned long long)index);
-    open_again(membership);
+
+    node_log(membership, NODE_LOG_WARN,
+             "repair: the snapshot of entry %" PRIu64 " cannot be used: %s; it is asked for again",
+             snapshot->base.index, lockstep_error_text(rc));
+    rc = storage_receive_drop(repair->receiver);
+    if (rc != 0) repair_disk_failed(membership, rc);
 }
 
 static void repair_chunk_take(struct membership *membership, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = membership->repair;
-    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
+    const char *donor = membership->options.members[chunk->peer].name;
     if (chunk->count == 0) {
-        snprintf(
-            repair->why, sizeof repair->why,
-            "the snapshot in %.512s is corrupt, and %s has none yet that reaches entry %" PRIu64
+        repair_explain(
+            membership,
+            ", and %s has no snapshot yet that reaches entry %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
-            membership->options.data_directory, membership->options.members[chunk->peer].name, repair->needed);
+            donor, repair->needed);
         return;
     }
-    int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
-    if (rc == LOCKSTEP_EIO)
-        node_fail(membership, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
-    /* There is no space, or the chunks do not belong to this snapshot. In the second case the node asks for the
-     * snapshot again, from its first chunk. */
-    if (rc != 0) {
-        node_log(membership, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
-        if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
-        return;
-    }
-    snprintf(repair->why, sizeof repair->why,
-             "the snapshot in %.512s is corrupt: this node neither votes nor leads until %s has given it another one, "
-             "%" PRIu64 " of %" PRIu64 " bytes have come",
-             membership->options.data_directory, membership->options.members[chunk->peer].name,
-             chunk->head.offset + chunk->count, is.bytes);
+
+    /* These chunks overwrite a snapshot that did not reach far enough. */
+    repair->replacement.snapshot.base.index = 0;
+
+    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
+    int rc = storage_receive(repair->receiver, &is, chunk->head.offset, chunk->bytes, chunk->count);
+    if (rc == 0)
+        repair_explain(membership,
+                       ": this node neither votes nor leads until %s has sent a snapshot, %" PRIu64 " of %" PRIu64
+                       " bytes have arrived",
+                       donor, chunk->head.offset + chunk->count, is.bytes);
+    else if (rc == LOCKSTEP_ENOSPC)
+        repair_explain(membership, ", and there is no space left for a snapshot of %" PRIu64 " bytes; free some",
+                       is.bytes);
+    else if (rc == LOCKSTEP_ECORRUPT)
+        node_log(membership, NODE_LOG_WARN, "repair: the snapshot from %s is corrupt; it is asked for again", donor);
+    else
+        repair_disk_failed(membership, rc);
 }
 
 static void snapshot_step(struct membership *membership)
 {
+    struct node_repair *repair = membership->repair;
+    if (repair->receiver == NULL) {
+        struct storage_options options;
+        node_storage_options(membership, &options);
+        int rc = storage_receiver_open(&options, &repair->receiver);
+        if (rc != 0) {
+            repair_disk_failed(membership, rc);
+            return;
+        }
+    }
+
     struct storage_incoming held = repair_incoming(membership);
     struct fetch_chunk chunk;
-    if (held.complete && held.snapshot.base.index >= membership->repair->needed)
-        snapshot_place(membership);
-    else if (node_fetch_snapshot(&membership->replication, &held, membership->repair->needed, 0, &chunk))
+    if (!held.complete) repair->replacement.snapshot.base.index = 0;
+    if (held.complete && held.snapshot.base.index >= repair->needed)
+        snapshot_place(membership, &held.snapshot);
+    else if (node_fetch_snapshot(&membership->replication, &held, repair->needed, 0, &chunk))
         repair_chunk_take(membership, &chunk);
 }
 
@@ -280,12 +304,13 @@ static void repair_entries_take(struct membership *membership, const struct fetc
     struct node_repair *repair = membership->repair;
     const struct fetch_request *name = &chunk->head.request;
     if (chunk->count == 0) {
-        snprintf(repair->why, sizeof repair->why,
-                 "entry %" PRIu64 " in %.512s is corrupt and %s does not have it any more; if none has, give the node "
-                 "an empty directory and run member replace",
-                 name->index, membership->options.data_directory, membership->options.members[chunk->peer].name);
+        /* The members are asked in turn, so at the second refusal by one of them, all have been asked. */
+        uint32_t peer_bit = 1u << chunk->peer;
+        if ((repair->lacking_peers & peer_bit) != 0 && !repair->wants_snapshot) repair_want_snapshot(membership);
+        repair->lacking_peers |= peer_bit;
         return;
     }
+    repair->lacking_peers = 0;
 
     /* Each entry names the one before it, which may follow. */
     raft_index index = name->index;
@@ -315,10 +340,10 @@ void node_repair_step(struct membership *membership)
     struct fetch_request name;
     struct fetch_chunk chunk;
     repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
-    if (membership->failed != 0) return; /* after a disk error the builder cannot go on */
-    if (repair->builder != NULL)
-        snapshot_step(membership);
-    else if (!next_name(repair, &name))
+    if (membership->failed == 0 && repair->wants_snapshot) snapshot_step(membership);
+    if (membership->failed != 0 || repair->missing_count == 0) return;
+
+    if (!next_name(repair, &name))
         open_again(membership);
     else if (node_fetch(&membership->replication, &name, 0, &chunk))
         repair_entries_take(membership, &chunk);
@@ -334,10 +359,12 @@ uint64_t node_repair_count(const struct membership *membership)
     return membership->repair->repaired;
 }
 
-const struct storage_patch *node_repair_patches(const struct membership *membership, uint32_t *ret_count)
+void node_repair_options(const struct membership *membership, struct storage_options *options)
 {
-    *ret_count = membership->repair->patch_count;
-    return membership->repair->patches;
+    const struct node_repair *repair = membership->repair;
+    options->patches = repair->patches;
+    options->patch_count = repair->patch_count;
+    if (repair->replacement.snapshot.base.index != 0) options->replacement = &repair->replacement;
 }
 
 static uint64_t repair_deadline_ns(const struct membership *membership)
@@ -352,7 +379,7 @@ static void repair_status(const struct membership *membership, struct node_statu
 
 static void repair_close(struct membership *membership)
 {
-    builder_close(membership->repair->builder);
+    storage_close(membership->repair->receiver);
     repair_forget(membership->repair);
 }
 

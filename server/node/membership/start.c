@@ -113,7 +113,7 @@ void node_storage_options(struct membership *membership, struct storage_options 
         .flush_times = &membership->durations.flush,
         .clock_ns = storage_clock_ns,
     };
-    ret->patches = node_repair_patches(membership, &ret->patch_count);
+    node_repair_options(membership, ret);
 }
 
 int node_become_operational(struct membership *membership, char *why, size_t why_capacity)
@@ -130,8 +130,14 @@ int node_become_operational(struct membership *membership, char *why, size_t why
     node_storage_options(membership, &storage_options);
     struct storage_recovered recovered;
     int rc = storage_open(&storage_options, &membership->storage, &recovered, why, why_capacity);
-    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(membership, &recovered, why, why_capacity);
+    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(membership, &recovered, why);
     if (rc != 0) return rc;
+    if (recovered.dropped_entry != 0)
+        node_log(
+            membership, NODE_LOG_WARN,
+            "entry %llu in %s/data.mdb is corrupt, but the snapshot contains it, so nothing is lost; check the disk",
+            (unsigned long long)recovered.dropped_entry, o->data_directory);
+
     membership->ring = storage_ring(membership->storage);
     membership->boot = recovered.boot;
     rc = storage_reader_open(membership->storage, &membership->control_reader);

@@ -4,7 +4,7 @@
  *
  *   FETCH ──> the peer's queue ──> find ──> batch: read [control] ──> FETCH_REPLY
  *
- * - Each request says all that it wants, and the requester repeats it. So a request or a reply may be dropped.
+ * - Each request is self-contained, and is repeated if necessary. So a request or a reply may be dropped.
  * - The peers take turns, and a peer whose connection is congested waits. So a slow member delays no other. */
 #include <inttypes.h>
 #include <string.h>
@@ -70,7 +70,7 @@ static void donor_job_copy(struct donor_job *job, uint64_t offset, const uint8_t
 
 /* --- the kinds -------------------------------------------------------------------------------------------------- */
 
-/* Add an entry to the reply. Returns whether the entry before it is wanted, too. */
+/* Add an entry to the reply. Returns whether the previous entry is wanted, too. */
 static bool donor_entry_add(struct donor_job *job, raft_index index, uint32_t crc, const uint8_t *entry, size_t bytes)
 {
     struct fetch_reply *reply = &job->reply;

@@ -38,7 +38,7 @@ struct stream_range {
 struct fetch_stream {
     enum stream_state state;
     struct fetch_request opening;  /* the first request */
-    struct fetch_request expected; /* the caller's next request, if it keeps all that it was given */
+    struct fetch_request expected; /* the caller's next request, unless the caller drops some bytes */
     raft_member from;
     unsigned peer;           /* the donor, or the member that was asked last */
     bool has_ranges;         /* FETCH_RANGES_LEVEL was in force at the opening */

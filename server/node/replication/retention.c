@@ -2,11 +2,11 @@
 /* retention.c - J10: keeps the snapshots and the log that lagging members, transfers and backups still need.
  * Thread: the pins belong to the control thread, and the rest to the loop.
  *
- *   a transfer or a backup  pins its snapshot, and with it the log after that snapshot
+ *   a transfer or a backup  pins its snapshot, and also the log after that snapshot
  *   a follower              needs the log after its match index
  *
- * Snapshots are taken as usual meanwhile; only compaction waits. A reader loses its claim when it stops making progress,
- * or when compaction passes it because the log has outgrown its budget. */
+ * Snapshots are taken as usual meanwhile; only compaction waits. A reader loses its claim without progress,
+ * or when compaction passes that reader because the log has outgrown its budget. */
 #include <sys/param.h>
 
 #include "server/node/replication/replication.h"

@@ -84,6 +84,32 @@ TEST(whole_map_is_taken_whatever_was_done_to_it)
     }
 }
 
+/* _i: 0 = the size in a meta page; 1 = the free space of every other page, where LMDB would write its next node */
+TEST_LOOP(page_that_goes_bad_in_an_open_map_fails_the_next_write, 0, 2)
+{
+    enum { LAST_PAGE_AT = 136, UPPER_AT = 14 };
+    const struct kv *kv = kv_lmdb();
+    struct kv_map *map = NULL;
+    struct random dice;
+    random_seed(&dice, 1);
+    ck_assert_int_eq(open_map(&map), 0);
+    random_transaction(map, &dice, 100, 100, 100);
+
+    int fd = open(path, O_WRONLY);
+    for (size_t page = _i == 0 ? 0 : 2; page < (_i == 0 ? 2 : 16); page++)
+        ck_assert_int_eq(pwrite(fd, "\xf0\xff", 2, (off_t)(page * page_bytes + (_i == 0 ? LAST_PAGE_AT : UPPER_AT))),
+                         2);
+    close(fd);
+
+    struct kv_txn *txn = NULL;
+    int rc = kv->grow(map, page_bytes, 0);
+    if (rc == 0) rc = kv->begin_write(map, &txn);
+    if (rc == 0) rc = kv->put(txn, 1, 1000, value_bytes, 100);
+    ck_assert_int_eq(rc, LOCKSTEP_ECORRUPT);
+    kv->abort(txn);
+    kv->close(map);
+}
+
 /* How much of data.mdb is resident in this process. */
 static unsigned long resident_kib(void)
 {

@@ -10,7 +10,6 @@
 #include "base/crc32c.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "storage/directory/builder.h"
 #include "storage/state.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"
@@ -810,10 +809,10 @@ TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second flush w
 
 /* Make a directory with a corrupt snapshot of entry 30, a log from about 25, and durable entries up to 40 that are not
  * known to be committed. Open the directory so that another snapshot can replace the corrupt snapshot. */
-static struct builder *open_corrupt(struct simulated *on, struct entry_base bases[41])
+static struct storage *open_corrupt(struct simulated *on, struct entry_base bases[41])
 {
     struct storage_status s;
-    struct builder *builder;
+    struct storage *receiver;
     uint64_t bytes;
     simulated_open(on);
     store_close(&on->store);
@@ -841,11 +840,8 @@ static struct builder *open_corrupt(struct simulated *on, struct entry_base base
     ck_assert_int_eq(store_open(&on->store), LOCKSTEP_ECORRUPT);
     ck_assert(on->store.recovered.snapshot_corrupt && on->store.recovered.missing_count == 0);
     ck_assert_uint_eq(on->store.recovered.base.index, s.base);
-    struct storage_options options = on->store.options;
-    options.without_snapshot = true;
-    int rc = builder_open(&options, &builder, on->store.why, sizeof on->store.why);
-    ck_assert_msg(rc == 0, "%s", on->store.why);
-    return builder;
+    ck_assert_int_eq(storage_receiver_open(&on->store.options, &receiver), 0);
+    return receiver;
 }
 
 TEST(another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost) /* J7 */
@@ -866,19 +862,24 @@ TEST(another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost) /* J7 *
         {"older than the log", 20, 1, false, LOCKSTEP_ECORRUPT, 40},
         {"of another entry than the committed one", 29, 2, true, LOCKSTEP_ECORRUPT, 40},
     };
-    static struct storage_install_configuration none;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct simulated on;
         struct entry_base bases[41], base = {.index = cases[i].index, .crc = 5, .next_position = 500, .time_ns = 99999};
-        struct builder *builder = open_corrupt(&on, bases);
+        struct storage *receiver = open_corrupt(&on, bases);
         if (cases[i].index <= 40 && !cases[i].other) base = bases[cases[i].index];
         base.term = cases[i].term;
         struct storage_snapshot is = {.base = base, .bytes = 9000, .checksum = crc32c(content, 9000)};
         for (size_t at = 0; at < 9000; at += 4096)
-            ck_assert_int_eq(builder_snapshot(builder, &is, content + at, 9000 - at < 4096 ? 9000 - at : 4096), 0);
-        int rc = builder_heal(builder, &none);
-        ck_assert_msg(rc == cases[i].rc, "%s: %d %s", cases[i].what, rc, builder_why(builder));
-        builder_close(builder);
+            ck_assert_int_eq(storage_receive(receiver, &is, at, content + at, 9000 - at < 4096 ? 9000 - at : 4096), 0);
+        storage_close(receiver);
+
+        const struct storage_replacement replacement = {.snapshot = is};
+        on.store.options.replacement = &replacement;
+        int rc = store_open(&on.store);
+        ck_assert_msg(rc == cases[i].rc, "%s: %d %s", cases[i].what, rc, on.store.why);
+        if (rc == 0) store_close(&on.store);
+
+        on.store.options.replacement = NULL;
         rc = store_open(&on.store);
         ck_assert_msg(rc == cases[i].rc, "%s: %d %s", cases[i].what, rc, on.store.why);
         if (rc == 0) {

@@ -537,7 +537,7 @@ TEST(machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_the_nex
     cluster_corrupt(cluster, follower, 2);
     cluster_machine_kill(cluster, follower);
     run_until(!cluster_runs(cluster, follower), SECOND);
-    expect_words(cluster_why(cluster), "entry 2; start the node again");
+    expect_words(cluster_why(cluster), "entry 2 in data.mdb; start the node again");
     start_node(follower);
     expect_healthy(CLUSTER_V1);
 }

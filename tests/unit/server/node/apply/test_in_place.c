@@ -55,6 +55,30 @@ TEST(machine_that_keeps_its_pointers_starts_again_without_the_map)
     ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
 }
 
+/* _i: the machine 0 = crashes; 1 = is slow, and would get copies; 2 = finishes its range */
+TEST_LOOP(entry_that_goes_bad_under_the_machine_is_not_blamed_on_it, 0, 3)
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    for (int i = 0; i < 10; i++) {
+        propose_many(cluster, 0, 20, 10);
+        cluster_run(cluster, SECOND);
+    }
+    propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, SECOND);
+    cluster_kill(cluster, 0);
+    cluster_machine_slow(cluster, 0, _i == 1 ? SECOND / 2 : SECOND / 50);
+    if (_i == 0) fault_everywhere(apply_crashes);
+    start_node(0);
+    run_until(cluster_log_readers(cluster, 0) == 1, SECOND);
+
+    run_until(cluster_applied_count(cluster, 0) > 0, SECOND);
+    cluster_corrupt(cluster, 0, 2);
+
+    while (cluster_runs(cluster, 0) && cluster_log_readers(cluster, 0) == 1) cluster_run(cluster, CLUSTER_MS);
+    ck_assert(!cluster_runs(cluster, 0));
+    expect_words(cluster_why(cluster), "in data.mdb");
+}
+
 static const struct transport_ops *real_ops;
 static const struct iovec *unsent;
 

@@ -184,10 +184,10 @@ TEST(a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repaired)
     corrupt_snapshot(cluster, hurt);
     cluster_crash(cluster, hurt);
     cluster_files_full(cluster, hurt, true);
-    ck_assert(!cluster_start(cluster, hurt));
-    ck_assert_msg(strstr(cluster_why(cluster), "no space left") != NULL, "%s", cluster_why(cluster));
-    cluster_files_full(cluster, hurt, false);
     ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
+    cluster_run(cluster, SECOND);
+    ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "no space left"));
+    cluster_files_full(cluster, hurt, false);
     ck_assert(run_until_operational(cluster, hurt));
     cluster_close(cluster);
 }
@@ -269,4 +269,97 @@ TEST(corruption_on_a_minority_is_repaired_or_named) /* J7 */
     printf("%lu corruptions: %lu repaired by the others, %lu named\n", (unsigned long)rounds, (unsigned long)waited,
            (unsigned long)named);
     if (rounds >= 60) ck_assert_uint_gt(waited, 0); /* in a short run all corruption may be harmless */
+}
+
+TEST(a_corrupt_entry_that_the_own_snapshot_contains_needs_no_other_member) /* J7 */
+{
+    struct cluster *cluster = start_with_snapshots(1, 50);
+    for (unsigned k = 0; k < 40; k++) propose(cluster, 10);
+    cluster_run(cluster, SECOND);
+    const struct storage_status before = status_of(cluster, 0).storage;
+    ck_assert_uint_lt(before.base, before.snapshot);
+    cluster_crash(cluster, 0);
+    cluster_corrupt(cluster, 0, before.snapshot);
+
+    ck_assert_msg(cluster_start(cluster, 0), "%s", cluster_why(cluster));
+
+    ck_assert_uint_eq(status_of(cluster, 0).storage.base, before.snapshot);
+    ck_assert_uint_lt(status_of(cluster, 0).storage.log_bytes, before.log_bytes);
+    propose(cluster, 400);
+    ck_assert_uint_eq(cluster_applied_count(cluster, 0), 800);
+    cluster_close(cluster);
+}
+
+/* Corrupt the first entry of the frame that ends with this entry. */
+static void corrupt_frame_of(struct cluster *cluster, unsigned i, raft_index last)
+{
+    uint64_t bytes;
+    uint8_t *file = cluster_file(cluster, i, "journal", &bytes);
+    for (uint64_t at = FRAME_PAGE_BYTES; at < bytes; at += FRAME_PAGE_BYTES) {
+        struct frame_header frame;
+        if (frame_header_read(file + at, bytes - at, &frame) == 0 && frame.entry_count > 0 &&
+            frame.group.last_index == last)
+            file[at + frame.header_bytes + ENTRY_HEADER_BYTES] ^= 1;
+    }
+}
+
+static void expect_repaired_for_good(struct cluster *cluster, unsigned hurt)
+{
+    ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
+    ck_assert(!status_of(cluster, hurt).operational);
+    ck_assert_msg(run_until_operational(cluster, hurt), "%s", cluster_why(cluster));
+
+    cluster_crash(cluster, hurt);
+    ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
+    ck_assert(status_of(cluster, hurt).operational);
+    propose(cluster, 400);
+    ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
+    cluster_check(cluster);
+    cluster_close(cluster);
+}
+
+/* _i: bit 0 = an entry after the snapshot; bit 1 = the last entry in data.mdb; bit 2 = the journal; bit 3 = the snapshot */
+TEST_LOOP(a_repair_falls_back_to_a_snapshot_if_the_others_have_compacted_the_entry, 1, 16) /* J7 */
+{
+    struct cluster *cluster = start_with_snapshots(3, 51);
+    unsigned leader = leader_of(cluster), hurt = (leader + 1) % 3;
+    propose(cluster, 200);
+    cluster_run(cluster, SECOND);
+    propose_many(cluster, leader, 4, 1);
+    cluster_run(cluster, 20 * CLUSTER_MS);
+    const struct node_status before = status_of(cluster, hurt);
+    cluster_kill(cluster, hurt);
+
+    if (_i & 1) cluster_corrupt(cluster, hurt, before.storage.snapshot + 1);
+    if (_i & 2) cluster_corrupt(cluster, hurt, before.storage.stored);
+    if (_i & 4) corrupt_frame_of(cluster, hurt, before.raft.last_index);
+    if (_i & 8) corrupt_snapshot_of(cluster, hurt, before.storage.snapshot);
+    propose(cluster, 400);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) { /* empty the rings */
+        if (i == hurt) continue;
+        cluster_kill(cluster, i);
+        ck_assert(cluster_start(cluster, i));
+    }
+
+    expect_repaired_for_good(cluster, hurt);
+}
+
+TEST(a_corrupt_entry_that_no_other_member_ever_had_is_overruled_by_a_snapshot) /* J7 */
+{
+    struct cluster *cluster = start_with_snapshots(3, 52);
+    unsigned hurt = leader_of(cluster);
+    propose(cluster, 20);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), hurt, i, true);
+    propose_many(cluster, hurt, 20, 1);
+    cluster_run(cluster, 20 * CLUSTER_MS);
+    raft_index last = status_of(cluster, hurt).raft.last_index;
+    cluster_kill(cluster, hurt);
+
+    corrupt_frame_of(cluster, hurt, last);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), hurt, i, false);
+    ck_assert_uint_lt(status_of(cluster, leader_of(cluster)).raft.last_index, last);
+
+    expect_repaired_for_good(cluster, hurt);
 }
