@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-enum { GROWTH_PERCENT_MAX = 400, MESSAGES_PER_WINDOW = 16 };
+enum { GROWTH_PERCENT_IDLE = 250, GROWTH_PERCENT_MAX = 400, MESSAGES_PER_WINDOW = 16 };
 
 static uint64_t flow_window_bytes(const struct flow *flow)
 {
@@ -32,8 +32,7 @@ void raft_flow_sent(struct flow *flow, uint64_t end, uint64_t bytes, uint64_t in
     flow->timed_ns = now_ns;
 }
 
-void raft_flow_arrived(struct flow *flow, uint64_t end, uint64_t window_bytes_max, uint64_t heartbeat_ns,
-                       uint64_t now_ns)
+void raft_flow_arrived(struct flow *flow, uint64_t end, struct flow_limits limits, uint64_t now_ns)
 {
     if (flow->timed_end == 0 || end < flow->timed_end) return;
     flow->timed_end = 0;
@@ -44,10 +43,15 @@ void raft_flow_arrived(struct flow *flow, uint64_t end, uint64_t window_bytes_ma
     bool is_smallest = flow->window_bytes <= FLOW_WINDOW_BYTES_MIN;
     if (is_smallest || round_trip_ns < flow->idle_round_trip_ns) flow->idle_round_trip_ns = round_trip_ns;
 
-    uint64_t target_ns = 2 * flow->idle_round_trip_ns + heartbeat_ns;
-    uint64_t percent = 100 * target_ns / round_trip_ns;
+    uint64_t idle_ns = flow->idle_round_trip_ns;
+    uint64_t queue_ns = (idle_ns + limits.heartbeat_ns) * limits.queue_percent / 100;
+    uint64_t percent = 100 * (idle_ns + queue_ns) / round_trip_ns;
+
+    /* Without any queue, the link's limit may be far away. */
+    bool is_idle = round_trip_ns - idle_ns < queue_ns / 4;
+    if (is_idle && percent < GROWTH_PERCENT_IDLE) percent = GROWTH_PERCENT_IDLE;
     if (percent > GROWTH_PERCENT_MAX) percent = GROWTH_PERCENT_MAX;
 
     uint64_t scaled_bytes = flow_window_bytes(flow) * percent / 100;
-    flow->window_bytes = scaled_bytes < window_bytes_max ? scaled_bytes : window_bytes_max;
+    flow->window_bytes = scaled_bytes < limits.window_bytes_max ? scaled_bytes : limits.window_bytes_max;
 }

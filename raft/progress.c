@@ -130,8 +130,12 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
     window_release(p);
 
     if (was_away) p->flow = (struct flow){0};
-    if (p->flow.timed_end != 0)
-        raft_flow_arrived(&p->flow, p->match_index, options->append_inflight_bytes_max, options->heartbeat_ns, now_ns);
+    if (p->flow.timed_end != 0) {
+        /* An ack waits for one flush or for two, so the round trip can double without any queue. */
+        const struct flow_limits limits = {options->append_inflight_bytes_max, options->heartbeat_ns,
+                                           .queue_percent = 100};
+        raft_flow_arrived(&p->flow, p->match_index, limits, now_ns);
+    }
 
     if (p->state == RAFT_PROGRESS_PROBE) {
         bool took = ack->validated_index >= p->next_index, fits = ack->validated_index >= p->next_index - 1;

@@ -27,6 +27,7 @@ struct donor_queue {
     struct donor_request {
         struct fetch_request request;
         struct fetch_range range;
+        uint64_t received_ns;
     } requests[FETCH_REQUESTS_MAX]; /* the oldest first */
 };
 
@@ -35,6 +36,7 @@ struct donor_job {
     raft_member member;
     struct fetch_reply reply;
     struct fetch_range range;
+    uint64_t received_ns;
     bool is_progress; /* of the peer's snapshot transfer */
     uint8_t *bytes;
     size_t capacity, count;
@@ -196,7 +198,7 @@ size_t node_fetch_head_read(const struct transport_message *message, size_t byte
 
     if (message->body_bytes < bytes + sizeof *ret_range) return 0;
     memcpy(ret_range, message->body + bytes, sizeof *ret_range);
-    bool is_valid = ret_range->bytes != 0 && ret_range->bytes <= SNAPSHOT_CHUNK_BYTES_MAX && ret_range->zero == 0;
+    bool is_valid = ret_range->bytes != 0 && ret_range->bytes <= SNAPSHOT_CHUNK_BYTES_MAX;
     return is_valid ? bytes + sizeof *ret_range : 0;
 }
 
@@ -230,7 +232,7 @@ void node_donor_request_message(struct replication *replication, const struct tr
     if (queue->count == FETCH_REQUESTS_MAX) return;
 
     queue->member = message->member_id;
-    queue->requests[queue->count++] = (struct donor_request){head.request, range};
+    queue->requests[queue->count++] = (struct donor_request){head.request, range, replication->now_ns};
     donor->queued++;
 }
 
@@ -258,6 +260,7 @@ static void donor_reply_send(struct replication *replication, const struct donor
         struct fetch_reply reply;
         struct fetch_range range;
     } head = {job->reply, job->range};
+    head.range.held_us = (uint32_t)MIN((replication->now_ns - job->received_ns) / 1000, UINT32_MAX);
     bool has_range = job->range.bytes != 0;
     if (has_range) head.reply.request.kind |= FETCH_HAS_RANGE;
     (void)node_send(replication, job->peer, MESSAGE_FETCH_REPLY, &head, has_range ? sizeof head : sizeof head.reply,
@@ -277,7 +280,8 @@ static bool donor_job_take(struct replication *replication, struct donor_job *re
         *ret = (struct donor_job){.peer = peer,
                                   .member = queue->member,
                                   .reply = {.request = oldest->request, .offset = oldest->request.offset},
-                                  .range = oldest->range};
+                                  .range = oldest->range,
+                                  .received_ns = oldest->received_ns};
         ret->capacity = ret->range.bytes != 0 ? ret->range.bytes : kinds[oldest->request.kind].bytes_max;
 
         queue->count--;

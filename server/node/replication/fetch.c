@@ -364,7 +364,7 @@ static void fetch_lost_ranges_send(struct replication *replication, struct fetch
     }
 }
 
-static void fetch_window_advance(const struct replication *replication, struct fetch_stream *stream)
+static void fetch_window_advance(const struct replication *replication, struct fetch_stream *stream, uint64_t held_ns)
 {
     unsigned arrived = 0;
     while (arrived < stream->range_count && stream->ranges[arrived].has_arrived)
@@ -374,8 +374,9 @@ static void fetch_window_advance(const struct replication *replication, struct f
     memmove(stream->ranges, stream->ranges + arrived, stream->range_count * sizeof stream->ranges[0]);
     if (stream->range_count == 0) stream->requested = stream->received;
 
-    raft_flow_arrived(&stream->flow, stream->received, stream->capacity, replication->options.heartbeat_ns,
-                      replication->now_ns);
+    /* A slow disk at the donor is no queue on the link, and needs a larger window rather than a smaller one. */
+    const struct flow_limits limits = {stream->capacity, replication->options.heartbeat_ns, .queue_percent = 25};
+    raft_flow_arrived(&stream->flow, stream->received, limits, replication->now_ns - MIN(held_ns, replication->now_ns));
 }
 
 static void fetch_range_reply(struct replication *replication, struct fetch_stream *stream,
@@ -403,7 +404,7 @@ static void fetch_range_reply(struct replication *replication, struct fetch_stre
     fetch_reply_note(replication, stream, stream->has_ranges ? echo->sent_ns : range->sent_ns);
 
     fetch_lost_ranges_send(replication, stream, echo->sent_ns);
-    fetch_window_advance(replication, stream);
+    fetch_window_advance(replication, stream, echo->held_us * UINT64_C(1000));
     fetch_window_fill(replication, stream); /* also while the caller waits for its disk */
 }
 

@@ -221,7 +221,7 @@ enum { FETCH_RANGES_LEVEL = 400, FETCH_HAS_RANGE = 0x100 };
 struct fetch_range {
     uint64_t sent_ns; /* by the requester's clock */
     uint32_t bytes;   /* wanted, from `offset` on; at most SNAPSHOT_CHUNK_BYTES_MAX */
-    uint32_t zero;
+    uint32_t held_us; /* in a reply: how long the donor has had the request */
 };
 
 /* The body of MESSAGE_FETCH. Fields that the kind does not use are zero. */

@@ -124,6 +124,19 @@ TEST_LOOP(a_snapshot_fills_the_link_and_lets_heartbeats_pass, 0, LINKS)
     expect_caught_up(1);
 }
 
+TEST(a_donor_with_slow_reads_still_fills_the_link)
+{
+    const struct link link = {2, 300 * KB, 0, 900 * KB};
+    fall_behind_snapshot(link.bytes, FORMAT_LEVEL);
+    cluster_thread_late(cluster, NODE_CONTROL, 80 * CLUSTER_MS);
+
+    return_over(&link);
+    for (unsigned ms = 0; ms < 60000 && !has_whole_snapshot(); ms++) cluster_run(cluster, CLUSTER_MS);
+
+    expect_link_well_used(&link, link.bytes);
+    expect_caught_up(1);
+}
+
 static void catch_up_from_log(const struct link *link, uint32_t entry_bytes)
 {
     unsigned commands = 2 * link->bytes / entry_bytes;
