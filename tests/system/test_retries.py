@@ -120,14 +120,19 @@ class SlowNodes(Case):
         return [*answers, self.enterContext(futures.ThreadPoolExecutor()).submit(by_command_line)]
 
     def test_a_slow_query_is_sent_once(self):
+        def runs_at(node):
+            return node.output.read_text().count("a query waits")
+
         switches = [pathlib.Path(f"{node.data}.wait") for node in self.nodes.nodes]
         for switch in switches:
             switch.touch()
 
         # Local queries, so that a repetition would begin immediately at the next node.
         answers = self.query_with_each_client("wait", "local")
+        local_count = len(answers)
         if settings.FULL:  # these are forwarded, and an election would rightly repeat them
             answers += self.query_with_each_client("wait", "linearizable")
+        until(lambda: runs_at(self.follower), SECONDS, "a query has begun")
         time.sleep(SLOW_SECONDS)
         for switch in switches:
             switch.unlink()
@@ -135,7 +140,8 @@ class SlowNodes(Case):
             answer.result(SECONDS)
 
         self.nodes.stop()
-        self.assertEqual(sum(node.output.read_text().count("a query waits") for node in self.nodes.nodes), len(answers))
+        self.assertEqual(runs_at(self.follower), local_count)
+        self.assertEqual(sum(map(runs_at, self.nodes.nodes)), len(answers))
 
     def test_a_node_that_responds_but_cannot_serve_is_left(self):
         frozen = process.machines(self.follower.data)

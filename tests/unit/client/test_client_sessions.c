@@ -569,7 +569,7 @@ static void pass_with_pings(unsigned total_ms, unsigned step_ms)
 
 TEST(slow_calls_and_streams_stay_at_a_node_for_as_long_as_it_is_serving) /* C11 */
 {
-    struct stream_test t;
+    static struct stream_test t;
     static int error;
     tell("leader 0");
     tell("serving yes");
