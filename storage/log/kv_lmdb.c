@@ -420,6 +420,12 @@ static int lmdb_renew(struct kv_txn *txn)
     return from_mdb(mdb_txn_renew(txn->txn));
 }
 
+static uint64_t lmdb_file_bytes(struct kv_map *map)
+{
+    struct stat status;
+    return fstat(map->fd, &status) == 0 ? (uint64_t)status.st_size : 0;
+}
+
 /* A corrupt page can make a write transaction fail with any error, even with a full disk. So check the pages before
  * the error is believed, once for each series of failures. Only the writer can, because the pages must not change. */
 static int txn_error_diagnose(const struct kv_txn *txn, int rc)
@@ -431,7 +437,7 @@ static int txn_error_diagnose(const struct kv_txn *txn, int rc)
 
     char why[256];
     uint64_t page_bytes;
-    int checked = kv_lmdb_check(map->fd, "", map->grown_bytes, &page_bytes, why, sizeof why);
+    int checked = kv_lmdb_check(map->fd, "", lmdb_file_bytes(map), &page_bytes, why, sizeof why);
     return checked == LOCKSTEP_ECORRUPT ? checked : rc;
 }
 
@@ -638,12 +644,6 @@ static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *re
     *ret_tail_bytes = map->grown_bytes > used ? map->grown_bytes - used : 0;
     *ret_free = pages * map->page_bytes;
     return 0;
-}
-
-static uint64_t lmdb_file_bytes(struct kv_map *map)
-{
-    struct stat status;
-    return fstat(map->fd, &status) == 0 ? (uint64_t)status.st_size : 0;
 }
 
 static uint64_t lmdb_offset_of(struct kv_txn *txn, const void *value)
