@@ -241,7 +241,7 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     struct plan_slowness *slow = &plan->slow;
     const uint64_t timeout_ns = plan->election_timeout_ns;
 
-    (void)random_chance(r, 1, 3);
+    slow->happens = random_chance(r, 1, 3);
     slow->is_everywhere = random_chance(r, 1, 2);
 
     bool is_slow[RESOURCES];
