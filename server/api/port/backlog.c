@@ -12,6 +12,8 @@ enum {
     BACKLOG_STEP_BYTES = 16 << 10,
     /* The time that a client gets for its next step while memory is short, but not exhausted. */
     BACKLOG_GRACE_NS = 100 * API_MS,
+    /* The same while the node has memory. A lost packet, a distant client or a garbage collection is no stall. */
+    BACKLOG_LONG_GRACE_NS = 1000 * API_MS,
 };
 
 /* Large messages leave the last eighth of the memory to small ones, so ordinary calls work during a flood. */
@@ -102,21 +104,21 @@ void backlog_refresh(struct connection *connection)
     if (was_sending && backlog->send_bytes == 0) connection_touch(connection);
 }
 
-static bool backlog_is_recent(const struct connection *connection)
+static bool backlog_is_recent(const struct connection *connection, uint64_t grace_ns)
 {
-    return api_now_ns(connection->api) - connection->backlog.progress_ns < BACKLOG_GRACE_NS;
+    return api_now_ns(connection->api) - connection->backlog.progress_ns < grace_ns;
 }
 
-static bool backlog_is_stalled(const struct connection *connection)
+static bool backlog_is_stalled(const struct connection *connection, uint64_t grace_ns)
 {
     const bool awaits_node = connection->queue == QUEUE_DIRTY && !connection->writing;
 
-    return connection->backlog.is_queued && !awaits_node && !backlog_is_recent(connection);
+    return connection->backlog.is_queued && !awaits_node && !backlog_is_recent(connection, grace_ns);
 }
 
 bool backlog_starves_client(const struct connection *connection)
 {
-    return backlog_is_stalled(connection) && !connection_has_memory(connection, 0);
+    return backlog_is_stalled(connection, BACKLOG_LONG_GRACE_NS) && !connection_has_memory(connection, 0);
 }
 
 void backlog_close(struct connection *connection)
@@ -166,8 +168,8 @@ void backlogs_shed(struct api *api)
         next = TAILQ_NEXT(c, backlog.link);
 
         if (!backlogs_exceed(api, exhausted_bytes)) {
-            if (backlog_is_recent(c)) return; /* and so are all later ones */
-            if (!backlog_is_stalled(c)) continue;
+            if (backlog_is_recent(c, BACKLOG_GRACE_NS)) return; /* and so are all later ones */
+            if (!backlog_is_stalled(c, BACKLOG_GRACE_NS)) continue;
         }
 
         (void)backlog_evict(c);
@@ -178,11 +180,12 @@ bool backlogs_make_way(struct api *api, const struct connection *newcomer)
 {
     struct connection *next;
 
-    for (struct connection *c = TAILQ_FIRST(&api->backlogs.queue); c != NULL && !backlog_is_recent(c); c = next) {
+    for (struct connection *c = TAILQ_FIRST(&api->backlogs.queue);
+         c != NULL && !backlog_is_recent(c, BACKLOG_LONG_GRACE_NS); c = next) {
         next = TAILQ_NEXT(c, backlog.link);
 
         const bool frees_place = c != newcomer && c->port != PORT_MONITOR && !c->quota->is_unidentified;
-        if (frees_place && backlog_is_stalled(c) && backlog_evict(c)) return true;
+        if (frees_place && backlog_is_stalled(c, BACKLOG_LONG_GRACE_NS) && backlog_evict(c)) return true;
     }
     return false;
 }

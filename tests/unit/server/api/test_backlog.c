@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_backlog.c - Z8: stalled clients lose their connections when memory is short, and other clients are served. */
 #include <errno.h>
+#include <netinet/tcp.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -134,15 +135,38 @@ TEST(stalled_connection_makes_way_for_other_connections_of_its_client)
     rig_close(&rig);
 }
 
+/* The kernel delays its ACKs in real time. A late one would count as progress at any time on the test's clock. */
+static bool is_acknowledged(struct connection *connection)
+{
+    struct tcp_info info;
+    uv_os_fd_t fd;
+
+    ck_assert_int_eq(uv_fileno((uv_handle_t *)&connection->tcp, &fd), 0);
+    ck_assert_int_eq(getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info}), 0);
+    return info.tcpi_unacked == 0;
+}
+
 TEST(stalled_connection_makes_way_at_the_connection_limit) /* Z3 */
 {
     open_with_quota(100);
     rig.api->options.connections_max = 1;
     const int fd = send_and_stall(stalls[0].request, 0);
+    RIG_IDLE_UNTIL(&rig, is_acknowledged(LIST_FIRST(&rig.api->connections)));
     rig_wait(&rig, 3000);
 
     ck_assert_int_eq(query_status(client_open(&rig, 0)), GRPC_OK);
     ck_assert_uint_eq(rig.api->counters.closed_deaf, 1);
+    close(fd);
+    rig_close(&rig);
+}
+
+TEST(short_pause_does_not_cost_a_client_its_place) /* Z3 */
+{
+    open_with_quota(100);
+    const int fd = send_and_stall(stalls[2].request, stalls[2].body_bytes);
+    rig_wait(&rig, 300); /* one lost packet */
+
+    ck_assert(!backlogs_make_way(rig.api, NULL));
     close(fd);
     rig_close(&rig);
 }
