@@ -13,8 +13,6 @@
 
 struct health {
     NODE_LAYER_BELOW(membership);
-    /* receive.c: when each member last sent replication traffic. On a slow link, reports queue behind it. */
-    uint64_t traffic_ns[RAFT_MEMBERS_MAX];
 
     /* Each of these structs is defined in the file of its name. */
     struct node_alerts *alerts;

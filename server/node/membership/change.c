@@ -45,7 +45,7 @@ struct node_change {
     raft_member id, old_id; /* the member that is added or changed, and the member that is removed; 0 = none */
     bool votes;             /* member `id` becomes a voter; decided in the step VOTE */
     unsigned peer;          /* the number of the JOINING peer; RAFT_MEMBERS_MAX = none */
-    uint64_t dial_deadline_ns, hear_deadline_ns, deadline_ns;
+    uint64_t begun_ns, dial_deadline_ns, hear_deadline_ns, deadline_ns;
     raft_index waits_index; /* index of the configuration that the current step appended; 0 = none yet */
     char progress[NODE_WHY_BYTES_MAX];
 };
@@ -174,6 +174,15 @@ static void change_explain_lag(struct membership *membership, raft_member id)
                         report->applied_index, raft_commit_index(membership->raft));
 }
 
+/* Whether the member has answered since the request. One that stopped just before still looks active to the core. */
+static bool change_has_heard(const struct membership *membership, raft_member id)
+{
+    if (id == membership->identity.member_id) return true;
+
+    unsigned peer = node_peer_of(&membership->replication, id);
+    return peer != RAFT_MEMBERS_MAX && membership->traffic_ns[peer] > membership->change->begun_ns;
+}
+
 /* O2: commands need a majority that has the log, and one caught-up replica. Returns a voter of `target` that must catch
  * up before the old member may leave; 0 = none. A member can always leave if it does not have what the others lack. */
 static raft_member change_awaited_voter(const struct membership *membership, const struct configuration *target)
@@ -187,7 +196,9 @@ static raft_member change_awaited_voter(const struct membership *membership, con
     for (const struct configuration_member *m = target->members; m < target->members + target->member_count; m++) {
         if (m->role == CONFIGURATION_LEARNER) continue;
 
-        const struct member_progress progress = node_member_progress(&membership->apply, m->id);
+        struct member_progress progress = node_member_progress(&membership->apply, m->id);
+        if (!change_has_heard(membership, m->id)) progress.has_log = progress.is_caught_up = false;
+
         voters++;
         with_log += progress.has_log;
         caught_up += progress.is_caught_up;
@@ -221,7 +232,7 @@ static bool change_propose(struct membership *membership, const struct configura
     case RAFT_CHANGE_MAY: {
         raft_member awaited = change_awaited_voter(membership, target);
         if (awaited != 0) {
-            change_explain_lag(membership, awaited);
+            if (change_has_heard(membership, awaited)) change_explain_lag(membership, awaited);
             return false;
         }
 
@@ -734,6 +745,7 @@ void node_change_begin_step(struct membership *membership)
     c->id = c->old_id = 0;
     c->peer = RAFT_MEMBERS_MAX;
     c->progress[0] = 0;
+    c->begun_ns = membership->now_ns;
     c->hear_deadline_ns = membership->now_ns + 2 * membership->options.election_timeout_ns;
     /* change_end() needs a running change; begin_*() below sets the real step. */
     change_step_to(membership, CHANGE_VOTE);

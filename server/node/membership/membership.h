@@ -15,6 +15,8 @@ struct membership {
     struct node_limits *limits;
     struct node_repair *repair;
     struct node_stop *stop;
+    /* receive.c: when each member last sent replication traffic. On a slow link, reports queue behind it. */
+    uint64_t traffic_ns[RAFT_MEMBERS_MAX];
 };
 
 NODE_MODULE_TYPE(membership);

@@ -313,12 +313,12 @@ TEST_LOOP(silent_voter_is_removed_by_force_only, 0, 2)
     cluster_close(cluster);
 }
 
-TEST(change_that_would_lose_the_quorum_is_refused_also_by_force) /* T36 */
+TEST_LOOP(change_that_would_lose_the_quorum_is_refused_also_by_force, 0, 2) /* T36 */
 {
     struct cluster *cluster = start(3, 3, 11);
     unsigned leader = leader_of(cluster), dead = (leader + 1) % 3, alive = (leader + 2) % 3;
     cluster_crash(cluster, dead);
-    cluster_run(cluster, 2 * SECOND);
+    cluster_run(cluster, _i == 0 ? 2 * SECOND : 10 * CLUSTER_MS); /* more and less than an election timeout */
     for (int force = 0; force < 2; force++) {
         struct node_change_request request = {
             .kind = NODE_CHANGE_REMOVE, .force = force == 1, .timeout_ns = 60 * SECOND};
