@@ -218,6 +218,8 @@ void node_children_work(struct apply *apply);
  * Thread: loop, except node_evidence_open(). */
 /* Compare the members' hashes, and stop this replica if it is in the minority. */
 void node_divergence_check(struct apply *apply);
+/* D8: keep the replica stopped if it was outvoted before the restart. Call it before the node serves anything. */
+void node_divergence_start(struct apply *apply);
 /* Another state has replaced this node's state. */
 void node_divergence_end(struct apply *apply);
 /* Whether the evidence is kept, and a member's state may replace the differing state. */
@@ -427,6 +429,8 @@ raft_index node_replay_abstains(const struct apply *apply);
 void node_replay_abstain(struct apply *apply, raft_index index);
 /* This replica has the state of another member, or of all members. The alert stays for PROBLEM_INCIDENT_NS. */
 void node_replay_settle(struct apply *apply, bool all_agree);
+/* D8: the entry at which an earlier process was outvoted; 0 = none in this incarnation of the cluster. Call it once, at the start. */
+raft_index node_replays_recover_outvoted(struct apply *apply);
 /* U14: whether the directory was last run by another build, and this build's replica has not agreed with a member yet. */
 bool node_build_is_new(const struct apply *apply);
 /* The end of a sentence about a difference, which the user's machine may not have caused; "" unless the build is new. */
@@ -472,6 +476,7 @@ enum report_flag {
     REPORT_NEW_BUILD = 256,   /* U14: node_build_is_new() */
     REPORT_LED_SLOWLY = 512,  /* X15: the member has lately handed leadership to a faster voter */
 
+    REPORT_DIVERGED = 1 << 19,          /* D8: node_state_differs() */
     REPORT_REPLIES_COPIED = 1 << 20,    /* D7: the reply hash came with a snapshot, so it counts for no majority */
     REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* D7: the newest snapshot may hold a state that another member contradicts */
 };

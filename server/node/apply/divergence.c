@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* divergence.c - D2, D4: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
+/* divergence.c - D2, D4, D8: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
  *
  *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
  *
@@ -20,6 +20,7 @@ struct node_divergence {
     uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
     raft_index version;   /* the machine-change entry of the version that has diverged last */
     bool stays;           /* D4 */
+    bool is_inherited;    /* D8: an earlier process has found the present divergence */
     _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
     /* For the thread "snapshots". These two change only when a repair begins. */
     raft_index evidence_index;
@@ -30,6 +31,32 @@ struct node_divergence {
 bool node_divergence_wants_state(const struct apply *apply)
 {
     return node_state_differs(apply) && !apply->divergence->stays && apply->machine->child == NULL;
+}
+
+void node_divergence_start(struct apply *apply)
+{
+    struct node_divergence *d = apply->divergence;
+    apply->diverged_at = node_replays_recover_outvoted(apply);
+    if (!node_state_differs(apply)) return;
+
+    d->is_inherited = true;
+    d->donor_ns = apply->now_ns;
+    snprintf(d->why, sizeof d->why,
+             "%s's state diverged at log entry %" PRIu64
+             " before its restart; it refuses requests until a state transfer",
+             apply->identity.name, apply->diverged_at);
+    node_log(apply, NODE_LOG_ERROR, "%s", d->why);
+}
+
+/* D8: whether no member has a better state. A member that is down, starting or halted may still have one. */
+static bool divergence_is_everywhere(const struct apply *apply)
+{
+    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        const struct report *report = node_report_of(apply, c->members[i].id);
+        if (report == NULL || (report->flags & REPORT_DIVERGED) == 0) return false;
+    }
+    return true;
 }
 
 /* D4: an upgrade may have fixed the state machine, so its earlier divergences no longer count. */
@@ -78,7 +105,8 @@ void node_divergence_end(struct apply *apply)
 {
     struct node_divergence *d = apply->divergence;
     if (d->stays) return;
-    if (apply->diverged_at != 0) d->repaired_ns = apply->now_ns;
+    if (apply->diverged_at != 0 && !d->is_inherited) d->repaired_ns = apply->now_ns;
+    d->is_inherited = false;
     apply->diverged_at = 0;
     node_reports_forget(apply);
     apply->changed = true;
@@ -161,6 +189,11 @@ void node_divergence_step(struct apply *apply)
         d->donor_ns = apply->now_ns;
     bool is_lost =
         apply->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
+    if (d->is_inherited && divergence_is_everywhere(apply)) {
+        node_log(apply, NODE_LOG_WARN,
+                 "all members have diverged, so this node continues from its own snapshot and log");
+        is_lost = true;
+    }
     if (is_lost) d->stays = false;
     /* With snapshots turned off there is no state to take over, so the machine applies the whole log again. */
     if (is_lost || apply->options.snapshot_after_bytes == 0) node_divergence_end(apply);

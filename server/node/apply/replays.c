@@ -2,7 +2,9 @@
 /* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply
  * hash is a chain (M6), so the newest hashes cover all answers since its last reset (D6).
  * U14: also remembers the build whose replica has last agreed with another member.
- * Owns: the file `hashes`, a struct replay_record. It is never flushed: an older record is still true, and a missing record only costs a comparison. */
+ * D8: also remembers that the replica is outvoted.
+ * Owns: the file `hashes`, a struct replay_record, which is overwritten in place, so also on a full disk. It is flushed only for D8.
+ * Otherwise an older record is still true, and a missing record only costs a comparison. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -11,18 +13,33 @@
 #include "storage/directory/record_file.h"
 
 #define REPLAYS_STORE_NS (100 * NODE_MS)
+#define OUTVOTED_MAGIC   UINT64_C(0x6465746f7674756f) /* "outvoted" */
+
+/* D8: takes the place of the hashes, which an outvoted replica does not need. Release 0.3 reads it as "no hashes". */
+struct replay_outvoted {
+    raft_index hashes_index; /* 0 */
+    uint64_t magic;          /* release 0.3 leaves old hashes after an index of 0 */
+    raft_index index;
+    uint64_t build; /* the new build under which the replica has differed (U14); 0 = none */
+};
+static_assert(offsetof(struct runner_hashes, index) == 0, "overlaps hashes_index");
+static_assert(sizeof(struct replay_outvoted) <= sizeof(struct runner_hashes), "the record keeps its layout");
 
 struct node_replays {
     struct replay_record {
         uint32_t crc, version; /* the checksum covers the rest */
         uint64_t cluster_id;
         uint64_t build; /* a checksum of its version and commit */
-        struct runner_hashes newest;
+        union {
+            struct runner_hashes newest;
+            struct replay_outvoted outvoted;
+        };
         raft_index differs, abstains;
     } is, stored; /* `stored` belongs to the control thread while `stores` is set */
     _Atomic bool stores;
     uint64_t store_ns;
-    raft_index alarm; /* the last replay that differed in this process */
+    raft_index flushed_outvoted; /* control thread: replay_record_outvoted() of the record on the disk */
+    raft_index alarm;            /* the last replay that differed in this process */
     uint64_t alarm_until_ns;
     raft_index alarm_version; /* the machine-change entry of the version that was active then */
     uint64_t build;           /* of this process */
@@ -32,6 +49,23 @@ struct node_replays {
 static uint32_t replay_record_crc(const struct replay_record *record)
 {
     return crc32c(&record->version, sizeof *record - sizeof record->crc);
+}
+
+/* The entry at which the replica was outvoted; 0 = it was not. */
+static raft_index replay_record_outvoted(const struct replay_record *record)
+{
+    const struct replay_outvoted *outvoted = &record->outvoted;
+    return outvoted->hashes_index == 0 && outvoted->magic == OUTVOTED_MAGIC ? outvoted->index : 0;
+}
+
+raft_index node_replays_recover_outvoted(struct apply *apply)
+{
+    const struct node_replays *r = apply->replays;
+    const raft_index index = replay_record_outvoted(&r->is);
+    if (index == 0 || r->is.cluster_id != replication_cluster_id(&apply->replication)) return 0;
+
+    if (r->is.outvoted.build == r->build) node_build_compared(apply, false);
+    return index;
 }
 
 raft_index node_replay_goal(const struct apply *apply)
@@ -102,11 +136,23 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
         r->is.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
 }
 
+static void replays_note_outvoted(struct apply *apply)
+{
+    struct node_replays *r = apply->replays;
+    if (replay_record_outvoted(&r->is) == apply->diverged_at) return;
+
+    r->is.outvoted = (struct replay_outvoted){
+        .magic = OUTVOTED_MAGIC, .index = apply->diverged_at, .build = r->build_has_differed ? r->build : 0};
+    r->store_ns = 0;
+}
+
 void node_replays_step(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
     if (r->is.cluster_id != replication_cluster_id(&apply->replication))
         r->is = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
+    replays_note_outvoted(apply);
+
     /* D2, X6: these hashes are wrong, or of a history that a machine change has rewritten. */
     if (node_state_differs(apply) || node_machine_changes_reach_back(apply, r->is.newest.index, r->is.newest.index))
         r->is.newest.index = 0;
@@ -135,9 +181,22 @@ static void replays_control_work(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
     if (!r->stores) return;
+
+    const struct disk *disk = apply->options.disk;
     struct disk_file *file = replays_file(apply, DISK_CREATE);
-    if (file != NULL) (void)apply->options.disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0);
-    apply->options.disk->close(file);
+    int rc = file != NULL ? disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0) : LOCKSTEP_EIO;
+
+    const raft_index outvoted = replay_record_outvoted(&r->stored);
+    if (outvoted != r->flushed_outvoted) {
+        if (rc == 0) rc = disk->flush(file, true);
+        if (rc == 0) rc = disk->flush_directory(disk->context, apply->options.data_directory);
+        if (rc == 0)
+            r->flushed_outvoted = outvoted;
+        else
+            r->stored = (struct replay_record){0}; /* so the loop stores the record again */
+    }
+
+    disk->close(file);
     r->stores = false;
 }
 
@@ -166,6 +225,7 @@ static int replays_open(struct apply *apply)
     r->build = r->is.build =
         crc32c_extend(crc32c(build->version, strlen(build->version)), build->commit, strlen(build->commit));
     if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version)) r->is = r->stored;
+    r->flushed_outvoted = replay_record_outvoted(&r->is);
     return 0;
 }
 

@@ -640,6 +640,7 @@ static void report_fill(struct apply *apply, struct report *own)
                  (apply->options.allows_shards ? REPORT_ALLOWS_SHARDS : 0u) |
                  (node_version_is_stored(apply, &node_record(apply)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->flags |= apply->reports->has_copied_replies ? REPORT_REPLIES_COPIED : 0u;
+    own->flags |= node_state_differs(apply) ? REPORT_DIVERGED : 0u;
     own->flags |= report_snapshot_is_disputed(apply) ? REPORT_SNAPSHOT_DISPUTED : 0u;
     own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;
     if (node_delay_remembered_ns(apply) != 0) own->flags |= REPORT_LED_SLOWLY;

@@ -296,7 +296,8 @@ const struct problem_kind problem_kinds[] = {
                 "member by a state transfer. After a second difference within an hour, the machine stays "
                 "stopped.",
             .to_do = "Read the evidence in the folder divergence-N, and upgrade to a deterministic machine. If the "
-                     "host was at fault, restart the node.",
+                     "host was at fault, restart the node. If no member can ever supply a state, stop the node and "
+                     "delete the file `hashes` in its data directory to accept its own state.",
         },
     [PROBLEM_STATES_DISAGREE] =
         {

@@ -160,6 +160,7 @@ int node_become_operational(struct membership *membership, char *why, size_t why
     if (rc != 0) return text_fail(rc, why, why_capacity, "not enough memory for the core: %zu bytes", raft_bytes());
     node_proposals_begin_at(&membership->requests, recovered.last.next_position);
     node_machine_start(&membership->apply, recovered.commit);
+    node_divergence_start(&membership->apply);
     storage_commit(membership->storage, recovered.commit);
     ring_commit(membership->ring, recovered.commit);
     node_ring_follow_raft(&membership->replication, 0);

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "server/node/layers.h"
+#include "storage/directory/record_file.h"
 #include "tests/model/sim/world.h"
 
 enum { CHUNK_BYTES = 5 }; /* so a version's file has two chunks */
@@ -142,8 +143,16 @@ static void admin_restart_diverged(struct world *world)
         if ((world->diverged >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
 }
 
+/* D8: let a diverged replica use its own snapshot after the next restart. */
+static void admin_accept_state(const struct node *node)
+{
+    const struct disk *disk = node->options.disk;
+    char path[STORAGE_PATH_BYTES_MAX];
+    if (storage_path(path, node->options.data_directory, "hashes") == 0) (void)disk->unlink(disk->context, path);
+}
+
 /* After the faults, do for a member what the cluster cannot do: bring files that no member has (U5), and restart a node
- * that has given up snapshots (X8) or hangs in one (X9), or that differs and can get no state (D4). */
+ * that has given up snapshots (X8) or hangs in one (X9), or that differs and can get no state (D4, D8). */
 static void admin_help_member(struct member *m)
 {
     struct world *world = m->world;
@@ -157,9 +166,14 @@ static void admin_help_member(struct member *m)
     }
     for (unsigned v = 0; v < SIM_VERSIONS; v++)
         if ((files >> v & 1) == 0 && !node_version_is_stored(&node->apply, &world->files[v].file.id)) admin_store(m, v);
+
+    /* A replica whose replay has differed gives up waiting without help (D5). */
+    const bool lacks_donor =
+        child == NULL && node_state_differs(&node->apply) && donors == 0 && node_replay_differs(&node->apply) == 0;
+    if (lacks_donor) admin_accept_state(node);
     if (child != NULL
             ? node_child_fails_snapshots(&node->apply, child) || node_child_writes_slowly(&node->apply, child)
-            : node_state_differs(&node->apply) && (donors == 0 || !node_divergence_wants_state(&node->apply))) {
+            : node_state_differs(&node->apply) && (lacks_donor || !node_divergence_wants_state(&node->apply))) {
         admin_restart(m);
         admin_restart_diverged(world);
     }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_reports.c - D1 to D7: members compare their hashes, and repair a replica that differs. The simulator checks
+/* test_reports.c - D1 to D8: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
@@ -106,7 +106,7 @@ TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
     expect_words(warnings_of(follower), "again within an hour, so it stays stopped");
     ck_assert(!status_of(cluster, follower).ready);
     restart_with(follower, CLUSTER_V1, false);
-    expect_repaired(follower, 0);
+    expect_repaired(follower, 1); /* D8 */
 }
 
 TEST(replica_that_differs_applies_the_log_again_if_snapshots_are_turned_off)
@@ -320,6 +320,84 @@ TEST(outvoted_leader_gives_no_snapshot_to_a_follower_that_needs_one) /* D2 */
     cluster_run(cluster, 10 * SECOND);
     ck_assert_uint_eq(status_of(cluster, follower).raft.role, RAFT_LEADER);
     ck_assert_uint_eq(status_of(cluster, other).storage.installs, 0);
+}
+
+/* --- D8: restarts --- */
+
+/* Node i is outvoted, and its full disk delays the repair. */
+static void outvote(unsigned i)
+{
+    cluster_run(cluster, SECOND);
+    cluster_files_full(cluster, i, true);
+    make_differ(i);
+    ck_assert(status_of(cluster, i).state_differs);
+}
+
+/* _i: 0 = the process is killed; 1 = the power fails */
+TEST_LOOP(outvoted_replica_serves_nothing_after_restarts_until_its_state_transfer, 0, 2)
+{
+    begin();
+    outvote(follower);
+    isolate(follower, true);
+    for (unsigned k = 0; k < 2; k++) {
+        (_i == 0 ? cluster_kill : cluster_crash)(cluster, follower);
+        cluster_files_full(cluster, follower, false);
+        start_node(follower);
+        ck_assert(status_of(cluster, follower).state_differs);
+        cluster_run(cluster, 10 * SECOND);
+        expect_serves_nothing(follower);
+    }
+
+    isolate(follower, false);
+    expect_repaired(follower, 1);
+
+    isolate(follower, true);
+    cluster_crash(cluster, follower);
+    start_node(follower);
+    ck_assert(!status_of(cluster, follower).state_differs);
+}
+
+TEST(outvoted_replica_waits_for_members_that_start_slowly)
+{
+    begin();
+    outvote(follower);
+    cluster_machine_delay(cluster, leader, 15 * SECOND);
+    cluster_machine_delay(cluster, other, 15 * SECOND);
+    cluster_files_full(cluster, follower, false);
+    power_cut_everywhere();
+
+    cluster_run(cluster, 14 * SECOND);
+    ck_assert(status_of(cluster, follower).state_differs);
+    expect_repaired(follower, 1);
+}
+
+TEST(outvoted_replica_serves_after_recover)
+{
+    begin();
+    outvote(follower);
+    for (unsigned i = 0; i < 3; i++) cluster_kill(cluster, i);
+    cluster_files_full(cluster, follower, false);
+
+    ck_assert_int_eq(cluster_recover(cluster, follower), 0);
+    start_node(follower);
+    ck_assert(!status_of(cluster, follower).state_differs);
+    run_until(status_of(cluster, follower).ready, 5 * SECOND);
+}
+
+/* Only changing majorities can outvote all members, so the test sets that result. _i: 1 = all nodes restart */
+TEST_LOOP(restart_revives_a_cluster_whose_members_have_all_diverged, 0, 2)
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++)
+        cluster_node(cluster, i)->apply.diverged_at = status_of(cluster, i).raft.last_index;
+    cluster_run(cluster, 10 * SECOND);
+    for (unsigned i = 0; i < 3; i++) ck_assert(status_of(cluster, i).state_differs);
+
+    if (_i == 1)
+        power_cut_everywhere();
+    else
+        restart_with(follower, CLUSTER_V1, false);
+    expect_healthy(CLUSTER_V1);
 }
 
 /* --- D6: replies that differ --- */
