@@ -34,6 +34,8 @@ struct method_request {
     const char *idempotency_key; /* NULL = none; at most 128 bytes */
     bool key_is_brief;           /* the key may be forgotten after a minute */
     bool leaves_reply;           /* a pending answer is the result */
+    uint32_t
+        deadline_ms_max; /* C11: the deadline is extended up to this while a node works on the request; 0 = never */
 };
 /* Start a proposal or a linearizable query, whichever the method is. The second function also waits. */
 int client_request(struct lockstep_client *client, const struct method_request *request,

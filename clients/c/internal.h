@@ -156,7 +156,8 @@ struct operation {
     bool is_for_leader; /* C8: the request follows the leader */
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
-    uint64_t due_ns; /* the key in client->heap: when operation_step() must look at this operation next */
+    uint64_t deadline_ns_max; /* see struct method_request; no effect unless it is after deadline_ns */
+    uint64_t due_ns;          /* the key in client->heap: when operation_step() must look at this operation next */
     uint32_t heap_at;
     uint32_t deadline_ms;
     uint32_t attempts, redirects, pause_ms;

@@ -303,6 +303,7 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
     new->sent_ns = old->sent_ns;
     new->deadline_ms = old->deadline_ms;
     new->deadline_ns = old->deadline_ns;
+    new->deadline_ns_max = old->deadline_ns_max;
     new->is_pending = old->is_pending;
     new->first = old->first;
     new->hops = old->hops;
@@ -453,7 +454,7 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
     struct lockstep_client *client = operation->client;
     struct grpc_pair pairs[GRPC_PAIRS_MAX];
     const char *path = operation->path != NULL ? operation->path : rpc_path(operation->rpc);
-    uint64_t timeout_ns = operation->deadline_ns - now_ns;
+    uint64_t timeout_ns = MAX(operation->deadline_ns, operation->deadline_ns_max) - now_ns;
     operation->awaits = operation->is_pending && endpoint->awaiting + client->watch_count < CLIENT_AWAITING_MAX;
     if (operation->awaits && timeout_ns > CLIENT_AWAIT_MS * CLIENT_MS_NS) timeout_ns = CLIENT_AWAIT_MS * CLIENT_MS_NS;
     int rc =
@@ -579,6 +580,20 @@ static void is_overdue(struct operation *operation, uint64_t now_ns)
     attempt_failed(operation, &failed, false);
 }
 
+/* C11: postpone a deadline that has passed, if the caller allows that and a node still works on the request. */
+static void operation_extend_deadline(struct operation *operation, uint64_t now_ns)
+{
+    if (now_ns < operation->deadline_ns || now_ns >= operation->deadline_ns_max) return;
+    if (operation->state != OPERATION_SENT || operation->is_pending || !is_repeatable(operation)) return;
+
+    /* Not the operation's quiet_ms: that doubles, so attempts at a frozen node would keep extending the deadline. */
+    const uint32_t quiet_ms = operation->client->quiet_ms;
+    if (endpoint_is_quiet(operation->at, now_ns, quiet_ms)) return;
+
+    operation->deadline_ns = MIN(now_ns + quiet_ms * CLIENT_MS_NS, operation->deadline_ns_max);
+    operation->deadline_ms = (uint32_t)((operation->deadline_ns - operation->started_ns) / CLIENT_MS_NS);
+}
+
 static void operation_deadline_passed(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
@@ -632,6 +647,7 @@ void operation_step(struct lockstep_client *client, uint64_t now_ns)
     session_step(&client->session, !TAILQ_EMPTY(&client->unnumbered), now_ns);
     while (client->heap_count > 0 && client->heap[0]->due_ns <= now_ns) {
         struct operation *operation = client->heap[0];
+        operation_extend_deadline(operation, now_ns);
         if (now_ns >= operation->deadline_ns) {
             operation_deadline_passed(operation);
         } else if (operation->state == OPERATION_SLEEPING) {
@@ -1098,6 +1114,7 @@ int client_request(struct lockstep_client *client, const struct method_request *
     if (rc != 0) return rc;
     operation->key_is_brief = request->key_is_brief;
     operation->leaves_reply = request->leaves_reply;
+    operation->deadline_ns_max = operation->started_ns + request->deadline_ms_max * CLIENT_MS_NS;
     return 0;
 }
 

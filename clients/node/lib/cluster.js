@@ -11,8 +11,8 @@ const { Message } = require('./wire');
 
 const REQUEST_BYTES_MAX = 4 << 20, PAUSE_MS_MAX = 160;
 const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a silent node may hang; each further attempt may take twice as long
-// C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities,
-// and a second copy of them runs nothing twice.
+// C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities.
+// A second copy of them runs no handler twice, but the jobs of an abandoned Take return only when their leases end.
 const PINGED = /^(Lockstep\/|Entities\/(Read|Show|List))/;
 const PINGED_MS_MAX = 600000; // the longest deadline that a node grants
 const ANSWER_MS = 500; // after an attempt's deadline, for the node to say what has become of the request

@@ -19,8 +19,8 @@ from ._wire import Fixed64, Message, encode
 
 REQUEST_BYTES_MAX = 4 << 20
 ATTEMPT_SECONDS, ATTEMPT_SECONDS_MAX = 2.0, 16.0  # a silent node may hang; each further attempt may take twice as long
-# C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities,
-# and a second copy of them runs nothing twice.
+# C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities.
+# A second copy of them runs no handler twice, but the jobs of an abandoned Take return only when their leases end.
 PINGED = ("Lockstep/", "Entities/Read", "Entities/Show", "Entities/List")
 PINGED_SECONDS_MAX = 600.0  # the longest deadline that a node grants
 ANSWER_SECONDS = 0.5  # after an attempt's deadline, for the node to say what has become of the request

@@ -383,6 +383,10 @@ static int method_call_forward(struct call *call, struct method_request request)
     request.deadline_ms = request.kind == KIND_GET_QUEUE ? TAKE_LOOK_MS
                           : m->kind == KIND_TAKE         ? FORWARD_DEADLINE_MS
                                                          : (uint32_t)MIN(left_ms, FORWARD_DEADLINE_MS);
+
+    /* C11: FORWARD_DEADLINE_MS limits the search for a node that serves. If it also ended a slow request, the client would repeat it. */
+    if (request.kind != KIND_GET_QUEUE && request.kind != KIND_AWAIT_REPLY) request.deadline_ms_max = (uint32_t)left_ms;
+
     request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
     request.key_is_brief = call->key_is_brief;
     request.leaves_reply = !m->is_waiting;

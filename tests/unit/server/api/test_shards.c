@@ -273,6 +273,29 @@ TEST(client_may_leave_while_its_call_is_at_the_owner)
     run_for(20);
 }
 
+/* _i: 0 = the owner answers; 1 = it freezes */
+TEST_LOOP(slow_read_runs_once_for_as_long_as_its_owner_is_serving, 0, 2) /* C11 */
+{
+    owner->node.status.ready = true;
+    const struct client_call *call = start(pb_method_of(KIND_READ)->path, PLACE, 60000, NULL);
+    (void)await_request(owner, KIND_READ);
+
+    for (const uint64_t end_ms = clock_now_ms() + 12000; clock_now_ms() < end_ms; run_for_a_moment())
+        clock_advance_ms(20);
+    ck_assert_uint_eq(call->ends, 0);
+    ck_assert_uint_eq(fake_open_count(&owner->node), 1);
+    ck_assert_uint_gt(fake_oldest(&owner->node)->query.timeout_ns, 59000 * (uint64_t)API_MS); /* the first copy */
+
+    if (_i == 0) {
+        answer(owner, KIND_READ, 0, PLACED);
+        expect_response(call, PLACED);
+    } else {
+        is_owner_frozen = true;
+        RUN_UNTIL(call->ends == 1);
+        ck_assert_int_ne(call->status, GRPC_OK);
+    }
+}
+
 /* Make a call that waits for its reply at the owner. */
 static const struct client_call *defer(uint64_t timeout_ms)
 {
