@@ -364,12 +364,15 @@ class ForgedPeers(SharedCase):
                     request = peer.FETCH_REQUEST.pack(kind, 0, total, total, offset, sha256)
                     reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"
                     connection.sendall(peer.frame(peer.FETCH, body=request) + peer.frame(peer.FETCH_REPLY, body=reply))
+                    # An entry without a range is as long as its chunk, and the reply describes a snapshot of no bytes.
+                    whole = {peer.FETCH_ENTRY: len(b"code"), peer.FETCH_FILE: total}.get(kind, 0)
+                    refused += offset + len(b"code") > whole
                 self.leader.write(b"put k v")
         for kind, size in ((peer.REPORT, peer.REPORT_BYTES + peer.HEALTH_BYTES), (peer.FETCH, peer.FETCH_REQUEST.size),
                            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size)):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
         until(lambda: self.leader.metric("frames_refused_total") == refused + 3, settings.timeout(20),
-              "only the three short messages are refused; are the sizes in harness/peer.py those of this build?")
+              "only short messages and chunks beyond their end are refused; are the sizes in harness/peer.py those of this build?")
         self.assertEqual({file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}, files)
         self.follower.start()
         self.nodes.wait_equal()

@@ -22,7 +22,7 @@ REPORT_BYTES, HEALTH_BYTES = 896, 528  # struct report, and the struct member_he
 HEALTH_HEAD = struct.pack("<II", HEALTH_BYTES, 0)  # no problems follow
 FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
-FETCH_FILE, FETCH_KINDS = 2, 3  # enum fetch_kind
+FETCH_ENTRY, FETCH_FILE, FETCH_KINDS = 0, 2, 3  # enum fetch_kind
 
 
 def crc32c(data):
