@@ -10,6 +10,8 @@
 enum {
     /* Less than this is neither progress nor worth measuring. So a client cannot keep its backlog by sending pings. */
     BACKLOG_STEP_BYTES = 16 << 10,
+    /* A measurement costs a system call. So the sockets may hold this fraction of the memory without being measured. */
+    BACKLOG_UNMEASURED_DIVISOR = 64,
     /* The time that a client gets for its next step while memory is short, but not exhausted. */
     BACKLOG_GRACE_NS = 100 * API_MS,
     /* The same while the node has memory. A lost packet, a distant client or a garbage collection is no stall. */
@@ -46,6 +48,19 @@ static void backlog_dequeue(struct connection *connection)
     connection->backlog.is_queued = false;
 }
 
+static bool backlog_is_unmeasured(const struct backlog *backlog)
+{
+    return backlog->traffic_bytes - backlog->measured_bytes >= BACKLOG_STEP_BYTES;
+}
+
+static void backlog_mark_measured(struct connection *connection)
+{
+    struct backlog *backlog = &connection->backlog;
+
+    connection->api->backlogs.unmeasured_bytes -= backlog->counted_bytes - backlog->measured_bytes;
+    backlog->measured_bytes = backlog->counted_bytes = backlog->traffic_bytes;
+}
+
 /* Ask the kernel what the socket holds. A connection that has made progress leaves the queue. */
 static void backlog_measure(struct connection *connection)
 {
@@ -57,7 +72,7 @@ static void backlog_measure(struct connection *connection)
     (void)ioctl(fd, SIOCOUTQ, &send_bytes);
     if (connection->paused) (void)ioctl(fd, SIOCINQ, &receive_bytes);
     backlog_charge(connection, (size_t)send_bytes, (size_t)receive_bytes);
-    backlog->measured_bytes = backlog->traffic_bytes;
+    backlog_mark_measured(connection);
 
     /* Filling the socket is no progress: only what the client has acknowledged counts. */
     const int64_t unwritten_bytes = (int64_t)uv_stream_get_write_queue_size((uv_stream_t *)&connection->tcp);
@@ -80,7 +95,13 @@ static bool backlog_exists(const struct connection *connection)
 void backlog_update(struct connection *connection)
 {
     struct backlog *backlog = &connection->backlog;
-    if (backlog->traffic_bytes - backlog->measured_bytes >= BACKLOG_STEP_BYTES) backlog_measure(connection);
+    struct backlogs *all = &connection->api->backlogs;
+    all->unmeasured_bytes += backlog->traffic_bytes - backlog->counted_bytes;
+    backlog->counted_bytes = backlog->traffic_bytes;
+
+    const size_t unmeasured_bytes_max = connection->api->pool.bytes_max / BACKLOG_UNMEASURED_DIVISOR;
+    if (backlog_is_unmeasured(backlog) && (connection->writing || (size_t)all->unmeasured_bytes > unmeasured_bytes_max))
+        backlog_measure(connection);
 
     if (!backlog_exists(connection)) {
         backlog_dequeue(connection);
@@ -95,7 +116,7 @@ void backlog_refresh(struct connection *connection)
 {
     const struct backlog *backlog = &connection->backlog;
     const bool was_sending = backlog->send_bytes > 0;
-    if (!backlog->is_queued && backlog->receive_bytes == 0) return;
+    if (!backlog->is_queued && backlog->receive_bytes == 0 && !backlog_is_unmeasured(backlog)) return;
 
     backlog_measure(connection);
     backlog_update(connection);
@@ -124,13 +145,14 @@ bool backlog_starves_client(const struct connection *connection)
 void backlog_close(struct connection *connection)
 {
     uv_os_fd_t fd;
-    if (connection->backlog.send_bytes > 0) backlog_measure(connection);
+    if (connection->backlog.send_bytes > 0 || backlog_is_unmeasured(&connection->backlog)) backlog_measure(connection);
 
     /* After an orderly close, the kernel would keep the unsent data for minutes, at this cgroup's expense. */
     const bool resets = connection->backlog.send_bytes > 0 && !connection->api->stopping;
     if (resets && uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0)
         (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
 
+    backlog_mark_measured(connection);
     backlog_charge(connection, 0, 0);
     backlog_dequeue(connection);
 }

@@ -17,6 +17,7 @@ struct connection;
 
 struct backlog {
     int64_t traffic_bytes;            /* read and written; connection.c adds to this */
+    int64_t counted_bytes;            /* traffic_bytes when backlogs.unmeasured_bytes was last updated */
     int64_t measured_bytes;           /* traffic_bytes when the socket was last measured */
     int64_t delivered_bytes;          /* the traffic that had reached its receiver at the last progress */
     uint64_t progress_ns;             /* the last progress, or the start of the backlog */
@@ -28,6 +29,7 @@ struct backlog {
 struct backlogs {
     TAILQ_HEAD(, connection) queue; /* the longest stalled first */
     size_t socket_bytes;            /* of all connections */
+    int64_t unmeasured_bytes;       /* the traffic of all connections since their last measurements */
 };
 
 /* Call this when the pool is open. */
@@ -37,7 +39,7 @@ void backlogs_shed(struct api *api);
 /* Z3: close the client connection that has been stalled for longest, to admit another. Returns false if there is none. */
 bool backlogs_make_way(struct api *api, const struct connection *newcomer);
 
-/* Call this after serving a connection. Makes a system call only once in 16 KiB of traffic. */
+/* Call this after serving a connection. Makes a system call at most once in 16 KiB of traffic. */
 void backlog_update(struct connection *connection);
 /* As backlog_update(), but also measures a socket that may have drained or filled by itself. */
 void backlog_refresh(struct connection *connection);

@@ -532,9 +532,9 @@ static bool connection_flush(struct connection *connection)
     if (connection->writing || n > 0) return true;
 
     /* Z8: the socket stays open, and so stays accounted for, until the client has taken the last reply. */
+    if (connection_is_over(connection)) backlog_refresh(connection);
     if (connection->backlog.send_bytes > 0 && connection_is_over(connection)) {
         connection_linger(connection);
-        backlog_refresh(connection);
         return true;
     }
     if (connection->kind == CONNECTION_REFUSED || connection->lingers) connection_linger(connection);
