@@ -217,7 +217,11 @@ static void handover_transfer_when_drained(struct apply *apply)
 {
     struct handover_term *term = &apply->handover->term;
     bool is_drained = raft_acked_index(apply->raft, term->target) == raft_last_index(apply->raft);
-    if (!is_drained && apply->now_ns < term->hold_until_ns) return;
+
+    /* Commands must not wait for a target that has failed meanwhile. */
+    bool has_target = node_report_of(apply, term->target) != NULL &&
+                      !node_peer_at(&apply->replication, node_peer_of(&apply->replication, term->target))->lost;
+    if (has_target && !is_drained && apply->now_ns < term->hold_until_ns) return;
 
     /* If the transfer fails, the next one needs new evidence. */
     memset(term->evidence_ns, 0, sizeof term->evidence_ns);

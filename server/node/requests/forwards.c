@@ -22,8 +22,6 @@
 #define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* beyond the caller's own timeout */
 #define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
 
-/* For each peer. Beyond this, answers lose their bodies. Only a peer that has stopped reading reaches twice as much. */
-
 enum {
     FORWARD_COMMAND = 1,
     FORWARD_QUERY = 2,
