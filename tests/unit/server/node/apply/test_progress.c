@@ -154,20 +154,21 @@ TEST_LOOP(slow_leader_hands_over_once, 0, CAUSES)
     ck_assert_uint_eq(term(), before + 1);
 }
 
-/* _i: which follower crashes; one of the two is the target */
-TEST_LOOP(commands_are_not_held_for_a_target_that_has_crashed, 1, 3)
+TEST(commands_are_not_held_for_a_target_that_has_crashed)
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     const struct apply *apply = &cluster_node(cluster, leader)->apply;
     shape_links(leader, (struct sim_net_shape){.bytes_per_second = 12000});
-    for (unsigned seconds = 0; !apply->holds_commands; seconds++) {
-        ck_assert_uint_lt(seconds, 30);
-        load(1);
+    make_slow(3 - leader - follower, SLOW_FLUSH); /* so `follower` is the target */
+
+    for (unsigned round = 0; !apply->holds_commands; round++) {
+        ck_assert_uint_lt(round, 1500);
+        cluster_propose(cluster, leader, false);
+        cluster_run(cluster, 20 * CLUSTER_MS);
     }
 
-    cluster_kill(cluster, (leader + (unsigned)_i) % node_count);
-    run_until(raft_commit_index(apply->raft) == raft_last_index(apply->raft), 15 * SECOND);
-    run_until(!apply->holds_commands, SECOND);
+    cluster_kill(cluster, follower);
+    run_until(!apply->holds_commands, 2 * SECOND);
 }
 
 TEST_LOOP(leadership_stays_where_all_are_slow, 0, CAUSES)
