@@ -56,13 +56,13 @@ class Program(unittest.TestCase):
         self.assertEqual(run("help")[0], 0)
 
     def test_help_of_a_noun_lists_its_commands(self):
-        for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")),
+        for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move", "set-priority")),
                             ("backup", ("create", "follow", "verify", "restore")),
                             ("machine", ("new", "build", "run", "check", "test", "replay", "schema",
                                          "try", "upgrade", "store", "versions", "skip"))):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))
-            self.assertEqual(re.findall(rf"^  {noun} (\w+)", out, re.MULTILINE), list(verbs))
+            self.assertEqual(re.findall(rf"^  {noun} ([\w-]+)", out, re.MULTILINE), list(verbs))
             self.assertEqual(run(noun, "--help")[:2], (0, out))
             self.assertEqual([json.loads(c)["name"] for c in run("help", noun, "-o", "json")[1].splitlines()], [f"{noun} {v}" for v in verbs])
 
