@@ -88,8 +88,10 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
     const uint64_t own_ns = node_delay_ns(apply);
 
     if (delay_is_much_longer(own_ns, delay_ns, timeout_ns)) {
-        /* Without waiting commands a handover costs nothing, and queries need not wait for this replica's replay. */
-        bool is_free = !commands_wait && node_machine_is_late(apply) &&
+        /* Without waiting commands a handover costs nothing, and queries need not wait for this replica's replay.
+         * A leader is also late while it waits for a commit, but then its replica is not the cause. */
+        bool has_backlog = node_machine_status(apply)->applied_index < raft_commit_index(apply->raft);
+        bool is_free = !commands_wait && has_backlog && node_machine_is_late(apply) &&
                        node_member_has_passed(apply, m->id, handover_next_point(apply));
         return MAX(HANDOVER_SEVERE_WEIGHT, is_free ? HANDOVER_EVIDENCE_NS / timeout_ns : 0);
     }

@@ -47,10 +47,14 @@ static raft_index lag_last_waiting(const struct apply *apply)
     return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
 }
 
-static void delay_note(struct node_lag *lag, uint64_t wait_ns)
+static void delay_note(struct apply *apply, uint64_t wait_ns)
 {
-    /* If all waits are long, the peak must last until the next wait has grown to a similar length. */
-    uint64_t lasts_ns = MAX(DELAY_PEAK_NS, MIN(lag->peak_ns / 2, DELAY_PEAK_NS_MAX));
+    struct node_lag *lag = apply->lag;
+
+    /* If all waits are long, the peak must last until the next wait has grown to a similar length. A follower
+     * also idles while the leader writes, and must not look fast meanwhile. */
+    uint64_t gap_ns = apply->effects.role == RAFT_LEADER ? lag->peak_ns / 2 : 2 * lag->peak_ns;
+    uint64_t lasts_ns = MAX(DELAY_PEAK_NS, MIN(gap_ns, DELAY_PEAK_NS_MAX));
     if (wait_ns < lag->peak_ns && lag->clock_ns - lag->peak_at_ns < lasts_ns) return;
 
     lag->peak_ns = wait_ns;
@@ -72,11 +76,11 @@ static void delay_measure(struct apply *apply)
 
     /* The end of a flush wakes the loop. The end of apply() does not on a follower, so the machine's own clock counts. */
     if (lag->journal.index != 0 && raft_durable_index(apply->raft) >= lag->journal.index) {
-        delay_note(lag, lag->clock_ns - lag->journal.began_ns);
+        delay_note(apply, lag->clock_ns - lag->journal.began_ns);
         lag->journal.index = 0;
     }
     if (lag->machine.index != 0 && machine->applied_index >= lag->machine.index) {
-        delay_note(lag, MIN(lag->clock_ns - lag->machine.began_ns, machine->apply_ns - lag->apply_ns));
+        delay_note(apply, MIN(lag->clock_ns - lag->machine.began_ns, machine->apply_ns - lag->apply_ns));
         lag->machine.index = 0;
     }
 
@@ -88,14 +92,14 @@ static void delay_measure(struct apply *apply)
     if (apply->effects.commit - lag->period_commit > DELAY_PERIOD_ENTRIES) return;
 
     const raft_index durable = raft_durable_index(apply->raft), commit = raft_commit_index(apply->raft);
-    delay_note(lag, stage_timer_advance(&lag->journal, durable, raft_last_index(apply->raft), lag->clock_ns));
+    delay_note(apply, stage_timer_advance(&lag->journal, durable, raft_last_index(apply->raft), lag->clock_ns));
 
     if (lag->machine.index == 0) lag->apply_ns = machine->apply_ns;
-    delay_note(lag, stage_timer_advance(&lag->machine, machine->applied_index, commit, lag->clock_ns));
+    delay_note(apply, stage_timer_advance(&lag->machine, machine->applied_index, commit, lag->clock_ns));
 
     raft_index stored = storage_stored(apply->storage);
     uint64_t log_ns = stage_timer_advance(&lag->log, stored, MIN(durable, commit), lag->clock_ns);
-    delay_note(lag, log_ns - MIN(log_ns, DELAY_BUFFER_NS));
+    delay_note(apply, log_ns - MIN(log_ns, DELAY_BUFFER_NS));
 }
 
 void node_lag_step(struct apply *apply)

@@ -91,7 +91,8 @@ static uint64_t disk_stall_ns(const struct replication *replication)
 /* A disk whose writes all take long is slow, and not stalled. If all disks are like that, stepping down only harms. */
 static uint64_t disk_write_timeout_ns(const struct replication *replication, uint64_t last_write_ns)
 {
-    return MAX(disk_stall_ns(replication), 2 * last_write_ns);
+    /* A write takes twice as long behind a flush marker, and that must not come near the limit. */
+    return MAX(disk_stall_ns(replication), 4 * last_write_ns);
 }
 
 /* Measure for how long journal and log have made no progress although they had work. */

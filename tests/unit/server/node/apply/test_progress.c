@@ -183,6 +183,30 @@ TEST_LOOP(leadership_stays_where_all_are_slow, 0, CAUSES)
     ck_assert_uint_eq(term(), before + (_i == NARROW_LINKS));
 }
 
+/* A write takes one flush, or two behind a flush marker. A new leader waits for both while its followers look idle. */
+TEST(leadership_settles_under_a_light_load_where_all_flushes_take_seconds)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    for (unsigned i = 0; i < node_count; i++) cluster->members[i].host.slow.flush_ns = 2 * SECOND;
+    load(5);
+    cluster_run(cluster, 20 * SECOND);
+
+    raft_term before = term();
+    unsigned old = leader_of(cluster);
+    cluster_propose(cluster, old, false);
+    cluster_run(cluster, SECOND);
+    cluster_kill(cluster, old);
+    cluster_run(cluster, 20 * SECOND);
+
+    for (unsigned round = 0; round < 20; round++) {
+        for (unsigned i = 0; i < node_count; i++) /* flushes vary a little */
+            cluster->members[i].host.slow.flush_ns = 2 * SECOND + round % 2 * SECOND / 2;
+        cluster_propose(cluster, leader_of(cluster), false);
+        cluster_run(cluster, round % 2 == 0 ? 2 * SECOND + SECOND / 5 : 10 * SECOND);
+    }
+    ck_assert_uint_eq(term(), before + 1);
+}
+
 TEST(short_stalls_of_the_leader_do_not_add_up)
 {
     begin();
