@@ -167,7 +167,7 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
         host->due_ns[thread] = SIM_NEVER;
         host->blocked_ns[thread] = host->busy_ns[thread] = 0;
     }
-    host->iteration_began_ns = host->flush_waited_ns = 0;
+    host->iteration_began_ns = host->flush_waited_ns = host->feed_busy_ns = 0;
     host->deadline_ns = *host->site->now_ns;
     sim_host_working = host;
     int rc = node_open(options, env, owner, &host->node, why, NODE_WHY_BYTES_MAX);
@@ -228,7 +228,8 @@ static void host_thread_run(struct sim_host *host, enum node_thread thread)
         host->deadline_ns = clock_when(host, node_deadline_ns(host->node));
         return;
     }
-    uint64_t again_ns = node_work(host->node, thread);
+    bool awaits_reads = thread == NODE_MACHINE && done_ns < host->feed_busy_ns;
+    uint64_t again_ns = awaits_reads ? host->feed_busy_ns - done_ns : node_work(host->node, thread);
     if (thread == NODE_MACHINE && sim_processes_work(host, RUNNER_MACHINE)) again_ns = 0;
     if (thread == NODE_SNAPSHOTS) (void)sim_processes_work(host, RUNNER_WRITER);
     if (again_ns != UINT64_MAX && done_ns + again_ns < host->due_ns[thread]) host->due_ns[thread] = done_ns + again_ns;
@@ -255,6 +256,10 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
     if (thread == NODE_JOURNAL) {
         cost_ns -= MIN(cost_ns, host->flush_waited_ns);
         host->flush_waited_ns = 0;
+    }
+    if (thread == NODE_MACHINE) { /* the machine's processes share this simulated thread, but not its disk waits */
+        host->feed_busy_ns = MAX(host->feed_busy_ns, *host->site->now_ns + cost_ns);
+        cost_ns = host->slow.cpu_ns;
     }
     host->busy_ns[thread] = *host->site->now_ns + cost_ns;
 }

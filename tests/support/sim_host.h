@@ -50,6 +50,7 @@ struct sim_host {
 
     struct sim_slowness slow;       /* the driver may change it at any time */
     uint64_t busy_ns[NODE_THREADS]; /* until then the thread pays for its work; unlike a paused loop, it takes calls */
+    uint64_t feed_busy_ns;          /* until then NODE_MACHINE waits for its reads, while the processes continue */
     uint64_t flush_waited_ns;       /* the part of its next work for which the journal has already waited */
 
     uint64_t due_ns[NODE_THREADS];     /* when each thread works next; SIM_NEVER = after a wake-up */
