@@ -308,8 +308,9 @@ static int64_t some_value(struct random *r, uint32_t number)
 static void kv_large(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                      struct workload_operation *op)
 {
+    enum { STATE_BYTES_MAX = 768 << 10 }; /* a simulated snapshot holds at most 1 MiB */
     size_t capacity = plan->command_bytes_max < sizeof workload->text ? plan->command_bytes_max : sizeof workload->text;
-    uint64_t key = random_below(r, plan->has_large_state ? 32 : 4);
+    uint64_t key = random_below(r, plan->has_large_state ? 32 : 4) % (STATE_BYTES_MAX / capacity);
     int used = snprintf(workload->text, sizeof workload->text, "put large%" PRIu64 " %" PRIu32, key, number);
     size_t bytes = (size_t)random_between(r, (uint64_t)used, capacity - 1);
     memset(workload->text + used, '.', bytes - (size_t)used);
