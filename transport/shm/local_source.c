@@ -90,8 +90,12 @@ static int source_copy_entries(const struct source *source, const struct ring_vi
                                struct ring_entries *entries)
 {
     raft_index first = source->last + 1;
-    int rc =
-        ring_reader_copy(source->reader, view, first, view->last_index, buffer, TRANSPORT_APPEND_BYTES_MAX, entries);
+
+    /* The smallest journal cannot take a whole ring at once, and would reject such a batch again and again. */
+    uint64_t capacity = ring_reader_identity(source->reader).bytes / 2;
+    if (capacity > TRANSPORT_APPEND_BYTES_MAX) capacity = TRANSPORT_APPEND_BYTES_MAX;
+
+    int rc = ring_reader_copy(source->reader, view, first, view->last_index, buffer, capacity, entries);
     if (rc != LOCKSTEP_ETOOBIG) return rc;
     return ring_reader_copy(source->reader, view, first, first, buffer, ENTRY_BYTES_MAX, entries);
 }
