@@ -361,6 +361,10 @@ static void hear(struct world *world, struct client *client)
         if (m->host.node != NULL && c->error == LOCKSTEP_ENOTLEADER) leader = world_leader(m);
         back_off(world, client, leader >= world->plan.nodes);
         if (leader < world->plan.nodes) client->node = leader;
+
+        /* A command that was rejected after the log counts as load, which the slow phase must control. */
+        if (world->plan.has_large_state && c->error == LOCKSTEP_EFULL && c->position != 0)
+            client->due_ns += world->plan.think_ns_max / 2;
     }
 }
 
