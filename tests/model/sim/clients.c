@@ -363,7 +363,7 @@ static void hear(struct world *world, struct client *client)
         if (leader < world->plan.nodes) client->node = leader;
 
         /* A command that was rejected after the log counts as load, which the slow phase must control. */
-        if (world->plan.has_large_state && c->error == LOCKSTEP_EFULL && c->position != 0)
+        if (world->plan.has_large_state && c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY)
             client->due_ns += world->plan.think_ns_max / 2;
     }
 }
