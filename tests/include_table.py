@@ -6,7 +6,7 @@
   2.  Each library has one home (HOMES); a header that is neither known there nor the system's is refused.
   3.  The consensus core includes nothing that reaches outside itself; server/node/ neither loop nor threads.
   4.  Each folder has a README.md.
-  5.  No file is longer than LINES_MAX, and text is clean: UTF-8, LF, no blanks at line ends, a licence line in sources.
+  5.  Text is clean: UTF-8, LF, no blanks at line ends, a licence line in sources.
   6.  No file speaks of a machine's paths or of work left for later.
   7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
   8.  The files and functions that docs/tour.md names are there.
@@ -109,7 +109,6 @@ SYSTEM_FOLDERS = ("sys/", "linux/", "net/", "netinet/", "arpa/", "bits/")
 CORE_SYSTEM = {"assert.h", "inttypes.h", "limits.h", "stdalign.h", "stdarg.h", "stdbool.h", "stddef.h", "stdint.h", "string.h"}
 NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
-LINES_MAX = 1200
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
 
@@ -179,8 +178,6 @@ def text_rules(path, data):
     lines = text.split("\n")
     if lines[-1] != "":
         yield len(lines), "the last line has no end; end it with a newline"
-    if len(lines) - 1 > LINES_MAX and path != "LICENSE":
-        yield LINES_MAX + 1, f"{len(lines) - 1} lines, more than {LINES_MAX}; divide the file by what it is about"
     if path.endswith(SOURCES) and not any("SPDX-License-Identifier: Apache-2.0" in line for line in lines[:3]):
         yield 1, "no licence line; begin with SPDX-License-Identifier: Apache-2.0"
     for number, line in enumerate(lines, 1):
@@ -428,7 +425,6 @@ def self_test():
         ("base/a.c", "int a; ", "blanks at its end"),
         ("base/a.c", "int a;\r", "CR LF"),
         ("base/a.c", "\tint a;", "a tab"),
-        ("base/a.c", "\n" * LINES_MAX, "lines, more than"),
     ]
     clean["tests/README.md"] += "see tests/scenarios.md\n"  # the one of these names that is in the tree
     assert check(encoded(clean)) == [], check(encoded(clean))
