@@ -10,6 +10,7 @@ build/tarball; delete that directory to pick up their updates.
 The binaries are in lib/lockstep, and bin/ has only links. As in a build directory, they find the built-in state
 machines and the transcoder next to themselves. They find the bundled libraries through a relative RUNPATH.
 """
+
 import json
 import os
 import pathlib
@@ -32,10 +33,24 @@ DEBIAN_LIBRARIES = DEBIAN / f"usr/lib/{CPU}-linux-gnu"
 GLIBC_MINOR = 34
 
 CONDA_PACKAGES = [
-    f"gcc_{CONDA_PLATFORM}=12", f"gxx_{CONDA_PLATFORM}=12", f"sysroot_{CONDA_PLATFORM}=2.{GLIBC_MINOR}",
-    "meson", "ninja", "pkgconf", "patchelf",
-    "isa-l", "libnghttp2", "libprotobuf=6.33", "libseccomp", "libuv", "lmdb=0.9", "openssl=3", "protobuf-c", "xxhash",
-    "zlib", "zstd",
+    f"gcc_{CONDA_PLATFORM}=12",
+    f"gxx_{CONDA_PLATFORM}=12",
+    f"sysroot_{CONDA_PLATFORM}=2.{GLIBC_MINOR}",
+    "meson",
+    "ninja",
+    "pkgconf",
+    "patchelf",
+    "isa-l",
+    "libnghttp2",
+    "libprotobuf=6.33",
+    "libseccomp",
+    "libuv",
+    "lmdb=0.9",
+    "openssl=3",
+    "protobuf-c",
+    "xxhash",
+    "zlib",
+    "zstd",
 ]
 
 # The libraries that conda-forge lacks, and protobuf-c (see bundle_libraries).
@@ -70,10 +85,23 @@ def tool(name):
 
 # ---- building ----
 
+
 def install_toolchain():
     verb = "install" if (TOOLCHAIN / "conda-meta").exists() else "create"
-    run("micromamba", verb, "--yes", "--quiet", "--root-prefix", WORK / "cache", "--prefix", TOOLCHAIN,
-        "--override-channels", "--channel", "conda-forge", *CONDA_PACKAGES)
+    run(
+        "micromamba",
+        verb,
+        "--yes",
+        "--quiet",
+        "--root-prefix",
+        WORK / "cache",
+        "--prefix",
+        TOOLCHAIN,
+        "--override-channels",
+        "--channel",
+        "conda-forge",
+        *CONDA_PACKAGES,
+    )
 
 
 def unpack_debian_packages():
@@ -113,13 +141,26 @@ def build_environment():
 
 def build():
     if not (BUILD / "build.ninja").exists():
-        run("meson", "setup", "--prefix=/opt/lockstep", "--libdir=lib", "-Dpkgconfig.relocatable=true", "-Ddebug=false",
-            "-Db_lto=true", "-Db_pie=true", "-Dtests=disabled", "-Dtypescript=enabled", BUILD, TREE,
-            env=build_environment())
+        run(
+            "meson",
+            "setup",
+            "--prefix=/opt/lockstep",
+            "--libdir=lib",
+            "-Dpkgconfig.relocatable=true",
+            "-Ddebug=false",
+            "-Db_lto=true",
+            "-Db_pie=true",
+            "-Dtests=disabled",
+            "-Dtypescript=enabled",
+            BUILD,
+            TREE,
+            env=build_environment(),
+        )
     run("ninja", "-C", BUILD, f"-j{len(os.sched_getaffinity(0))}", env=build_environment())
 
 
 # ---- assembling ----
+
 
 def install(root):
     run("meson", "install", "-C", BUILD, "--no-rebuild", "--quiet", "--destdir", root.parent, env=build_environment())
@@ -196,8 +237,11 @@ def check_glibc_versions(root):
 
 def copy_licences(root, bundled):
     licences = root / "share/licenses"
-    index = ["Third-party software in this archive. Each directory here has the licence of one package.",
-             "The page of a package leads to its source code and build recipe.", ""]
+    index = [
+        "Third-party software in this archive. Each directory here has the licence of one package.",
+        "The page of a package leads to its source code and build recipe.",
+        "",
+    ]
 
     for record in sorted((TOOLCHAIN / "conda-meta").glob("*.json")):
         package = json.loads(record.read_text())
@@ -235,8 +279,9 @@ def assemble(directory):
         check_glibc_versions(root)
         copy_licences(root, bundled)
 
-        run("tar", "--sort=name", "--owner=0", "--group=0", "--mode=go=rX", "-cJf", archive.name, root.name,
-            cwd=staging)
+        run(
+            "tar", "--sort=name", "--owner=0", "--group=0", "--mode=go=rX", "-cJf", archive.name, root.name, cwd=staging
+        )
         shutil.move(root.parent / archive.name, archive)
 
     print(f"{archive}: {archive.stat().st_size / 1e6:.1f} MB")

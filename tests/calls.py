@@ -5,6 +5,7 @@
 No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ or server/api/ calls a layer above its own. Prints every cycle,
 the largest first. First it shows itself that both rules still bite.
 """
+
 import json
 import os
 import subprocess
@@ -21,23 +22,35 @@ def read_objects(build):
     """{object: its source file} for the C files of the product's libraries."""
     root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
     with open(os.path.join(build, "compile_commands.json")) as commands:
-        found = {os.path.join(build, c["output"]): os.path.relpath(os.path.join(c["directory"], c["file"]), root) for c in json.load(commands)}
-    return {path: file for path, file in found.items()
-            if ".a.p/" in path and os.path.exists(path) and not os.path.relpath(path, build).startswith("tests/")}
+        found = {
+            os.path.join(build, c["output"]): os.path.relpath(os.path.join(c["directory"], c["file"]), root)
+            for c in json.load(commands)
+        }
+    return {
+        path: file
+        for path, file in found.items()
+        if ".a.p/" in path and os.path.exists(path) and not os.path.relpath(path, build).startswith("tests/")
+    }
 
 
 def read_calls(objects):
     """{file: {file that it calls: [symbols]}}"""
     homes, uses = {}, {file: set() for file in objects.values()}
-    for line in subprocess.run(["nm", "-A", "-P", "-g", *objects], stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines():
+    for line in subprocess.run(
+        ["nm", "-A", "-P", "-g", *objects], stdout=subprocess.PIPE, text=True, check=True
+    ).stdout.splitlines():
         path, symbol = line.rsplit(": ", 1)
         name, kind = symbol.split()[:2]
         if kind == "U":
             uses[objects[path]].add(name)
         else:
             homes[name] = objects[path]
-    return {file: {home: sorted(n for n in names if homes.get(n) == home) for home in {homes[n] for n in names if n in homes}}
-            for file, names in uses.items()}
+    return {
+        file: {
+            home: sorted(n for n in names if homes.get(n) == home) for home in {homes[n] for n in names if n in homes}
+        }
+        for file, names in uses.items()
+    }
 
 
 def height(part, file):
@@ -60,7 +73,10 @@ def cycles(calls):
 def violations(calls):
     for file in sorted(calls):
         for called, names in sorted(calls[file].items()):
-            if any(file.startswith(part) and called.startswith(part) and height(part, called) > height(part, file) for part in LAYERS):
+            if any(
+                file.startswith(part) and called.startswith(part) and height(part, called) > height(part, file)
+                for part in LAYERS
+            ):
                 yield f"{file} calls upwards, {', '.join(names)} of {called}; move the function down, or raise an event"
     for cycle in cycles(calls):
         if len(cycle) > CYCLE_FILES_MAX:
@@ -73,15 +89,24 @@ def self_test():
 
     assert not list(violations({**ring(CYCLE_FILES_MAX), "server/node/node.c": {"server/node/apply/0.c": ["f"]}}))
     assert "one cycle" in next(violations(ring(CYCLE_FILES_MAX + 1)))
-    assert "upwards" in next(violations({"server/node/apply/a.c": {"server/node/requests/b.c": ["f"]}, "server/node/requests/b.c": {}}))
-    assert "upwards" in next(violations({"server/node/health/a.c": {"server/node/node.c": ["f"]}, "server/node/node.c": {}}))
-    assert "upwards" in next(violations({"server/api/port/a.c": {"server/api/grpc/b.c": ["f"]}, "server/api/grpc/b.c": {}}))
+    assert "upwards" in next(
+        violations({"server/node/apply/a.c": {"server/node/requests/b.c": ["f"]}, "server/node/requests/b.c": {}})
+    )
+    assert "upwards" in next(
+        violations({"server/node/health/a.c": {"server/node/node.c": ["f"]}, "server/node/node.c": {}})
+    )
+    assert "upwards" in next(
+        violations({"server/api/port/a.c": {"server/api/grpc/b.c": ["f"]}, "server/api/grpc/b.c": {}})
+    )
 
 
 def main():
     self_test()
     calls = read_calls(read_objects(os.path.abspath(sys.argv[1])))
-    assert all(calls[file] for file in ("server/node/node.c", "raft/raft.c", "clients/c/client.c", "statemachine/entities/entities.c")), "nm shows no calls"
+    assert all(
+        calls[file]
+        for file in ("server/node/node.c", "raft/raft.c", "clients/c/client.c", "statemachine/entities/entities.c")
+    ), "nm shows no calls"
     for cycle in cycles(calls):
         print(f"cycle of {len(cycle)}: {' '.join(cycle)}")
     found = list(violations(calls))

@@ -17,6 +17,7 @@
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
 """
+
 import os
 import re
 import subprocess
@@ -30,12 +31,34 @@ API_LAYERS = ["port", "calls", "monitoring", "grpc", "http"]
 ENTITY_LAYERS = ["records", "store", "actors", "shards"]
 NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
 BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/"]
-BELOW_API = ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/", "server/node/node.h",
-             "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h", "clients/c/call.h"]
+BELOW_API = [
+    "lockstep/",
+    "base/",
+    "proto/",
+    "storage/",
+    "transport/",
+    "statemachine/",
+    "server/watch/",
+    "server/node/node.h",
+    "server/node/common/telemetry.h",
+    "server/node/health/overview.h",
+    "server/node/common/problems.h",
+    "clients/c/call.h",
+]
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h", "lockstep/wire.h"]
-BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "clients/c/"]
+BELOW_CLI = [
+    "lockstep/",
+    "base/",
+    "raft/",
+    "proto/",
+    "storage/",
+    "transport/",
+    "statemachine/",
+    "server/",
+    "clients/c/",
+]
 FOLDERS = {
     "sdk/include/lockstep": [],
     "base": ["lockstep/"],
@@ -46,27 +69,70 @@ FOLDERS = {
     "statemachine/machines": ["lockstep/"],
     "statemachine/background": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h"],
     "statemachine/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h"],
-    **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "proto/api/", "statemachine/tree.h", "statemachine/background/", "statemachine/entities/entities.h"] +
-       [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]] for height, layer in enumerate(ENTITY_LAYERS)},
-    "statemachine/runner": ["base/", "lockstep/", "proto/api/", "proto/descriptors.h", "proto/validator.h", "proto/log/entry.h", "storage/configuration.h",
-                            "storage/directory/version_file.h", "statemachine/runtime.h", "statemachine/entities/records/record.h"],
-    "statemachine/managed": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/background/"],
+    **{
+        f"statemachine/entities/{layer}": [
+            "base/",
+            "lockstep/",
+            "proto/api/",
+            "statemachine/tree.h",
+            "statemachine/background/",
+            "statemachine/entities/entities.h",
+        ]
+        + [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]]
+        for height, layer in enumerate(ENTITY_LAYERS)
+    },
+    "statemachine/runner": [
+        "base/",
+        "lockstep/",
+        "proto/api/",
+        "proto/descriptors.h",
+        "proto/validator.h",
+        "proto/log/entry.h",
+        "storage/configuration.h",
+        "storage/directory/version_file.h",
+        "statemachine/runtime.h",
+        "statemachine/entities/records/record.h",
+    ],
+    "statemachine/managed": [
+        "base/",
+        "lockstep/",
+        "proto/api/",
+        "statemachine/runtime.h",
+        "statemachine/tree.h",
+        "statemachine/background/",
+    ],
     "sdk/sandbox": ["lockstep/"],
     "sdk/typescript": ["lockstep/"],
-    "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h", "storage/directory/version_file.h"],
+    "statemachine": [
+        "base/",
+        "lockstep/",
+        "proto/descriptors.h",
+        "proto/log/entry.h",
+        "storage/configuration.h",
+        "storage/directory/version_file.h",
+    ],
     "server/watch": ["base/", "lockstep/", "proto/log/", "statemachine/runner/channel.h"],
     "server/node": BELOW_NODE,
-    **{f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]
-       for height, layer in enumerate(NODE_LAYERS)},
+    **{
+        f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]
+        for height, layer in enumerate(NODE_LAYERS)
+    },
     "server/api": BELOW_API,
-    **{f"server/api/{layer}": BELOW_API + ["server/api/api.h", "server/api/page_policy.h"] + [f"server/api/{lower}/" for lower in API_LAYERS[:height]]
-       for height, layer in enumerate(API_LAYERS)},
+    **{
+        f"server/api/{layer}": BELOW_API
+        + ["server/api/api.h", "server/api/page_policy.h"]
+        + [f"server/api/{lower}/" for lower in API_LAYERS[:height]]
+        for height, layer in enumerate(API_LAYERS)
+    },
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "clients/c": ["lockstep/", "base/", "proto/"],
     "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h"],
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
-    **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] for subject in ("entities", "cluster", "data")},
+    **{
+        f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"]
+        for subject in ("entities", "cluster", "data")
+    },
     "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
@@ -89,8 +155,13 @@ HOMES = {
     "zstd": ["storage/snapshot/compress.c"],
     "quickjs/": ["sdk/typescript/"],
     "seccomp.h": ["statemachine/runner/confinement.c"],
-    "dlfcn.h": ["statemachine/runner/plugin.c", "statemachine/runner/linkage.c",
-                "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
+    "dlfcn.h": [
+        "statemachine/runner/plugin.c",
+        "statemachine/runner/linkage.c",
+        "proto/transcode_load.c",
+        "tests/support/tsan_close.c",
+        "tests/bench/baton.c",
+    ],
     "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "cli/kit/check.c"],
     "link.h": ["statemachine/runner/plugin.c", "tests/model/sim/copies.c"],
     "unwind.h": ["statemachine/runner/crash.c"],
@@ -99,26 +170,46 @@ HOMES = {
     "sanitizer/": ["base/", "tests/"],
 }
 
-C_LIBRARY = set("""assert ctype err errno float inttypes limits locale math signal stdalign stdarg stdatomic stdbool stddef
-    stdint stdio stdlib stdnoreturn string time""".split())
-SYSTEM = C_LIBRARY | set("""dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search semaphore
-    setjmp spawn strings syslog termios ucontext unistd execinfo""".split())
+C_LIBRARY = set(
+    """assert ctype err errno float inttypes limits locale math signal stdalign stdarg stdatomic stdbool stddef
+    stdint stdio stdlib stdnoreturn string time""".split()
+)
+SYSTEM = C_LIBRARY | set(
+    """dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search semaphore
+    setjmp spawn strings syslog termios ucontext unistd execinfo""".split()
+)
 SYSTEM_FOLDERS = ("sys/", "linux/", "net/", "netinet/", "arpa/", "bits/")
 
 # The core: no input, no output, no clock, no memory of its own.
-CORE_SYSTEM = {"assert.h", "inttypes.h", "limits.h", "stdalign.h", "stdarg.h", "stdbool.h", "stddef.h", "stdint.h", "string.h"}
+CORE_SYSTEM = {
+    "assert.h",
+    "inttypes.h",
+    "limits.h",
+    "stdalign.h",
+    "stdarg.h",
+    "stdbool.h",
+    "stddef.h",
+    "stdint.h",
+    "string.h",
+}
 NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
 
 # Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its words.
-LATER, HOMES_OF_USERS = ("TO" + "DO", "FIX" + "ME", "XX" + "X"), [f"/{name}/" for name in ("home", "root", "Users", "work")]
+LATER, HOMES_OF_USERS = (
+    ("TO" + "DO", "FIX" + "ME", "XX" + "X"),
+    [f"/{name}/" for name in ("home", "root", "Users", "work")],
+)
 FORBIDDEN = [
     (LATER, rf"\b({'|'.join(LATER)})\b", "work left for later"),
     (HOMES_OF_USERS, rf"(?<![\w.])({'|'.join(HOMES_OF_USERS)})", "a path of one machine"),
-    ([f"{name}.md" for name in ("design", "style", "libraries", "scenarios")],
-     r"\b(design|style|libraries)\.m" + r"d\b|(?<!\btests/)\bscenarios\.m" + r"d\b", "a document that is not in this tree"),
+    (
+        [f"{name}.md" for name in ("design", "style", "libraries", "scenarios")],
+        r"\b(design|style|libraries)\.m" + r"d\b|(?<!\btests/)\bscenarios\.m" + r"d\b",
+        "a document that is not in this tree",
+    ),
 ]
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
@@ -140,7 +231,10 @@ def includes(path, text, known):
         home = next((homes for library, homes in HOMES.items() if header.startswith(library)), None)
         system = header.endswith(".h") and (header[:-2] in SYSTEM or header.startswith(SYSTEM_FOLDERS))
         if folder is None:
-            yield number, f"{path} lies in no folder of the table; move it, or name its folder in tests/include_table.py"
+            yield (
+                number,
+                f"{path} lies in no folder of the table; move it, or name its folder in tests/include_table.py",
+            )
         elif home is not None:
             if not path.startswith(tuple(home)):
                 yield number, f"<{header}> lives in {', '.join(home)}; go through what is there"
@@ -233,8 +327,14 @@ def pronouns(files):
     """Check 9: yields (the file with the most of them, what)."""
     product = dict(product_code(files))
     yield from pronouns_in(product, "the product has")
-    yield from pronouns_in({path: data.decode("utf-8", "replace") for path, data in files.items()
-                            if path.endswith((".c", ".h")) and path not in product}, "tests and examples have")
+    yield from pronouns_in(
+        {
+            path: data.decode("utf-8", "replace")
+            for path, data in files.items()
+            if path.endswith((".c", ".h")) and path not in product
+        },
+        "tests and examples have",
+    )
 
 
 def pronouns_in(texts, subject):
@@ -247,8 +347,13 @@ def pronouns_in(texts, subject):
         counts = {path: sum(word in kind for word in words[path]) for path in words}
         rate = 1000 * sum(counts.values()) / max(total, 1)
         if rate >= limit:
-            yield max(counts, key=counts.get), (f'{subject} {rate:.1f} "{kind[0]}" per 1,000 words of comments, most of them '
-                                                f"here; the limit is {limit}: name the noun")
+            yield (
+                max(counts, key=counts.get),
+                (
+                    f'{subject} {rate:.1f} "{kind[0]}" per 1,000 words of comments, most of them '
+                    f"here; the limit is {limit}: name the noun"
+                ),
+            )
 
 
 LABEL = re.compile(r"(?<![\w/%.-])(?!C11\b)([A-Z]{1,2})\d{1,2}\b")
@@ -275,12 +380,22 @@ def rule_labels(files):
                 if match[1] and not match[2]:
                     yield path, number, f"rule {label} has no short name; write **{label} short-name**"
                 elif label in places:
-                    yield path, number, f"{places[label]} words rule {label}, too; cite that rule, or take another label"
+                    yield (
+                        path,
+                        number,
+                        f"{places[label]} words rule {label}, too; cite that rule, or take another label",
+                    )
                 places[label] = path
         for match in RULE.finditer(text) if path.endswith(".md") and not path.startswith("tests/") else []:
             if len(match[2].split()) > RULE_WORDS_MAX:
-                yield path, text.count("\n", 0, match.start()) + 1, (f"rule {match[1]} has {len(match[2].split())} words; state one "
-                                                                     "invariant and its reason, or simplify the mechanism")
+                yield (
+                    path,
+                    text.count("\n", 0, match.start()) + 1,
+                    (
+                        f"rule {match[1]} has {len(match[2].split())} words; state one "
+                        "invariant and its reason, or simplify the mechanism"
+                    ),
+                )
     series = {label.rstrip("0123456789") for label in places}
 
     def labels(text, start, end):
@@ -303,9 +418,22 @@ def rule_labels(files):
 
 
 # The beginning of a word, and the standard term.
-RETIRED = {"birth": "bootstrap", "founded": "bootstrapped", "pledg": "skip promise", "chronicle": "event log", "parcel": "message",
-           "patience": "timeout", "barred": "quarantined", "takeover": "state transfer", "verdict": "cluster health",
-           "shelf": "size class", "shelves": "size classes", "scout": "poller", "tenure": "term", "lane": "slot or stream"}
+RETIRED = {
+    "birth": "bootstrap",
+    "founded": "bootstrapped",
+    "pledg": "skip promise",
+    "chronicle": "event log",
+    "parcel": "message",
+    "patience": "timeout",
+    "barred": "quarantined",
+    "takeover": "state transfer",
+    "verdict": "cluster health",
+    "shelf": "size class",
+    "shelves": "size classes",
+    "scout": "poller",
+    "tenure": "term",
+    "lane": "slot or stream",
+}
 RETIRED_WORD = re.compile(rf"(?<![a-z])({'|'.join(RETIRED)})")
 RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py",)
 
@@ -315,8 +443,11 @@ def retired_words(files):
     for path in sorted(path for path in files if not path.startswith(RETIRED_EXEMPT)):
         text = f"{path}\n{files[path].decode('utf-8', 'replace')}".lower()
         for match in RETIRED_WORD.finditer(text) if any(word in text for word in RETIRED) else []:
-            yield (path, text.count("\n", 0, match.start()),
-                   f'"{match[0]}" is not a standard term; write "{RETIRED[match[0]]}", or another common word')
+            yield (
+                path,
+                text.count("\n", 0, match.start()),
+                f'"{match[0]}" is not a standard term; write "{RETIRED[match[0]]}", or another common word',
+            )
 
 
 def check(files):
@@ -338,13 +469,26 @@ def check(files):
     present = {folder.split("/")[0] for folder in FOLDERS} & known - {"clients"}
     for folder in sorted(present):
         if f"{folder}/README.md" not in files:
-            found.append(f"{folder}/README.md:1: is missing; say what lives in the folder, its words, rules and failures")
+            found.append(
+                f"{folder}/README.md:1: is missing; say what lives in the folder, its words, rules and failures"
+            )
     return found
 
 
 def read_tree():
     """Every file that is or would be committed; without git, all but what is built."""
-    git = ["git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    git = [
+        "git",
+        "-c",
+        f"safe.directory={ROOT}",
+        "-C",
+        ROOT,
+        "ls-files",
+        "-z",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+    ]
     try:
         names = subprocess.run(git, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=True).stdout
         paths = [os.fsdecode(name) for name in names.split(b"\0") if name]
@@ -431,26 +575,50 @@ def self_test():
     for path, line, expected in violations:
         found = check(encoded({**clean, path: spdx + line + "\n"}))
         assert found and all(expected in f for f in found), f"{path}: {line!r}: {found}"
-    ruled = {**clean, "raft/README.md": "**R1 one**\n", "raft/b.c": spdx + '/* R1: "R1" */\n', "docs/b.md": "C11, seat/R1, -R1, H2\n"}
+    ruled = {
+        **clean,
+        "raft/README.md": "**R1 one**\n",
+        "raft/b.c": spdx + '/* R1: "R1" */\n',
+        "docs/b.md": "C11, seat/R1, -R1, H2\n",
+    }
     assert check(encoded(ruled)) == [], check(encoded(ruled))
     others = [
         ({**clean, "base/a.c": spdx + "/* who asks waits */\n"}, '"who" per 1,000 words'),
         ({**clean, "base/a.md": "**R1** text\n"}, "has no short name"),
         ({**clean, "base/a.md": "**R1 one**\n", "raft/a.md": "**R1 other**\n"}, "base/a.md words rule R1, too"),
         ({**ruled, "base/a.h": spdx + " * R1  keep-order: text\n"}, "words rule R1, too"),
-        ({**clean, "base/a.md": "**T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"}, "words rule T1, too"),
+        (
+            {**clean, "base/a.md": "**T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"},
+            "words rule T1, too",
+        ),
         ({**clean, "base/a.md": "- **R1 one** word\n" + "  - word\n" * 30}, "rule R1 has 61 words"),
         ({**ruled, "raft/a.c": spdx + "/* R2 */\n"}, "no README words a rule R2"),
         ({**ruled, "base/README.md": "see R2\n"}, "no README words a rule R2"),
-        ({**ruled, "cli/a.c": spdx + "char quote = '\"', *text = \"refused (R1)\";\n"}, "cli/a.c:2: a user would meet the label R1"),
-        *(({**ruled, path: spdx + "/* R1 */\n"}, f"{path}:2: a user would meet the label R1")
-          for path in ("docs/a.md", "dist/a.yml", "examples/a.c", "sdk/include/lockstep/a.h", "proto/a.proto", "server/a.html", "README.md")),
+        (
+            {**ruled, "cli/a.c": spdx + 'char quote = \'"\', *text = "refused (R1)";\n'},
+            "cli/a.c:2: a user would meet the label R1",
+        ),
+        *(
+            ({**ruled, path: spdx + "/* R1 */\n"}, f"{path}:2: a user would meet the label R1")
+            for path in (
+                "docs/a.md",
+                "dist/a.yml",
+                "examples/a.c",
+                "sdk/include/lockstep/a.h",
+                "proto/a.proto",
+                "server/a.html",
+                "README.md",
+            )
+        ),
         ({**clean, "base/a.c": "int a;\n"}, "no licence line"),
         ({**clean, "base/a.md": "no end"}, "the last line has no end"),
         ({path: text for path, text in clean.items() if path != "raft/README.md"}, "raft/README.md:1: is missing"),
         ({**clean, "docs/tour.md": "`raft/raft.c` `no_such()`\n"}, "there is no function no_such()"),
         ({**clean, "docs/tour.md": "`raft/none.c`\n"}, "there is no raft/none.c"),
-        ({**clean, "base/a.c": spdx + "void f(int a)\n{\n}\n", "raft/a.c": spdx + "static int f(void)\n{\n}\n"}, "raft/a.c:2: base/a.c has"),
+        (
+            {**clean, "base/a.c": spdx + "void f(int a)\n{\n}\n", "raft/a.c": spdx + "static int f(void)\n{\n}\n"},
+            "raft/a.c:2: base/a.c has",
+        ),
     ]
     for files, expected in others:
         found = check(encoded(files))

@@ -9,6 +9,7 @@
 
 Prints `file:line: what` for each violation and exits with 1. First it proves that it finds planted violations.
 """
+
 import os
 import pathlib
 import posixpath
@@ -40,7 +41,11 @@ def links(path, text):
     """Yields (line number, target from the tree's root, anchor)."""
     for number, line in enumerate(without(CODE, without(FENCED, text)).splitlines(), 1):
         for target, anchor in LINK.findall(line):
-            yield number, posixpath.normpath(posixpath.join(posixpath.dirname(path), target)) if target else path, anchor
+            yield (
+                number,
+                posixpath.normpath(posixpath.join(posixpath.dirname(path), target)) if target else path,
+                anchor,
+            )
 
 
 def check(tree):
@@ -65,8 +70,12 @@ def check(tree):
 def read_tree():
     tree = {}
     for folder, below, names in os.walk(ROOT):
-        below[:] = [name for name in below if name not in (".git", "build", "install", "node_modules")
-                    and not os.path.exists(os.path.join(folder, name, "build.ninja"))]
+        below[:] = [
+            name
+            for name in below
+            if name not in (".git", "build", "install", "node_modules")
+            and not os.path.exists(os.path.join(folder, name, "build.ninja"))
+        ]
         for name in [".", *names]:
             file = pathlib.Path(folder, name)
             path = file.relative_to(ROOT).as_posix()

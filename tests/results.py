@@ -4,6 +4,7 @@
 
 Prints one tab-separated row per test: result, name, CPU time in milliseconds, and why it failed or was skipped.
 """
+
 import argparse
 import json
 import re

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """Every test that tests/scenarios.md names exists in the file that it names, and no number is left out."""
+
 import pathlib
 import re
 import sys

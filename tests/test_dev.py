@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """./dev on hosts with and without apt, where meson, ninja and the other tools are fakes; and tests/timed."""
+
 import contextlib
 import fcntl
 import json
@@ -16,8 +17,28 @@ import unittest
 
 DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
 TIMED = DEV.parent / "tests/timed"
-REAL_TOOLS = ("awk", "bash", "cat", "cut", "dirname", "echo", "env", "find", "flock", "fold", "grep", "mkdir", "nproc",
-              "rm", "sed", "seq", "shuf", "sleep", "tail", "xargs")
+REAL_TOOLS = (
+    "awk",
+    "bash",
+    "cat",
+    "cut",
+    "dirname",
+    "echo",
+    "env",
+    "find",
+    "flock",
+    "fold",
+    "grep",
+    "mkdir",
+    "nproc",
+    "rm",
+    "sed",
+    "seq",
+    "shuf",
+    "sleep",
+    "tail",
+    "xargs",
+)
 MESON = """echo "meson $*" >>calls
 seq 1000
 mkdir -p build/meson-logs
@@ -61,8 +82,15 @@ class FakeHost(unittest.TestCase):
     def dev(self, *words, results=(), **environment):
         (self.tree / "results").write_text("".join(json.dumps(result) + "\n" for result in results))
         (self.tree / "calls").write_text("")
-        done = subprocess.run([self.tree / "dev", *words], env=self.environment | environment, input="typed\n",
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+        done = subprocess.run(
+            [self.tree / "dev", *words],
+            env=self.environment | environment,
+            input="typed\n",
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
         return done.returncode, done.stdout
 
     def calls(self):
@@ -74,7 +102,9 @@ class Dev(FakeHost):
     def test_a_missing_library_is_named_and_nothing_is_built(self):
         self.fake_tool("pkg-config", '[ "$2" != lmdb ]')
         code, output = self.dev("build")
-        self.assertEqual((code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"]))
+        self.assertEqual(
+            (code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"])
+        )
 
     def options(self, command, **environment):
         self.dev(command, results=[PASSED], **environment)
@@ -87,17 +117,26 @@ class Dev(FakeHost):
 
     def test_the_five_dearest_parts_are_shown_beside_the_recorded_figures_and_fail_nothing(self):
         def results(factor):
-            return [{"name": f"lockstep:unit / t{n}", "result": "OK", "stderr": f"processor seconds: {factor * n}.0 0.5\n"} for n in range(8)]
+            return [
+                {"name": f"lockstep:unit / t{n}", "result": "OK", "stderr": f"processor seconds: {factor * n}.0 0.5\n"}
+                for n in range(8)
+            ]
+
         self.dev("test", "--record", results=results(100))
         code, output = self.dev("test", results=results(1000))
         self.assertEqual(code, 0, output)
-        self.assertEqual(re.findall(r"(?m)^  build: (t\d) +(\S+) +(\S+)$", output),
-                         [(f"t{n}", f"{n}000.5", f"{n}00.5") for n in range(7, 2, -1)])
+        self.assertEqual(
+            re.findall(r"(?m)^  build: (t\d) +(\S+) +(\S+)$", output),
+            [(f"t{n}", f"{n}000.5", f"{n}00.5") for n in range(7, 2, -1)],
+        )
         self.assertRegex(output, r"(?m)^  total +[\d.]+ +[\d.]+$")
 
     def test_the_weekly_workflow_runs_every_long_form(self):
         workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
-        self.assertEqual(re.search(r"part: \[(.*)\]", workflow)[1].split(", "), re.search(r"long_parts=\((.*)\)", DEV.read_text())[1].split())
+        self.assertEqual(
+            re.search(r"part: \[(.*)\]", workflow)[1].split(", "),
+            re.search(r"long_parts=\((.*)\)", DEV.read_text())[1].split(),
+        )
 
     def test_a_skipped_test_is_reported_with_its_reason(self):
         code, output = self.dev("test", results=[PASSED, SKIPPED])
@@ -111,10 +150,20 @@ class Dev(FakeHost):
 
     def test_the_last_lines_name_each_failed_case_and_its_error(self):
         stack = 'ok\nERROR: test_a (x)\n-----\nTraceback:\n  File "test_b.py", line 7, in test_a\n  File "c.py", line 9\nKeyError: 3\n\nRan 2\n'
-        output = self.dev("test", results=[{"name": "one", "result": "FAIL", "stderr": stack},
-                                           {"name": "two", "result": "FAIL", "stdout": "50%\nd.c:4:F:d.c:e:0: f == 1\n"}])[1]
-        self.assertEqual(output.splitlines()[-3:-1], ["dev: failed: build: one: test_a, line 7: KeyError: 3",
-                                                      "dev: failed: build: two: d.c:4:F:d.c:e:0: f == 1"])
+        output = self.dev(
+            "test",
+            results=[
+                {"name": "one", "result": "FAIL", "stderr": stack},
+                {"name": "two", "result": "FAIL", "stdout": "50%\nd.c:4:F:d.c:e:0: f == 1\n"},
+            ],
+        )[1]
+        self.assertEqual(
+            output.splitlines()[-3:-1],
+            [
+                "dev: failed: build: one: test_a, line 7: KeyError: 3",
+                "dev: failed: build: two: d.c:4:F:d.c:e:0: f == 1",
+            ],
+        )
 
     def test_a_failed_test_a_failed_build_and_a_run_without_tests_all_fail(self):
         self.assertEqual(self.dev("test", results=[PASSED, {"name": "two", "result": "TIMEOUT"}])[0], 1)
@@ -160,8 +209,12 @@ class Output(FakeHost):
         self.assertLess(output.count("\n"), 60)
 
     def test_a_failed_test_shows_its_seed_and_its_last_lines_and_the_load(self):
-        failed = {"name": "one", "result": "TIMEOUT", "stdout": "LOCKSTEP_SEED=0x2a\n" + "noise\n" * 99 + "last\n",
-                  "stderr": "host load: 9 8 7 on 2 CPUs\n"}
+        failed = {
+            "name": "one",
+            "result": "TIMEOUT",
+            "stdout": "LOCKSTEP_SEED=0x2a\n" + "noise\n" * 99 + "last\n",
+            "stderr": "host load: 9 8 7 on 2 CPUs\n",
+        }
 
         output = self.dev("test", results=[failed])[1]
         self.assertRegex(output, r"(?s)LOCKSTEP_SEED=0x2a\n.* last\n.*failed: build: one: host load: 9 8 7")
@@ -193,13 +246,17 @@ class Apt(FakeHost):
         self.fake_tool("id", "echo 0")
         self.fake_tool("dpkg", "")
         self.fake_tool("dpkg-query", f'case " {missing} " in *" $4 "*) ;; *) echo installed 1 ;; esac')
-        self.fake_tool("apt-cache", f'case " {offered} " in *" $2 "*) v=1 ;; *) v="(none)" ;; esac\n'
-                                    'echo "  Candidate: $v"')
-        self.fake_tool("apt-get", """case $* in
+        self.fake_tool(
+            "apt-cache", f'case " {offered} " in *" $2 "*) v=1 ;; *) v="(none)" ;; esac\necho "  Candidate: $v"'
+        )
+        self.fake_tool(
+            "apt-get",
+            """case $* in
             indextargets*Debian) ;;
             indextargets*) echo some-source ;;
             *) echo "apt-get $*" >>calls; case $* in *llhttp*) : >llhttp.c ;; esac ;;
-            esac""")
+            esac""",
+        )
         if "llhttp" in missing:
             self.fake_tool("pkg-config", "case $2 in libllhttp*) exit 1 ;; esac")
 
@@ -246,8 +303,12 @@ class ExtendedSuites(FakeHost):
     def test_a_second_run_on_the_host_waits_for_the_first(self):
         with open(self.tree / "lockstep-long-tests.lock", "w", encoding="utf-8") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            second = subprocess.Popen([self.tree / "dev", "test", "long", "endurance"], env=self.environment,
-                                      stdout=subprocess.PIPE, text=True)
+            second = subprocess.Popen(
+                [self.tree / "dev", "test", "long", "endurance"],
+                env=self.environment,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
             self.assertIn("waiting", second.stdout.readline())
             self.assertFalse((self.tree / "build").exists())
 
@@ -282,8 +343,14 @@ class ExtendedSuites(FakeHost):
 
 class Timed(unittest.TestCase):
     def start(self, script):
-        return subprocess.Popen([TIMED, "sh", "-c", script], env={"PATH": os.defpath, "LOCKSTEP_CPU_SECONDS": "1"},
-                                stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True)
+        return subprocess.Popen(
+            [TIMED, "sh", "-c", script],
+            env={"PATH": os.defpath, "LOCKSTEP_CPU_SECONDS": "1"},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
 
     def test_computing_counts_against_the_cpu_limit_and_waiting_does_not(self):
         computing = self.start("ulimit -c 0; while :; do :; done")

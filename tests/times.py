@@ -4,6 +4,7 @@
 
 Hosts differ, so no figure makes anything fail. Compare a part's ratio with the ratio of the total.
 """
+
 import argparse
 import collections
 import json

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """client.py ENDPOINTS - deposits 5 cents exactly once, with nothing but the stubs that protoc generates."""
+
 import pathlib
 import sys
 import uuid

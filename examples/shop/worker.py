@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A worker for the queue `payments`: python3 worker.py [HOST:PORT,...]"""
+
 import contextlib
 import os
 import random

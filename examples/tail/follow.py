@@ -4,6 +4,7 @@
 
 usage: follow.py HOST:PORT [CLUSTER_ID POSITION]
 """
+
 import ctypes
 import sys
 from ctypes import byref, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p
@@ -14,20 +15,33 @@ COMMAND_MACHINE = 0
 
 
 class Options(ctypes.Structure):
-    _fields_ = [("size", c_uint32), ("deadline_ms", c_uint32), ("endpoint", c_char_p), ("from_position", c_uint64),
-                ("cluster_id", c_uint64), *((name, c_char_p) for name in ("ca", "certificate", "key", "crl", "node_uris"))]
+    _fields_ = [
+        ("size", c_uint32),
+        ("deadline_ms", c_uint32),
+        ("endpoint", c_char_p),
+        ("from_position", c_uint64),
+        ("cluster_id", c_uint64),
+        *((name, c_char_p) for name in ("ca", "certificate", "key", "crl", "node_uris")),
+    ]
 
 
 class Record(ctypes.Structure):
-    _fields_ = [*((name, c_uint64) for name in ("index", "position", "term", "time_ns", "session", "seq")),
-                ("kind", c_uint32), ("payload_bytes", c_uint32), ("payload", c_void_p), ("client", c_char_p)]
+    _fields_ = [
+        *((name, c_uint64) for name in ("index", "position", "term", "time_ns", "session", "seq")),
+        ("kind", c_uint32),
+        ("payload_bytes", c_uint32),
+        ("payload", c_void_p),
+        ("client", c_char_p),
+    ]
 
 
 def follow(endpoint, cluster_id=0, position=1):
     """Yield the position and the bytes of each command for the machine, in order, also across restarts of the node."""
     library = ctypes.CDLL("liblockstep-client.so.1")
     library.lockstep_tail_text.restype = c_char_p
-    options = Options(size=ctypes.sizeof(Options), endpoint=endpoint.encode(), from_position=position, cluster_id=cluster_id)
+    options = Options(
+        size=ctypes.sizeof(Options), endpoint=endpoint.encode(), from_position=position, cluster_id=cluster_id
+    )
     tail, record, why = c_void_p(), Record(), ctypes.create_string_buffer(512)
     if library.lockstep_tail_open(byref(options), byref(tail), why, c_size_t(len(why))) != 0:
         raise OSError(why.value.decode())

@@ -5,16 +5,44 @@
 Of the first file only the messages of the C client are taken. protoc checks the same files, so this reads only their usual layout: a
 field on each line. A string is JSON if its comment begins with that word.
 """
+
 import re
 import sys
 
-OF_C_CLIENT = ["ProposeStreamRequest", "ProposeStreamResponse", "QueryRequest", "QueryResponse", "OpenSessionResponse",
-               "KeepAliveRequest", "WatchRequest", "WatchResponse", "LocateResponse"]
+OF_C_CLIENT = [
+    "ProposeStreamRequest",
+    "ProposeStreamResponse",
+    "QueryRequest",
+    "QueryResponse",
+    "OpenSessionResponse",
+    "KeepAliveRequest",
+    "WatchRequest",
+    "WatchResponse",
+    "LocateResponse",
+]
 # These messages are read or written for each command, so they get functions of their own.
-FREQUENT = ["ProposeStreamRequest", "ProposeStreamResponse", "ProposeRequest", "ProposeResponse", "ProposeResult", "QueryRequest",
-            "QueryResponse", "AskRequest", "AskResponse", "Entity", "Event"]
-SCALARS = {"int32": "int32_t", "uint32": "uint32_t", "uint64": "uint64_t", "fixed64": "uint64_t", "bool": "bool",
-           "string": "struct word", "bytes": "struct word"}
+FREQUENT = [
+    "ProposeStreamRequest",
+    "ProposeStreamResponse",
+    "ProposeRequest",
+    "ProposeResponse",
+    "ProposeResult",
+    "QueryRequest",
+    "QueryResponse",
+    "AskRequest",
+    "AskResponse",
+    "Entity",
+    "Event",
+]
+SCALARS = {
+    "int32": "int32_t",
+    "uint32": "uint32_t",
+    "uint64": "uint64_t",
+    "fixed64": "uint64_t",
+    "bool": "bool",
+    "string": "struct word",
+    "bytes": "struct word",
+}
 FIELD = re.compile(r"^  (oneof \w+ \{ )?(repeated )?(\w+) (\w+) = (\d+);(?: \})? *(// JSON)?", re.M)
 
 
@@ -30,8 +58,10 @@ def write_enum(name):
     values = re.findall(r"^  (\w+) = (\d+);", enums.pop(name), re.M)
     header.append(f"enum pb_{snake(name)} {{ {', '.join(f'{value} = {number}' for value, number in values)} }};")
     header.append(f"extern const struct pb_enum pb_{snake(name)};")
-    names = ", ".join(f'[{number}] = "{value[len(snake(name)) + 1:].lower()}"' for value, number in values)
-    source.append(f"const struct pb_enum pb_{snake(name)} = {{{int(values[-1][1]) + 1}, (const char *const[]){{{names}}}}};")
+    names = ", ".join(f'[{number}] = "{value[len(snake(name)) + 1 :].lower()}"' for value, number in values)
+    source.append(
+        f"const struct pb_enum pb_{snake(name)} = {{{int(values[-1][1]) + 1}, (const char *const[]){{{names}}}}};"
+    )
 
 
 def write_message(name):
@@ -54,15 +84,19 @@ def write_message(name):
             defaults.append(f".{field} = " + (empty[kind] if kind in messages else '{"", 0}'))
         members.append(f"{'struct pb_list' if is_repeated else member} {field};")
         flags = ", .is_repeated = true" * bool(is_repeated) + ", .is_optional = true" * bool(is_optional)
-        rows.append(f'{{.name = "{field}", .number = {number}, .offset = offsetof(struct {own}, {field}), {row}{flags}}}')
+        rows.append(
+            f'{{.name = "{field}", .number = {number}, .offset = offsetof(struct {own}, {field}), {row}{flags}}}'
+        )
     header.append(f"struct {own} {{ {' '.join(members) or 'char nothing;'} }};\nextern const struct pb_type {own};")
     fields = f"(const struct pb_field[]){{{', '.join(rows)}}}" if rows else "(const struct pb_field[1]){{.name = NULL}}"
     empty[name] = f"{{{', '.join(defaults)}}}" if defaults else ""
     unset = f"&(const struct {own}){empty[name]}" if defaults else "&pb_zeros"
     assert len(rows) <= 32, f"{name}: the reader has 32 bits for the fields that it has seen"
     source.append(f"PB_SPECIALIZE({own})" * (name in FREQUENT))
-    source.append(f'const struct pb_type {own} = {{"{name}", sizeof(struct {own}), {len(rows)}, {fields}, {unset}, '
-                  f'PB_FUNCTIONS({own if name in FREQUENT else "pb_any"})}};')
+    source.append(
+        f'const struct pb_type {own} = {{"{name}", sizeof(struct {own}), {len(rows)}, {fields}, {unset}, '
+        f"PB_FUNCTIONS({own if name in FREQUENT else 'pb_any'})}};"
+    )
 
 
 first, *others = [open(path, encoding="utf-8").read() for path in sys.argv[3:]]
@@ -77,8 +111,10 @@ choices = ", ".join(f"struct pb_{name}: &pb_{name}" for name in names)
 header.append(f"#define PB_TYPE_OF(message) _Generic(*(message), {choices})")
 for service, body in blocks("service", text).items():
     for method, request, response in re.findall(r"^  rpc (\w+)\((\w+)\) returns \((\w+)\);", body, re.M):
-        header.append(f'#define PB_METHOD_KIND_{snake(method).upper()} "/lockstep.v1.{service}/{method}", '
-                      f"&pb_{snake(request)}, &pb_{snake(response)}")
+        header.append(
+            f'#define PB_METHOD_KIND_{snake(method).upper()} "/lockstep.v1.{service}/{method}", '
+            f"&pb_{snake(request)}, &pb_{snake(response)}"
+        )
 for path, lines in zip(sys.argv[1:], (header, source)):
     with open(path, "w", encoding="utf-8") as file:
         file.write("\n".join(lines) + "\n")

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rows of `./dev bench etcd --troubles`, which provoke the troubles of etcd's operators. Each function takes Servers, and returns figures."""
+
 import concurrent.futures
 import os
 import time
@@ -28,7 +29,9 @@ def compact(servers):
 
 def disarm(servers):
     for alarm in servers.clients[0].call("Maintenance/Alarm", SECONDS).alarms:
-        servers.clients[0].call("Maintenance/Alarm", SECONDS, action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
+        servers.clients[0].call(
+            "Maintenance/Alarm", SECONDS, action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm
+        )
 
 
 def measure_deletion(servers, rest_seconds):
@@ -39,11 +42,17 @@ def measure_deletion(servers, rest_seconds):
     servers.clients[0].call("KV/Put", SECONDS, key=b"k")  # a compaction keeps the changes of its own revision
     compact(servers)
     time.sleep(rest_seconds)
-    figures = {"MiB that count towards the quota": counted_mib(), "MiB on a member's disk": servers.disk_mib_per_member()}
+    figures = {
+        "MiB that count towards the quota": counted_mib(),
+        "MiB on a member's disk": servers.disk_mib_per_member(),
+    }
     with etcd.Probe(servers.members) as probe:
         defragment(servers)
-    return {**figures, "slowest call during Defragment, ms": max(probe.most["read"], probe.most["write"]) * 1e3,
-            "MiB that count after Defragment": counted_mib()}
+    return {
+        **figures,
+        "slowest call during Defragment, ms": max(probe.most["read"], probe.most["write"]) * 1e3,
+        "MiB that count after Defragment": counted_mib(),
+    }
 
 
 def count_refused(servers, keys, quota):
@@ -60,7 +69,11 @@ def count_refused(servers, keys, quota):
 
 def measure_overwrites(servers, quota):
     count = 4 * QUOTA_VALUES
-    return {f"Puts refused, of {count:,}": str(count_refused(servers, [b"%d" % (number % 10) for number in range(count)], quota))}
+    return {
+        f"Puts refused, of {count:,}": str(
+            count_refused(servers, [b"%d" % (number % 10) for number in range(count)], quota)
+        )
+    }
 
 
 def measure_full(servers, quota):
@@ -68,11 +81,15 @@ def measure_full(servers, quota):
     keys = [b"%s/%d" % (name, number) for number in range(QUOTA_VALUES) for name in (b"kept", b"deleted")]
     assert count_refused(servers, keys, quota) > 0
     servers.clients[0].call("KV/DeleteRange", SECONDS, **prefix(b"deleted"))
-    for needed, remedies in (("nothing", ()), ("disarm", (disarm,)), ("compact, disarm", (compact, disarm)),
-                             ("compact, defragment, disarm", (defragment, disarm))):
+    for needed, remedies in (
+        ("nothing", ()),
+        ("disarm", (disarm,)),
+        ("compact, disarm", (compact, disarm)),
+        ("compact, defragment, disarm", (defragment, disarm)),
+    ):
         for remedy in remedies:
             remedy(servers)
-        if count_refused(servers, keys[1:QUOTA_VALUES // 4:2], quota) == 0:
+        if count_refused(servers, keys[1 : QUOTA_VALUES // 4 : 2], quota) == 0:
             return {"needed until Puts succeed": needed}
     raise AssertionError("no remedy has helped")
 
@@ -91,7 +108,10 @@ def measure_lists(servers, keys, limit):
     before = probe.memory()["memory"]
     with probe, concurrent.futures.ThreadPoolExecutor(LISTS) as pool:
         assert list(pool.map(read_all, range(LISTS))) == [keys] * LISTS
-    return {"the member's MiB before": before / 2**20, "MiB more, at most": max(probe.most["memory"] - before, 0) / 2**20}
+    return {
+        "the member's MiB before": before / 2**20,
+        "MiB more, at most": max(probe.most["memory"] - before, 0) / 2**20,
+    }
 
 
 def measure_corruption(servers, is_compared, seconds):
@@ -117,8 +137,12 @@ def measure_corruption(servers, is_compared, seconds):
     except PermissionError:
         return {"seconds of wrong answers": "needs root"}
     if is_compared:
-        leader.call("KV/Txn", SECONDS, compare=[{"key": b"k", "target": "VALUE", "value": right}],
-                    success=[{"request_put": {"key": b"k", "value": b"next"}}])
+        leader.call(
+            "KV/Txn",
+            SECONDS,
+            compare=[{"key": b"k", "target": "VALUE", "value": right}],
+            success=[{"request_put": {"key": b"k", "value": b"next"}}],
+        )
     began = last_wrong = time.monotonic()
     while time.monotonic() < began + seconds:
         last_wrong = time.monotonic() if is_wrong() else last_wrong
@@ -129,14 +153,30 @@ def measure_corruption(servers, is_compared, seconds):
 def rows(keys, value_bytes, rest_seconds):
     """Yields (name, keys to put first as {prefix: bytes of a value}, the quota or None, function of Servers)."""
     megabytes, quota = keys * value_bytes / 1e6, max(keys * value_bytes, 4 * 10**6)
-    yield (f"half of {4 * megabytes:g} MB is deleted and compacted", dict.fromkeys(("kept", "deleted"), 2 * value_bytes), None,
-           lambda servers: measure_deletion(servers, rest_seconds))
-    yield (f"ten keys are overwritten with four times the quota of {quota / 1e6:g} MB", {}, quota,
-           lambda servers: measure_overwrites(servers, quota))
+    yield (
+        f"half of {4 * megabytes:g} MB is deleted and compacted",
+        dict.fromkeys(("kept", "deleted"), 2 * value_bytes),
+        None,
+        lambda servers: measure_deletion(servers, rest_seconds),
+    )
+    yield (
+        f"ten keys are overwritten with four times the quota of {quota / 1e6:g} MB",
+        {},
+        quota,
+        lambda servers: measure_overwrites(servers, quota),
+    )
     yield "the quota is full, and half of the keys are deleted", {}, quota, lambda servers: measure_full(servers, quota)
     for how, limit in ((f"in pages of {PAGE_KEYS:,} keys", PAGE_KEYS), ("without a limit", 0)):
-        yield (f"{LISTS} lists of {megabytes:g} MB at once, {how}", {"large": value_bytes}, None,
-               lambda servers: measure_lists(servers, keys, limit))
+        yield (
+            f"{LISTS} lists of {megabytes:g} MB at once, {how}",
+            {"large": value_bytes},
+            None,
+            lambda servers: measure_lists(servers, keys, limit),
+        )
     for how, is_compared in (("a transaction compares the value", True), ("no write concerns the value", False)):
-        yield (f"a follower's value is corrupt, and {how}", {"small": 256}, None,  # etcd would answer from a copy of a tiny store
-               lambda servers: measure_corruption(servers, is_compared, rest_seconds))
+        yield (
+            f"a follower's value is corrupt, and {how}",
+            {"small": 256},
+            None,  # etcd would answer from a copy of a tiny store
+            lambda servers: measure_corruption(servers, is_compared, rest_seconds),
+        )

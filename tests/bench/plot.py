@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Draws the comparison of two systems as an SVG. The colours suit a light and a dark page, so the picture has no background."""
+
 from servers import number_text
 
 COLOURS, TEXT_COLOUR = ("#2f81f7", "#9198a1"), "#737c88"
@@ -24,11 +25,19 @@ def draw(names, rows, footer):
         for _, load, unit, *values in (row for row in rows if row[0] == more_is_better):
             text(x, y, f'<tspan font-weight="600">{load}</tspan> ({unit})')
             for number, value in enumerate(values):
-                bar(x, y + 7 + number * (BAR_HEIGHT + 2), max(BAR_WIDTH * value / max(values), 1), COLOURS[number], number_text(value))
+                bar(
+                    x,
+                    y + 7 + number * (BAR_HEIGHT + 2),
+                    max(BAR_WIDTH * value / max(values), 1),
+                    COLOURS[number],
+                    number_text(value),
+                )
             y += ROW_HEIGHT
         bottom = max(bottom, y)
     for number, name in enumerate(names):
         bar(number * 100, bottom - 8, BAR_HEIGHT, COLOURS[number], name)
     text(0, bottom + 26, footer, ' font-size="12"')
-    return (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 32}" '
-            f'font-family="system-ui, sans-serif" font-size="13" fill="{TEXT_COLOUR}">\n' + "\n".join(shapes) + "\n</svg>\n")
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 32}" '
+        f'font-family="system-ui, sans-serif" font-size="13" fill="{TEXT_COLOUR}">\n' + "\n".join(shapes) + "\n</svg>\n"
+    )

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running clusters of lockstep and of etcd, and the load on them (load.c), for the scripts `run` and `etcd`."""
+
 import collections
 import contextlib
 import json
@@ -34,17 +35,21 @@ def slow_flush(ms):
 
 class Servers(contextlib.ExitStack):
     """A running cluster in a folder of its own. members: the processes of each member, by its client endpoint."""
+
     api, members = "etcd", {}
     identity = None  # the client certificate, if the cluster requires TLS
 
     def __init__(self, parent, *arguments, **more):
         super().__init__()
-        self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir=parent, prefix="lockstep-bench.")))
+        self.directory = pathlib.Path(
+            self.enter_context(tempfile.TemporaryDirectory(dir=parent, prefix="lockstep-bench."))
+        )
         try:
             self.start(*arguments, **more)
             endpoints = self.members if self.api == "etcd" else ()
-            self.clients = [self.enter_context(contextlib.closing(etcd.Client(endpoint, self.identity)))
-                            for endpoint in endpoints]
+            self.clients = [
+                self.enter_context(contextlib.closing(etcd.Client(endpoint, self.identity))) for endpoint in endpoints
+            ]
             self.leader = until(self.find_leader, settings.timeout(30), "a leader")
         except BaseException:
             self.close()
@@ -52,7 +57,10 @@ class Servers(contextlib.ExitStack):
 
     def find_leader(self):
         statuses = (client.call("Maintenance/Status") for client in self.clients)
-        return next((endpoint for endpoint, status in zip(self.members, statuses) if status.leader == status.header.member_id), None)
+        return next(
+            (endpoint for endpoint, status in zip(self.members, statuses) if status.leader == status.header.member_id),
+            None,
+        )
 
     def delay(self, ports, ms):
         """Return the host through which these ports are reached with this delay each way (delay.c)."""
@@ -64,7 +72,9 @@ class Servers(contextlib.ExitStack):
 
     def cpu_ns(self):
         """By member. The clock's number is that of clock_getcpuclockid(3), which Python lacks."""
-        return {member: sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in pids) for member, pids in self.members.items()}
+        return {
+            member: sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in pids) for member, pids in self.members.items()
+        }
 
     def mib_per_member(self, *fields):
         """A proportional size counts a page that several processes share only once."""
@@ -78,12 +88,24 @@ class Servers(contextlib.ExitStack):
     def compact(self, **fields):
         """Let a server of etcd's API forget the old versions of its keys."""
         if self.clients:
-            self.clients[0].call("KV/Compact", 120, revision=self.clients[0].call("KV/Range", key=b"k").header.revision, **fields)
+            self.clients[0].call(
+                "KV/Compact", 120, revision=self.clients[0].call("KV/Range", key=b"k").header.revision, **fields
+            )
 
 
 class Lockstep(Servers):
-    def start(self, machine="kv", nodes=3, program=settings.PROGRAM, delay_ms=None, flush_ms=0, tls=False,
-              election_ms=ELECTION_MS, raft=(), **sections):
+    def start(
+        self,
+        machine="kv",
+        nodes=3,
+        program=settings.PROGRAM,
+        delay_ms=None,
+        flush_ms=0,
+        tls=False,
+        election_ms=ELECTION_MS,
+        raft=(),
+        **sections,
+    ):
         """delay_ms: None = the nodes replicate through shared memory; 0 = by TCP, without a delay."""
         self.api = "etcd" if machine == "etcd-api" else "kv"
         self.cluster = self.enter_context(contextlib.closing(Cluster(self.directory, nodes, machine)))
@@ -132,8 +154,15 @@ class Etcd(Servers):
             self.identity = authority.client("load")
 
         relay = (lambda ports: self.delay(ports, delay_ms)) if delay_ms else None
-        cluster = etcd.Etcd(self.directory, version, members=3, flags=flags, relay=relay, identity=certificate,
-                            wrapper=slow_flush(flush_ms))
+        cluster = etcd.Etcd(
+            self.directory,
+            version,
+            members=3,
+            flags=flags,
+            relay=relay,
+            identity=certificate,
+            wrapper=slow_flush(flush_ms),
+        )
         self.callback(cluster.close)
         self.members = cluster.members()
 
@@ -155,7 +184,13 @@ class Load:
 
     def __init__(self, servers, mode, to=None, **words):
         ports = ",".join(endpoint.rpartition(":")[2] for endpoint in to or [servers.leader])
-        command = [settings.BUILD / "tests/bench/bench_load", servers.api, mode, ports, *(f"{k}={v}" for k, v in words.items())]
+        command = [
+            settings.BUILD / "tests/bench/bench_load",
+            servers.api,
+            mode,
+            ports,
+            *(f"{k}={v}" for k, v in words.items()),
+        ]
         self.servers, self.before = servers, servers.cpu_ns()
         environment = process.clean_environment(servers.identity and servers.identity.environment())
         self.popen = subprocess.Popen(process.dies_with_us(command), stdout=subprocess.PIPE, env=environment)
@@ -174,9 +209,17 @@ class Load:
         """Return the rate a second, and times in us. The processor times are for one command."""
         with self.popen:
             found = self.wait()
-            cpu = {member: (ns - self.before[member]) / 1e3 / found["count"] for member, ns in self.servers.cpu_ns().items()}
-        return {"rate": found["count"] * 1e9 / found["ns"], **{key: found[f"{key}_ns"] / 1e3 for key in ("p50", "p99", "max")},
-                "cpu": sum(cpu.values()), "leader": cpu.pop(self.servers.leader), "follower": sum(cpu.values()) / max(len(cpu), 1)}
+            cpu = {
+                member: (ns - self.before[member]) / 1e3 / found["count"]
+                for member, ns in self.servers.cpu_ns().items()
+            }
+        return {
+            "rate": found["count"] * 1e9 / found["ns"],
+            **{key: found[f"{key}_ns"] / 1e3 for key in ("p50", "p99", "max")},
+            "cpu": sum(cpu.values()),
+            "leader": cpu.pop(self.servers.leader),
+            "follower": sum(cpu.values()) / max(len(cpu), 1),
+        }
 
 
 def in_turns(rounds, rows, systems):
@@ -188,8 +231,13 @@ def in_turns(rounds, rows, systems):
             print(f"round {number + 1} of {rounds}: {row}", file=sys.stderr)
             for name in reversed(systems) if number % 2 else systems:
                 results[row][name].append(measure(systems[name]))
-    return {row: {name: {figure: statistics.median(run[figure] for run in runs) for figure in runs[0]}
-                  for name, runs in by_system.items()} for row, by_system in results.items()}
+    return {
+        row: {
+            name: {figure: statistics.median(run[figure] for run in runs) for figure in runs[0]}
+            for name, runs in by_system.items()
+        }
+        for row, by_system in results.items()
+    }
 
 
 def number_text(value):
@@ -226,5 +274,7 @@ def host_text(directory):
     virtual = " virtual" if " hypervisor" in pathlib.Path("/proc/cpuinfo").read_text() else ""
     file_system = process.run(["findmnt", "--noheadings", "--output", "FSTYPE", "--target", directory])[1].split()[-1]
     count = len(os.sched_getaffinity(0))
-    return (f"{count}{virtual} processor{'s' * (count > 1)} ({os.uname().machine}), {file_system}, "
-            f"a flush takes {statistics.median(took_ns) / 1e6:.2f} ms")
+    return (
+        f"{count}{virtual} processor{'s' * (count > 1)} ({os.uname().machine}), {file_system}, "
+        f"a flush takes {statistics.median(took_ns) / 1e6:.2f} ms"
+    )

@@ -6,6 +6,7 @@ A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule
 is the name of a test of meson, and runs with the command, environment and length that it has in CI. Each finder first runs on
 the unchanged tree, because a finder that fails there proves nothing. The copies of the tree stay in build/mutants.
 """
+
 import argparse
 import contextlib
 import json
@@ -27,15 +28,28 @@ README = HERE / "README.md"
 HARMLESS = HERE / "harmless" / "words.patch"
 NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
 # The first of these that a failed test has printed is shown as its finding.
-FINDINGS = (r"seed 0x[0-9a-f]+(?= failed)", r"(?<=^# broken: ).*", r"(?:(?<=^FAIL: )|(?<=^ERROR: ))\w+", r"assertion failed: .*",
-            r"(?<=\.c:)[a-z]\w+(?=:\d+: )", r"(?<=--replay )\S+")
+FINDINGS = (
+    r"seed 0x[0-9a-f]+(?= failed)",
+    r"(?<=^# broken: ).*",
+    r"(?:(?<=^FAIL: )|(?<=^ERROR: ))\w+",
+    r"assertion failed: .*",
+    r"(?<=\.c:)[a-z]\w+(?=:\d+: )",
+    r"(?<=--replay )\S+",
+)
 
 
 def run(command, seconds, environment=None, directory=None):
     """Return (exit code, output). A timeout kills the command with its children, and gives the exit code None."""
     with tempfile.TemporaryFile() as output:
-        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, cwd=directory,
-                                 env={**os.environ, **(environment or {})}, start_new_session=True)
+        child = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            cwd=directory,
+            env={**os.environ, **(environment or {})},
+            start_new_session=True,
+        )
         try:
             code = child.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -67,8 +81,14 @@ class Mutant:
     def apply(self, tree, *options):
         # A copy in build/ is inside a work tree, and git would skip the files that this work tree ignores.
         environment = {**os.environ, "GIT_CEILING_DIRECTORIES": str(pathlib.Path(tree).parent)}
-        done = subprocess.run(["git", "apply", *options, str(self.path)], cwd=tree, env=environment, check=False,
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        done = subprocess.run(
+            ["git", "apply", *options, str(self.path)],
+            cwd=tree,
+            env=environment,
+            check=False,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
         return done.returncode == 0, done.stdout.decode(errors="replace")
 
 
@@ -127,7 +147,10 @@ class Copy:
             self.must("meson", "setup", "-Dtests=enabled", "-Ddebug=false", "-Doptimization=1", self.build, self.tree)
         self.must("ninja", "-C", self.build, "build.ninja")
         self.tests = {test["name"]: test for test in introspect(self.build, "tests")}
-        self.files = {target["id"]: os.path.relpath(target["filename"][0], self.build) for target in introspect(self.build, "targets")}
+        self.files = {
+            target["id"]: os.path.relpath(target["filename"][0], self.build)
+            for target in introspect(self.build, "targets")
+        }
 
     @staticmethod
     def must(*command):
@@ -172,12 +195,14 @@ class Copies:
 
     def map(self, function, items):
         """Return function(copy, item) for each item."""
+
         def call(item):
             copy = self.idle.get()
             try:
                 return function(copy, item)
             finally:
                 self.idle.put(copy)
+
         return list(self.pool.map(call, items))
 
     def require_innocence(self, finders):
@@ -188,23 +213,31 @@ class Copies:
 
 def hunt(copies, mutants, by):
     """Return the finding, or None, for each mutant."""
+
     def first_finding(copy, mutant):
         begin = time.monotonic()
         with contextlib.closing(copy.look_for(mutant, by or mutant.by)) as findings:
             found = next(filter(None, findings), None)
         print(f"{mutant.name:50} {time.monotonic() - begin:6.1f} s  {found or 'survives'}", flush=True)
         return found
+
     copies.require_innocence(finder for mutant in mutants for finder in by or mutant.by)
     return copies.map(first_finding, mutants)
 
 
 def record(mutants, findings, summary):
     """Replace the end of README.md."""
-    rows = [(f"`{mutant.name}`", mutant.fields["What"], mutant.fields["Rule"], found[:140]) for mutant, found in zip(mutants, findings)]
+    rows = [
+        (f"`{mutant.name}`", mutant.fields["What"], mutant.fields["Rule"], found[:140])
+        for mutant, found in zip(mutants, findings)
+    ]
     table = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |\n" for row in rows]
     text = "".join(README.read_text(encoding="utf-8").partition("## What was found\n")[:2])
-    README.write_text(f"{text}`./dev mutants --record` writes this section from one whole run: {summary}.\n\n"
-                      f"| mutant | what it does wrong | rule | found by |\n|---|---|---|---|\n{''.join(table)}", encoding="utf-8")
+    README.write_text(
+        f"{text}`./dev mutants --record` writes this section from one whole run: {summary}.\n\n"
+        f"| mutant | what it does wrong | rule | found by |\n|---|---|---|---|\n{''.join(table)}",
+        encoding="utf-8",
+    )
 
 
 def transcripts(copies, mutants):
@@ -223,10 +256,18 @@ def transcripts(copies, mutants):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", help="default: all mutants, and a harmless change that must survive")
-    parser.add_argument("--by", type=lambda text: text.split(","), metavar="TEST,...", help="in place of the patch's finders")
-    parser.add_argument("--record", action="store_true", help="write a whole run into README.md, if every mutant is found")
-    parser.add_argument("--check", type=pathlib.Path, metavar="BUILD", help="only check that each patch applies and names tests")
-    parser.add_argument("--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/unit/scenario")
+    parser.add_argument(
+        "--by", type=lambda text: text.split(","), metavar="TEST,...", help="in place of the patch's finders"
+    )
+    parser.add_argument(
+        "--record", action="store_true", help="write a whole run into README.md, if every mutant is found"
+    )
+    parser.add_argument(
+        "--check", type=pathlib.Path, metavar="BUILD", help="only check that each patch applies and names tests"
+    )
+    parser.add_argument(
+        "--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/unit/scenario"
+    )
     options = parser.parse_args()
     if options.record and (options.names or options.by):
         parser.error("--record needs a whole run")

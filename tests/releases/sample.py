@@ -8,6 +8,7 @@
 The samples are not in the tree, because they are binary. So their commands are fixed, and no recorded hash depends on a clock
 or on a cluster's secret.
 """
+
 import hashlib
 import json
 import pathlib
@@ -23,18 +24,25 @@ from harness.cluster import Cluster, until
 KEY = "--idempotency-key"
 # For each machine: the commands before a snapshot, those after it, and the commands that print the whole state.
 MACHINES = {
-    "kv": ([("propose", f"put key/{n} value {n}") for n in range(20)] + [("propose", "incr count 5", KEY, "first")],
-           [("propose", "del key/3"), ("propose", "create count 1"), ("propose", "append key/4 more")],
-           [("query", "list values"), ("propose", "incr count 5", KEY, "first"), ("query", "get count")]),
-    "shop": ([("ask", f"order/{n}", "place", f"customer={n % 3}", f"cents={n}", KEY, f"order-{n}") for n in range(10)],
-             [("ask", f"order/{n}", "cancel") for n in range(10)],
-             [("list", "order"), ("ask", "order/1", "place", "customer=1", "cents=1", KEY, "order-1")]),
+    "kv": (
+        [("propose", f"put key/{n} value {n}") for n in range(20)] + [("propose", "incr count 5", KEY, "first")],
+        [("propose", "del key/3"), ("propose", "create count 1"), ("propose", "append key/4 more")],
+        [("query", "list values"), ("propose", "incr count 5", KEY, "first"), ("query", "get count")],
+    ),
+    "shop": (
+        [("ask", f"order/{n}", "place", f"customer={n % 3}", f"cents={n}", KEY, f"order-{n}") for n in range(10)],
+        [("ask", f"order/{n}", "cancel") for n in range(10)],
+        [("list", "order"), ("ask", "order/1", "place", "customer=1", "cents=1", KEY, "order-1")],
+    ),
 }
 
 
 def lockstep(program, cluster, *words):
     """Return what the command prints, without times. The machine may refuse the command."""
-    code, out, errors = process.run([program.path, *words, "--to", cluster.endpoints()[0], "--timeout", f"{settings.timeout(30)}s"], settings.timeout(60))
+    code, out, errors = process.run(
+        [program.path, *words, "--to", cluster.endpoints()[0], "--timeout", f"{settings.timeout(30)}s"],
+        settings.timeout(60),
+    )
     assert code in (0, 5), f"{words}: exit {code}: {out}{errors}"
     return out
 
@@ -46,25 +54,34 @@ def serve(program, cluster):
 
 def final_hashes(program, cluster, name):
     """`answers` covers the state as clients see it, and the idempotency keys. The other two are the node's own hashes."""
-    view, = cluster.wait_hashes()
+    (view,) = cluster.wait_hashes()
     answers = "".join(lockstep(program, cluster, *words) for words in MACHINES[name][2])
-    return {"state": view.state_hash, "replies": view.reply_hash, "answers": hashlib.sha256(" ".join(answers.split()).encode()).hexdigest()[:32]}
+    return {
+        "state": view.state_hash,
+        "replies": view.reply_hash,
+        "answers": hashlib.sha256(" ".join(answers.split()).encode()).hexdigest()[:32],
+    }
 
 
 def lasting(hashes):
     """The hashes that are equal in every run of this script."""
-    return {"kv": {key: hashes["kv"][key] for key in ("state", "answers")}, "shop": {"answers": hashes["shop"]["answers"]}}
+    return {
+        "kv": {key: hashes["kv"][key] for key in ("state", "answers")},
+        "shop": {"answers": hashes["shop"]["answers"]},
+    }
 
 
 def cluster_in(folder, name):
-    return Cluster(folder, nodes=1, machine="kv" if name == "kv" else "./order.so", sections={"storage": {"snapshot_age": "1s"}})
+    return Cluster(
+        folder, nodes=1, machine="kv" if name == "kv" else "./order.so", sections={"storage": {"snapshot_age": "1s"}}
+    )
 
 
 def make(program, folder, name):
     """Write FOLDER/backup and FOLDER/stopped, and return the final hashes."""
     before, after, _ = MACHINES[name]
     cluster = cluster_in(folder, name)
-    node, = cluster.nodes
+    (node,) = cluster.nodes
     try:
         if name == "shop":
             program.machine(pathlib.Path(shutil.copy(program.source / "examples/shop/order.c", folder)))
@@ -72,7 +89,12 @@ def make(program, folder, name):
         for words in before:
             lockstep(program, cluster, *words)
         index = node.status_now().applied_index
-        until(lambda: lockstep(program, cluster, *before[-1]) and node.metric("snapshot_index") >= index, settings.timeout(30), "a snapshot", pause=0.2)
+        until(
+            lambda: lockstep(program, cluster, *before[-1]) and node.metric("snapshot_index") >= index,
+            settings.timeout(30),
+            "a snapshot",
+            pause=0.2,
+        )
         cluster.stop()
         cluster.sections["storage"]["snapshot_age"] = "24h"
         cluster.write_config()

@@ -8,6 +8,7 @@ which has a file for each kind of line.
 
 A line is `KIND NAME`, or `KIND NAME = DETAILS`. The changelog names a line by `NAME`, with the backticks.
 """
+
 import json
 import pathlib
 import re
@@ -54,7 +55,11 @@ def message_lines(kind, prefix, holder):
     for message in holder.message_type if hasattr(holder, "message_type") else holder.nested_type:
         for field in message.field:
             form = field.type_name.rpartition(".")[2] or Field.Type.Name(field.type)[5:].lower()
-            details = [field.number if kind == "protobuf" else "", "repeated" if field.label == Field.LABEL_REPEATED else "", form]
+            details = [
+                field.number if kind == "protobuf" else "",
+                "repeated" if field.label == Field.LABEL_REPEATED else "",
+                form,
+            ]
             yield f"{kind} {prefix}{message.name}.{field.name} = " + " ".join(str(word) for word in details if word)
         yield from message_lines(kind, f"{prefix}{message.name}.", message)
 
@@ -67,7 +72,9 @@ def protobuf(kind, files):
             for service in file.service:
                 for method in service.method:
                     sides = (method.client_streaming, method.input_type), (method.server_streaming, method.output_type)
-                    yield f"rpc {service.name}.{method.name} = " + " -> ".join("stream " * streams + name.rpartition(".")[2] for streams, name in sides)
+                    yield f"rpc {service.name}.{method.name} = " + " -> ".join(
+                        "stream " * streams + name.rpartition(".")[2] for streams, name in sides
+                    )
 
 
 def c_symbols():
@@ -79,12 +86,19 @@ def c_symbols():
             yield f"c {name}" + (f" = {values[name]}" if name in values else "")
         for name, body in re.findall(r"^struct (lockstep_\w+) \{(.*?)^\}", text, re.M | re.S):
             members = re.findall(r"\(\*(\w+)\)\s*\([^;]*;|(\w+)(?:\[[^;,]*\])?[,;]", body)
-            yield from (f"c {name}.{function or data} = member {place}" for place, (function, data) in enumerate(members, 1))
+            yield from (
+                f"c {name}.{function or data} = member {place}" for place, (function, data) in enumerate(members, 1)
+            )
 
 
 def generate(build):
-    return {*command_line(build / "lockstep"), *metrics(), *protobuf("protobuf", sorted((TREE / "proto/lockstep/v1").glob("*.proto"))),
-            *protobuf("json", [TREE / "cli/output.proto"]), *c_symbols()}
+    return {
+        *command_line(build / "lockstep"),
+        *metrics(),
+        *protobuf("protobuf", sorted((TREE / "proto/lockstep/v1").glob("*.proto"))),
+        *protobuf("json", [TREE / "cli/output.proto"]),
+        *c_symbols(),
+    }
 
 
 def listed():
@@ -98,7 +112,11 @@ def promised():
     for release in json.loads((HERE / "releases.json").read_text())[-1:]:
         changes = changes.partition(f"\n## {release['version']} ")[0]
         if (TREE / ".git").exists():
-            lines.update(output("git", "-c", f"safe.directory={TREE}", "-C", TREE, "grep", "-h", "", release["commit"], "--", LIST).splitlines())
+            lines.update(
+                output(
+                    "git", "-c", f"safe.directory={TREE}", "-C", TREE, "grep", "-h", "", release["commit"], "--", LIST
+                ).splitlines()
+            )
     return lines, changes
 
 
@@ -107,10 +125,15 @@ def unannounced(before, now, changes):
 
 
 def main():
-    assert unannounced({"flag a --b", "c x = 1", "c y"}, {"c x = 2"}, "`a --b` is gone; `y` too, and x has changed") == ["c x = 1"]
+    assert unannounced(
+        {"flag a --b", "c x = 1", "c y"}, {"c x = 2"}, "`a --b` is gone; `y` too, and x has changed"
+    ) == ["c x = 1"]
     now, (before, changes) = generate(pathlib.Path(sys.argv[1])), promised()
     if gone := unannounced(before, now, changes):
-        sys.exit("These lines have disappeared. Bring each back, or name it in CHANGELOG.md as `NAME`, and say what users must do:\n  " + "\n  ".join(gone))
+        sys.exit(
+            "These lines have disappeared. Bring each back, or name it in CHANGELOG.md as `NAME`, and say what users must do:\n  "
+            + "\n  ".join(gone)
+        )
     if "--update" in sys.argv:
         for kind in {line.split()[0] for line in now | before}:
             (LIST / f"{kind}.txt").write_text("".join(line + "\n" for line in sorted(now) if line.split()[0] == kind))

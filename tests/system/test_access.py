@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """TLS and permissions on the client port, as grpcio, curl and openssl see them."""
+
 import json
 import pathlib
 import re
@@ -28,9 +29,21 @@ class Access(Case):
     def metrics_by_tools(self, identity):
         """The outputs of curl and of openssl."""
         own = ["--cert", identity.certificate, "--key", identity.key] if identity.name else []
-        return (self.curl("/metrics", "--cacert", identity.ca, *own),
-                self.run_tool("openssl", "s_client", "-quiet", "-verify_return_error", "-CAfile", identity.ca, *own,
-                              "-connect", self.node.client_endpoint, stdin=b"GET /metrics HTTP/1.0\r\n\r\n"))
+        return (
+            self.curl("/metrics", "--cacert", identity.ca, *own),
+            self.run_tool(
+                "openssl",
+                "s_client",
+                "-quiet",
+                "-verify_return_error",
+                "-CAfile",
+                identity.ca,
+                *own,
+                "-connect",
+                self.node.client_endpoint,
+                stdin=b"GET /metrics HTTP/1.0\r\n\r\n",
+            ),
+        )
 
     def grpc_error(self, identity):
         with Client(self.node.client_endpoint, identity=identity) as client, self.assertRaises(grpc.RpcError) as caught:
@@ -39,11 +52,13 @@ class Access(Case):
 
     def audited(self, name, pattern, count=1):
         """Wait for lines whose reason matches, and return them."""
+
         def found():
             file = self.node.data / name
             lines = [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
             lines = [line for line in lines if re.search(pattern, line.get("why", ""))]
             return lines if len(lines) >= count else None
+
         return until(found, settings.timeout(20), pattern)
 
     def logged(self, words):
@@ -57,9 +72,11 @@ class Access(Case):
         foreign = cluster.authority.client("guest", "--cluster", "elsewhere")
         self.start(cluster)
         time.sleep(max(0, expired.expires_s() + 1 - time.time()))
-        for identity, alert, sentence in ((forged, "unknown ca", "client admin .* signed by CA"),
-                                          (expired, "certificate expired", r"client late .* expired on \d"),
-                                          (foreign, "handshake failure", "client guest of cluster elsewhere")):
+        for identity, alert, sentence in (
+            (forged, "unknown ca", "client admin .* signed by CA"),
+            (expired, "certificate expired", r"client late .* expired on \d"),
+            (foreign, "handshake failure", "client guest of cluster elsewhere"),
+        ):
             for output in self.metrics_by_tools(identity):
                 self.assertIn("alert " + alert, output)
             self.assertEqual(self.grpc_error(identity).code(), grpc.StatusCode.UNAVAILABLE)
@@ -71,9 +88,11 @@ class Access(Case):
     def test_a_client_without_the_permission_is_told_why(self):
         cluster = self.cluster(nodes=1, tls=True)
         self.start(cluster)
-        for identity, sentence in ((cluster.authority.client("guest"), 'client guest lacks the permission "monitor"'),
-                                   (cluster.authority.node("n9"), "node n9 is no client"),
-                                   (cluster.authority.nobody, "a client without a certificate")):
+        for identity, sentence in (
+            (cluster.authority.client("guest"), 'client guest lacks the permission "monitor"'),
+            (cluster.authority.node("n9"), "node n9 is no client"),
+            (cluster.authority.nobody, "a client without a certificate"),
+        ):
             error = self.grpc_error(identity)
             self.assertEqual((error.code(), fate(error)), (grpc.StatusCode.PERMISSION_DENIED, NOT_APPENDED))
             for output in (error.details(), *self.metrics_by_tools(identity)):
@@ -108,8 +127,10 @@ class Access(Case):
         target = 'n9"}\n{"name":"\\'
         self.assertRaises(grpc.RpcError, self.node.client.transfer, target)
         line = self.audited("audit.log", "no other voter")[0]
-        self.assertEqual([line[key] for key in ("name", "call", "arguments", "outcome")],
-                         ["admin", "/lockstep.v1.Admin/TransferLeader", {"target": target}, "NOT_FOUND"])
+        self.assertEqual(
+            [line[key] for key in ("name", "call", "arguments", "outcome")],
+            ["admin", "/lockstep.v1.Admin/TransferLeader", {"target": target}, "NOT_FOUND"],
+        )
         self.assertRegex(f"{line['time']} {line['address']}", r"^\d{4}-.*Z 127\.0\.0\.1:\d+$")
         cluster.stop()
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Moves a cluster from aarch64 to x86_64, as docs/cpu-architecture.md describes. Run it with `tests/arm64.sh run`."""
+
 import pathlib
 import re
 
@@ -58,8 +59,11 @@ class Move(Case):
         for node in others:
             node.start(substitute)
             new.change("add", node.name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
-        until(lambda: all("snapshot: index" in node.output.read_text() for node in new.nodes),
-              settings.timeout(60), new.tails)
+        until(
+            lambda: all("snapshot: index" in node.output.read_text() for node in new.nodes),
+            settings.timeout(60),
+            new.tails,
+        )
 
         new.stop()
         leader = new.start().ready()

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An author sees where a machine crashes: backtraces, core dumps, and the kit under gdb."""
+
 import json
 import pathlib
 import re
@@ -47,20 +48,29 @@ class CrashCase(KitCase):
 class Kit(CrashCase):
     def test_each_kind_of_crash_shows_the_frames_of_the_author_and_no_others(self):
         for line, ending, frames in (
-                ("divide", "(Floating point exception)", DIVIDE), ("read", "(Segmentation fault)", READ),
-                ("? read", "query() ended with signal 11 (Segmentation fault)", READ),
-                ("libc", "(Segmentation fault)", calls("libc")), ("call", "(Segmentation fault)", calls("call")),
-                ("abort", "(Aborted)", calls("abort")), ("assert", "(Aborted)", calls("assert")), ("exit", "status 3", calls("exit")),
-                ("overflow", f"descend at {place('descend(depth + 1)')} (recursive)", calls("overflow"))):
+            ("divide", "(Floating point exception)", DIVIDE),
+            ("read", "(Segmentation fault)", READ),
+            ("? read", "query() ended with signal 11 (Segmentation fault)", READ),
+            ("libc", "(Segmentation fault)", calls("libc")),
+            ("call", "(Segmentation fault)", calls("call")),
+            ("abort", "(Aborted)", calls("abort")),
+            ("assert", "(Aborted)", calls("assert")),
+            ("exit", "status 3", calls("exit")),
+            ("overflow", f"descend at {place('descend(depth + 1)')} (recursive)", calls("overflow")),
+        ):
             with self.subTest(line):
-                self.assertIn(f"{ending}\n{indented(frames)}  the machine starts again", self.machine("run crashing.so", 1, line))
+                self.assertIn(
+                    f"{ending}\n{indented(frames)}  the machine starts again", self.machine("run crashing.so", 1, line)
+                )
 
     def test_a_call_that_hangs_shows_where(self):
         self.assertIn(f"hangs\n{indented(calls('hang'))}", self.machine("run crashing.so --call-timeout 4s", 1, "hang"))
 
     def test_a_failed_test_has_the_frames_for_people_and_as_json(self):
         self.assertIn(indented(DIVIDE), self.machine("test crashing.so - --length 4", 1, "divide"))
-        self.assertEqual(frames_of(json.loads(self.machine("test crashing.so - --length 4 -o json", 1, "divide"))["failure"]), DIVIDE)
+        self.assertEqual(
+            frames_of(json.loads(self.machine("test crashing.so - --length 4 -o json", 1, "divide"))["failure"]), DIVIDE
+        )
 
     def test_the_names_of_cpp_are_demangled(self):
         shutil.copy(SOURCE, self.file("crashing.cpp"))
@@ -89,10 +99,14 @@ class Nodes(CrashCase, MachineCase):
         self.assertEqual(follower.terminate(), 0)
         follower.start()
         self.wait_level()
-        self.assertEqual(frames_of(self.json("machine", "skip", "--list", to=follower.client_endpoint)["skipped"][0]), DIVIDE)
+        self.assertEqual(
+            frames_of(self.json("machine", "skip", "--list", to=follower.client_endpoint)["skipped"][0]), DIVIDE
+        )
 
     def test_the_log_shows_where_a_query_hangs(self):
-        self.nodes = self.cluster(nodes=1, machine=f"{self.directory}/crashing.so", sections={"runner": {"call_timeout": "1s"}})
+        self.nodes = self.cluster(
+            nodes=1, machine=f"{self.directory}/crashing.so", sections={"runner": {"call_timeout": "1s"}}
+        )
         node = self.nodes.start().settled()
         self.background(self.command("query", "hang", "--timeout", "60s"))
         self.logs(node, calls("hang"))
@@ -108,7 +122,9 @@ class Nodes(CrashCase, MachineCase):
             self.skipTest("this user may not dump cores")
         self.nodes = self.cluster(nodes=1, machine=f"{self.directory}/crashing.so")
         self.nodes["n1"].wrapper = ["env", "-C", self.directory, "prlimit", "--core=unlimited"]
-        self.nodes["n1"].environment.update(LOCKSTEP_RUNNER_CONFINEMENT="off")  # before Linux 6.5, Landlock prevents the dump
+        self.nodes["n1"].environment.update(
+            LOCKSTEP_RUNNER_CONFINEMENT="off"
+        )  # before Linux 6.5, Landlock prevents the dump
         node = self.nodes.start().settled()
         self.lockstep("propose", "divide", "--timeout", "60s", code=5)
         self.logs(node, DIVIDE)
@@ -123,15 +139,39 @@ class Nodes(CrashCase, MachineCase):
 class Debugger(CrashCase):
     def test_run_stops_at_a_breakpoint_without_a_timeout_and_at_the_crash(self):
         self.file("lines").write_text("fine\ndivide\n")
-        out = self.machine("run crashing.so lines --gdb --call-timeout 1ms", 1,
-                           "tbreak crash\ncontinue\nshell sleep 0.2\ncontinue\nbacktrace\n")
+        out = self.machine(
+            "run crashing.so lines --gdb --call-timeout 1ms",
+            1,
+            "tbreak crash\ncontinue\nshell sleep 0.2\ncontinue\nbacktrace\n",
+        )
         self.assertRegex(out, r'Temporary breakpoint 1, crash \(way=.*"fine"\)')
-        self.assertRegex(out, rf"SIGFPE(.*\n)*.*return 100 / people;\n(.*\n)*.*#0 .*share_of_each .* at .*{place('100 /')}")
+        self.assertRegex(
+            out, rf"SIGFPE(.*\n)*.*return 100 / people;\n(.*\n)*.*#0 .*share_of_each .* at .*{place('100 /')}"
+        )
 
     def test_a_gdb_that_follows_the_child_stops_at_the_crash(self):
         self.file("lines").write_text("divide\n")
-        _, out, _ = process.run(["gdb", "-batch", "-ex", "set follow-fork-mode child", "-ex", "run", "-ex", "backtrace", "--args",
-                                 settings.PROGRAM, "machine", "run", "crashing.so", "lines"], settings.timeout(60), {}, self.directory)
+        _, out, _ = process.run(
+            [
+                "gdb",
+                "-batch",
+                "-ex",
+                "set follow-fork-mode child",
+                "-ex",
+                "run",
+                "-ex",
+                "backtrace",
+                "--args",
+                settings.PROGRAM,
+                "machine",
+                "run",
+                "crashing.so",
+                "lines",
+            ],
+            settings.timeout(60),
+            {},
+            self.directory,
+        )
         self.assertRegex(out, rf"#0 .*share_of_each .* at .*{place('100 /')}")
 
     def test_a_failure_of_the_test_is_repeated_under_gdb(self):
@@ -141,8 +181,12 @@ class Debugger(CrashCase):
 
     def test_gdb_needs_to_be_installed_and_needs_the_terminal(self):
         self.assertIn("put the lines into a file", self.machine("run crashing.so --gdb", 2))
-        code, _, errors = process.run(["env", "PATH=/nowhere", settings.PROGRAM, "machine", "run", "crashing.so", "/dev/null", "--gdb"],
-                                      settings.timeout(60), {}, self.directory)
+        code, _, errors = process.run(
+            ["env", "PATH=/nowhere", settings.PROGRAM, "machine", "run", "crashing.so", "/dev/null", "--gdb"],
+            settings.timeout(60),
+            {},
+            self.directory,
+        )
         self.assertEqual(code, 1)
         self.assertIn("sudo apt install gdb", errors)
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Backups of a running cluster, with real processes. tests/unit/server/node/requests/test_backups.c has the rules; these tests add the command line,
 the client port, and kill -9. How much a continuous backup lacks at its end is measured and printed, not asserted."""
+
 import datetime
 import json
 import os
@@ -43,17 +44,24 @@ class BackupCase(Case):
         words = ("backup", "restore", backup, "--config", cluster.config, "--node", "n1", "-o", "json", *flags)
         result = json.loads(self.lockstep(*words, **options))
         node.start(bootstrap=False)
-        self.wait(lambda: (status := node.status()) is not None and status.applied_index > result["last"], "the node replays")
+        self.wait(
+            lambda: (status := node.status()) is not None and status.applied_index > result["last"], "the node replays"
+        )
         return node, result
 
 
 class Single(BackupCase):
     def test_a_follower_gives_a_backup_to_a_client_with_the_permission(self):
         cluster = self.cluster(tls=True, sections={"storage": {"snapshot_after": "3MiB"}})
-        keeper, writer = cluster.grant("keeper", ["backup"]), cluster.grant("writer", ["read", "write", "operate", "monitor"])
+        keeper, writer = (
+            cluster.grant("keeper", ["backup"]),
+            cluster.grant("writer", ["read", "write", "operate", "monitor"]),
+        )
         leader = cluster.start().ready()  # a machine that is still starting postpones its snapshot to the next entry
         source = cluster.followers(leader)[0]
-        values = [self.random.randbytes(350_000).hex().encode() for _ in range(7)]  # several answers, which end within entries
+        values = [
+            self.random.randbytes(350_000).hex().encode() for _ in range(7)
+        ]  # several answers, which end within entries
         for number, value in enumerate(values):
             position = leader.write(b"put key%d %s" % (number, value)).position
         self.wait(lambda: source.metric("snapshot_index") > 0, "a snapshot")
@@ -69,8 +77,14 @@ class Single(BackupCase):
         self.wait(lambda: "The newest backup is " in self.lockstep(*status), "the leader knows of the backup")
 
         ours, theirs = pty.openpty()
-        piped = subprocess.run([settings.PROGRAM, *create, "-", *keeper.flags()], stdout=subprocess.PIPE, stderr=theirs,
-                               env=process.clean_environment(), timeout=settings.timeout(60), check=True).stdout
+        piped = subprocess.run(
+            [settings.PROGRAM, *create, "-", *keeper.flags()],
+            stdout=subprocess.PIPE,
+            stderr=theirs,
+            env=process.clean_environment(),
+            timeout=settings.timeout(60),
+            check=True,
+        ).stdout
         self.assertRegex(os.read(ours, 65536).decode(), r"(?s)snapshot \[#+\] 100%.*standard output: cluster")
         os.close(ours)
         os.close(theirs)
@@ -92,7 +106,16 @@ class Single(BackupCase):
 
 class Continuous(BackupCase):
     def follow(self, endpoints):
-        command = [settings.PROGRAM, "backup", "follow", self.folder, "--from", ",".join(endpoints), "--base-every", "1s"]
+        command = [
+            settings.PROGRAM,
+            "backup",
+            "follow",
+            self.folder,
+            "--from",
+            ",".join(endpoints),
+            "--base-every",
+            "1s",
+        ]
         popen = process.start(command, self.said)
         self.addCleanup(process.end, popen)
         return popen
@@ -104,6 +127,7 @@ class Continuous(BackupCase):
 
     def poison(self, cluster, number):
         """Let the cluster skip a command, and return its position."""
+
         def skipped():
             try:
                 cluster.settled().client.propose(b"put poison%d yes" % number, timeout=settings.timeout(60))
@@ -111,12 +135,22 @@ class Continuous(BackupCase):
                 self.assertTrue(fate(error) == NOT_APPENDED or "lockstep-position" in trailers(error), error)
                 return int(trailers(error).get("lockstep-position", 0))
             return self.fail("the command was applied")
+
         return self.wait(skipped, "a command is skipped")
 
     def test_the_cluster_goes_back_to_any_position_after_kills_and_its_loss(self):
         cluster = self.cluster(machine="./kv.so", sections={"storage": {"snapshot_after": "4MiB"}})
-        subprocess.run(["cc", "-O1", settings.SOURCE / "tests/system/poisoned_kv.c", *settings.MACHINE_FLAGS, "-o", cluster.directory / "kv.so"],
-                       check=True)
+        subprocess.run(
+            [
+                "cc",
+                "-O1",
+                settings.SOURCE / "tests/system/poisoned_kv.c",
+                *settings.MACHINE_FLAGS,
+                "-o",
+                cluster.directory / "kv.so",
+            ],
+            check=True,
+        )
         self.folder, self.said = cluster.directory / "backup", cluster.directory / "follow.txt"
         cluster.start_steady()
         follower = self.follow(cluster.endpoints()[:1])
@@ -131,7 +165,9 @@ class Continuous(BackupCase):
                 victim.kill()
                 load.wait_writable(time.monotonic())
                 load.wait_acknowledged(200)
-                for _ in range(5):  # enough for a snapshot. A short snapshot_age would erase entries that the backup lacks.
+                for _ in range(
+                    5
+                ):  # enough for a snapshot. A short snapshot_age would erase entries that the backup lacks.
                     cluster.leader().write(b"get " + b"x" * 900_000)
                 goal = cluster.leader().status_now().applied_position
                 self.wait(lambda: self.reached() >= goal, lambda: f"the backup goes on:\n{self.said.read_text()}")
@@ -160,12 +196,16 @@ class Continuous(BackupCase):
         cluster.write_config()
         end, applied = self.reached(), [command for command in load.commands if command.outcome == APPLIED]
         lost = [command.ended for command in applied if command.position > end]
-        say(f"{len(applied)} commands; the backup lacks the last {len(lost)}, of {max(lost, default=0) - min(lost, default=0):.2f} s")
+        say(
+            f"{len(applied)} commands; the backup lacks the last {len(lost)}, of {max(lost, default=0) - min(lost, default=0):.2f} s"
+        )
         self.assertIn(f"--until {end}", self.lockstep("backup", "verify", self.folder, "--until", str(end + 1), code=5))
         for position in (skipped, *(self.random.randint(1, end) for _ in range(5))):
             node, result = self.restored(cluster, self.folder, "--until", str(position))
             self.check_state(node, applied, position)
-        moment = datetime.datetime.fromtimestamp(result["last_time_ns"] // 10**9, datetime.timezone(datetime.timedelta(hours=2)))
+        moment = datetime.datetime.fromtimestamp(
+            result["last_time_ns"] // 10**9, datetime.timezone(datetime.timedelta(hours=2))
+        )
         text = moment.isoformat().replace("+", f".{result['last_time_ns'] % 10**9:09}+")
         node, timed = self.restored(cluster, self.folder, "--until", text)
         self.assertEqual(timed["last_time_ns"], result["last_time_ns"])
@@ -184,8 +224,11 @@ class Continuous(BackupCase):
         for command in puts if len(puts) < 2000 or settings.FULL else nearest + self.random.sample(puts, 500):
             _, key, value = command.payload.split(b" ", 2)
             answer = node.read(b"get " + key)
-            self.assertEqual(answer.reply if answer.code == 0 else None, value if command.position <= position else None,
-                             f"position {command.position}, restored to {position}")
+            self.assertEqual(
+                answer.reply if answer.code == 0 else None,
+                value if command.position <= position else None,
+                f"position {command.position}, restored to {position}",
+            )
 
 
 if __name__ == "__main__":

@@ -1,15 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Disks that hang or fail under a real node: bad_disk.so is preloaded and controlled through files."""
+
 import contextlib
 
 from harness import settings
 from harness.case import Case, main
 from harness.cluster import until
 
-FAILURES = {"FAIL": "could not be written or flushed",
-            "FAIL_WRITE": "could not be written or flushed",
-            "FAIL_META": r"data\.mdb could not be written or flushed.*replace the disk",
-            "FULL_META": r"the disk became full .* data\.mdb.*free some space"}
+FAILURES = {
+    "FAIL": "could not be written or flushed",
+    "FAIL_WRITE": "could not be written or flushed",
+    "FAIL_META": r"data\.mdb could not be written or flushed.*replace the disk",
+    "FULL_META": r"the disk became full .* data\.mdb.*free some space",
+}
 
 
 @contextlib.contextmanager
@@ -25,7 +28,9 @@ class BadDisks(Case):
         cluster = self.cluster(nodes=nodes)
         for node in cluster.nodes:
             node.environment["LD_PRELOAD"] = str(settings.BAD_DISK)
-            node.environment.update({f"BAD_DISK_{fault}": f"{node.data}.{fault}" for fault in ("SLOW", "HANG", *FAILURES)})
+            node.environment.update(
+                {f"BAD_DISK_{fault}": f"{node.data}.{fault}" for fault in ("SLOW", "HANG", *FAILURES)}
+            )
         return cluster.start()
 
     def check_exit(self, node, text):
@@ -39,15 +44,25 @@ class BadDisks(Case):
             load.wait_acknowledged(100)
             old = cluster.leader()
             with bad_disk(old, "HANG"):
-                code, text = until(lambda: "does not complete a write" in (answer := old.readyz())[1] and answer,
-                                   settings.timeout(60), lambda: f"{old.readyz()}")
+                code, text = until(
+                    lambda: "does not complete a write" in (answer := old.readyz())[1] and answer,
+                    settings.timeout(60),
+                    lambda: f"{old.readyz()}",
+                )
                 self.assertEqual(code, 503)
                 self.assertIn(str(old.data), text)
-                until(lambda: old.status_now().role != "leader" and "does not complete a write" in str(old.warnings()),
-                      settings.timeout(60), old.tail)
+                until(
+                    lambda: old.status_now().role != "leader" and "does not complete a write" in str(old.warnings()),
+                    settings.timeout(60),
+                    old.tail,
+                )
                 cluster.leader(among=cluster.followers(old))
                 load.wait_acknowledged(100)
-            until(lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200), settings.timeout(60), old.tail)
+            until(
+                lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200),
+                settings.timeout(60),
+                old.tail,
+            )
             load.wait_acknowledged(100)
         self.judge(cluster, load)
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster is bootstrapped exactly once, even if processes die during the bootstrap."""
+
 import contextlib
 import select
 import shutil
@@ -32,8 +33,9 @@ class Clusters(Case):
 class DuringBootstrap(Clusters):
     def test_nodes_that_are_killed_while_the_cluster_is_bootstrapped_are_bootstrapped_once(self):
         for number in range(ROUNDS):
-            cluster = self.cluster(nodes=self.random.choice([3, 5]), directory=f"{self.directory}/{number}",
-                                   ring=8 << 20)
+            cluster = self.cluster(
+                nodes=self.random.choice([3, 5]), directory=f"{self.directory}/{number}", ring=8 << 20
+            )
             kills = self.random.randint(2, 12)
             for _ in range(kills):
                 cluster.start()
@@ -44,8 +46,10 @@ class DuringBootstrap(Clusters):
             cluster.start()
             began = time.monotonic()
             self.assert_one_cluster(cluster)
-            say(f"{number + 1}/{ROUNDS}: {len(cluster.nodes)} nodes, {kills} kills, one cluster after another "
-                f"{(time.monotonic() - began) * 1e3:.0f} ms")
+            say(
+                f"{number + 1}/{ROUNDS}: {len(cluster.nodes)} nodes, {kills} kills, one cluster after another "
+                f"{(time.monotonic() - began) * 1e3:.0f} ms"
+            )
             cluster.close()
 
     def test_a_node_that_was_emptied_before_the_bootstrap_was_complete_everywhere_takes_part(self):
@@ -53,8 +57,7 @@ class DuringBootstrap(Clusters):
         cluster = self.cluster(nodes=3)
         for node in cluster.nodes[:2]:
             node.start()
-        until(lambda: cluster["n1"].paths().get("n2"),
-              settings.timeout(20), cluster.tails)
+        until(lambda: cluster["n1"].paths().get("n2"), settings.timeout(20), cluster.tails)
         cluster["n2"].kill()
         shutil.rmtree(cluster["n2"].data)
         cluster.start()
@@ -66,10 +69,17 @@ class AfterBootstrap(Clusters):
 
     def assert_waits(self, node, *words):
         """The node refuses commands, and gives the operator instructions in log lines, status and /readyz."""
+
         def said():
             code, text = node.readyz()
             known = code == 503 and all(word in text for word in words) and text.strip()
-            return known and known in node.output.read_text() and all(word in str(node.warnings()) for word in words) and known
+            return (
+                known
+                and known in node.output.read_text()
+                and all(word in str(node.warnings()) for word in words)
+                and known
+            )
+
         text = until(said, settings.timeout(30), lambda: f"{node.readyz()}: {words}\n{node.tail()}")
         say(f"{node.name}: {text}")
         self.assertEqual(node.status_now().role, "starting")
@@ -88,7 +98,9 @@ class AfterBootstrap(Clusters):
             cluster.nodes.append(node)
 
     def init(self, node, *flags):
-        return process.run([settings.PROGRAM, "cluster", "init", "--to", node.client_endpoint, *flags], settings.timeout(90))
+        return process.run(
+            [settings.PROGRAM, "cluster", "init", "--to", node.client_endpoint, *flags], settings.timeout(90)
+        )
 
     def test_empty_nodes_wait_for_cluster_init_also_after_all_data_was_lost(self):
         cluster = self.cluster(nodes=3, tls=True)
@@ -110,12 +122,17 @@ class AfterBootstrap(Clusters):
         self.assert_waits(cluster["n1"], "restore a backup")
 
     def test_a_read_only_node_without_a_cluster_survives_every_method(self):
-        node, = self.cluster(nodes=1).nodes
+        (node,) = self.cluster(nodes=1).nodes
         node.start(["--read-only"], bootstrap=False)
         self.assert_waits(node, "empty data directory")
         modules = (pb, admin_pb2, entities_pb2, jobs_pb2, shards_pb2)
         services = [service for module in modules for service in module.DESCRIPTOR.services_by_name.values()]
-        paths = [f"/{service.full_name}/{method.name}" for service in services for method in service.methods if method.name != "InitCluster"]
+        paths = [
+            f"/{service.full_name}/{method.name}"
+            for service in services
+            for method in service.methods
+            if method.name != "InitCluster"
+        ]
         for call in [node.client.channel.unary_stream(path)(b"", timeout=1) for path in paths]:
             with contextlib.suppress(grpc.RpcError):
                 next(call, None)
@@ -124,7 +141,7 @@ class AfterBootstrap(Clusters):
     def test_cluster_init_outlasts_a_node_that_opens_its_ports_during_the_first_dial(self):
         """That dial has missed the node's own socket, and reaches the port with TLS."""
         cluster = self.cluster(nodes=1, tls=True)
-        node, = cluster.nodes
+        (node,) = cluster.nodes
         host, port = node.client_endpoint.split(":")
         with socket.create_server((host, int(port))) as listener:
             node.begin_init()

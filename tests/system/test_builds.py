@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """U9, U10, U13, U14: upgrades of lockstep itself, with two real programs (harness/programs.py), as docs/upgrading.md describes them.
 The old program's command line and packages make the load."""
+
 import contextlib
 import datetime
 import hashlib
@@ -24,7 +25,9 @@ import sample
 
 IN_FLIGHT = 64
 ROUNDS = settings.by_length(1, 1, 5)  # of going forward and back
-SNAPSHOTS = {"storage": {"snapshot_after": "64KiB", "snapshot_age": "1s"}}  # so that a restarted node needs another build's snapshot
+SNAPSHOTS = {
+    "storage": {"snapshot_after": "64KiB", "snapshot_age": "1s"}
+}  # so that a restarted node needs another build's snapshot
 
 
 class Load:
@@ -32,8 +35,13 @@ class Load:
 
     def __init__(self, case, command, line, is_right, batch=1):
         self.count, self._failure, self._stopping = 0, None, threading.Event()
-        self._client = subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-                                        env=process.clean_environment())
+        self._client = subprocess.Popen(
+            process.dies_with_us(command),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env=process.clean_environment(),
+        )
         self._thread = threading.Thread(target=self._send, args=(line, is_right, batch), daemon=True)
         self._thread.start()
         case.addCleanup(process.end, self._client)
@@ -64,7 +72,10 @@ def counts_on(answers, before):
 
 
 def contents(folder):
-    return {path: (path.stat().st_mtime_ns, path.is_file() and hashlib.sha256(path.read_bytes()).digest()) for path in folder.rglob("*")}
+    return {
+        path: (path.stat().st_mtime_ns, path.is_file() and hashlib.sha256(path.read_bytes()).digest())
+        for path in folder.rglob("*")
+    }
 
 
 class Upgrade(Case):
@@ -102,8 +113,13 @@ class Upgrade(Case):
         """Another thread writes the log, so a line may appear after /readyz has answered. Its time tells what came first."""
         until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(60), node.tail)
         ready = datetime.datetime.now(datetime.timezone.utc)
-        line = until(lambda: re.search(r"(\S+) .*passed the comparison", node.output.read_text().rpartition("server: started")[2]),
-                     settings.timeout(30), node.tail)
+        line = until(
+            lambda: re.search(
+                r"(\S+) .*passed the comparison", node.output.read_text().rpartition("server: started")[2]
+            ),
+            settings.timeout(30),
+            node.tail,
+        )
         self.assertLessEqual(datetime.datetime.fromisoformat(line[1]), ready, node.tail())
 
     def roll(self, program, clusters):
@@ -133,7 +149,11 @@ class Upgrade(Case):
         self.ask_for_backup(self.old, self.folder / "before")
         say(self.ask("cluster", "finalize-upgrade").strip())
         for node in (node for cluster in self.clusters for node in cluster.nodes):
-            until(lambda node=node: node.metric("format_level") == self.new.facts["format_level"], settings.timeout(30), node.tail)
+            until(
+                lambda node=node: node.metric("format_level") == self.new.facts["format_level"],
+                settings.timeout(30),
+                node.tail,
+            )
             index = node.status_now().last_index
             until(lambda node=node, index=index: node.metric("snapshot_index") > index, settings.timeout(30), node.tail)
         self.goes_on()
@@ -151,8 +171,12 @@ class Upgrade(Case):
         self.assertIn(advice, self.lockstep("config", "check", *own, code=2))
         self.assertEqual(node.terminate(), 0, node.tail())
         before = contents(node.data)
-        for command in (("serve", *own), ("recover", *own, "--confirm", node.cluster.name), ("inspect", "--verify", node.data),
-                        ("backup", "create", node.data, "--to", self.folder / "offline")):
+        for command in (
+            ("serve", *own),
+            ("recover", *own, "--confirm", node.cluster.name),
+            ("inspect", "--verify", node.data),
+            ("backup", "create", node.data, "--to", self.folder / "offline"),
+        ):
             self.assertIn(advice, self.lockstep(*command, code=2))
         self.assertEqual(contents(node.data), before)
 
@@ -166,7 +190,9 @@ class Upgrade(Case):
 
         node.program = self.old.path  # with an empty directory, only the handshake tells of the level
         node.start()
-        until(lambda: advice + " on both" in node.tail() and advice in node.readyz()[1], settings.timeout(30), node.tail)
+        until(
+            lambda: advice + " on both" in node.tail() and advice in node.readyz()[1], settings.timeout(30), node.tail
+        )
         node.kill()
         shutil.rmtree(node.data)
         kept.rename(node.data)
@@ -206,8 +232,10 @@ class Kv(Upgrade):
     def test_no_command_is_lost_or_applied_twice(self):
         cluster = self.cluster().start()
         cluster.ready()
-        self.loads = [Load(self, [self.old.path, "propose", "-", *self.reach()], "incr count 1", counts_on, IN_FLIGHT),
-                      Load(self, [*self.old.python, "-c", KV_CLIENT, self.reach()[1]], "", counts_on)]
+        self.loads = [
+            Load(self, [self.old.path, "propose", "-", *self.reach()], "incr count 1", counts_on, IN_FLIGHT),
+            Load(self, [*self.old.python, "-c", KV_CLIENT, self.reach()[1]], "", counts_on),
+        ]
         self.forward_back_forward_and_finalize()
         cluster.ready()
         self.ask("machine", "upgrade", "--configured")
@@ -224,7 +252,10 @@ class Kv(Upgrade):
         node, file = cluster.ready(), self.new.build / "kv.so"
         self.assertEqual(node.terminate(), 0)
         for command in (("serve",), ("config", "check")):
-            self.assertIn("use lockstep", self.lockstep(*command, "--config", node.config, "--node", "n1", "--machine", file, code=2))
+            self.assertIn(
+                "use lockstep",
+                self.lockstep(*command, "--config", node.config, "--node", "n1", "--machine", file, code=2),
+            )
         node.program = self.new.path
         cluster.start().ready()
         self.assertIn("finalize-upgrade` first", self.ask("machine", "upgrade", "--configured", code=5))
@@ -240,7 +271,11 @@ class Kv(Upgrade):
             node.program, node.environment = program.path, {}
         cluster.start()
         if programs.TODAY.facts["version"].endswith("-dev"):
-            until(lambda: "a development build of another commit" in cluster.nodes[0].tail(), settings.timeout(30), cluster.tails)
+            until(
+                lambda: "a development build of another commit" in cluster.nodes[0].tail(),
+                settings.timeout(30),
+                cluster.tails,
+            )
         else:
             cluster.ready()
 
@@ -308,6 +343,7 @@ class Shop(Upgrade):
                     if problem.code == "skip_in_doubt":
                         self.shards.run(*problem.command.split()[1:], "--confirm", cluster.name, shard=number)
             return poison.poll() is not None
+
         until(is_skipped, settings.timeout(90), "the command is skipped", pause=0.2)
         self.assertEqual(poison.returncode, 5, (self.folder / "poison.log").read_text())
         self.goes_on()
@@ -318,7 +354,10 @@ class Shop(Upgrade):
     def start_workers(self, shop):
         (shop / "node_modules").mkdir()
         (shop / "node_modules/lockstep-client").symlink_to(self.old.source / "clients/node")
-        for command in (["node", "worker.js", self.reach()[1]], [self.old.path, "work", "payments", "--exec", "./pay.sh", *self.reach()]):
+        for command in (
+            ["node", "worker.js", self.reach()[1]],
+            [self.old.path, "work", "payments", "--exec", "./pay.sh", *self.reach()],
+        ):
             self.addCleanup(process.end, process.start(command, shop / "workers.log", directory=shop))
 
     def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
@@ -340,13 +379,23 @@ class Shop(Upgrade):
         def has_settled():
             orders = self.entities("order")
             bought = sum(int(customer["fields"]["cents"]) for customer in self.entities("customer"))
-            return all(order["phase"] != "placed" for order in orders) and bought == shipped_cents(orders) > 0 and orders
+            return (
+                all(order["phase"] != "placed" for order in orders) and bought == shipped_cents(orders) > 0 and orders
+            )
+
         orders = until(has_settled, settings.timeout(120), "all jobs, timers and messages are done", pause=0.5)
         self.assertEqual(sorted(int(order["fields"]["cents"]) for order in orders), list(range(1, count + 1)))
-        self.assertEqual({int(order["fields"]["cents"]) for order in orders if order["phase"] == "cancelled"}, set(range(5, count + 1, 5)))
-        self.assertEqual(sorted(int(order["fields"]["payment"]) for order in orders if order["phase"] != "cancelled"),
-                         sorted(int(link.readlink().name) for link in (shop / "ledger").iterdir()))
-        self.assertEqual(sum(cluster.leader().metric("commands_skipped_total") for cluster in self.clusters), self.poisons)
+        self.assertEqual(
+            {int(order["fields"]["cents"]) for order in orders if order["phase"] == "cancelled"},
+            set(range(5, count + 1, 5)),
+        )
+        self.assertEqual(
+            sorted(int(order["fields"]["payment"]) for order in orders if order["phase"] != "cancelled"),
+            sorted(int(link.readlink().name) for link in (shop / "ledger").iterdir()),
+        )
+        self.assertEqual(
+            sum(cluster.leader().metric("commands_skipped_total") for cluster in self.clusters), self.poisons
+        )
         for cluster in self.clusters:
             cluster.wait_hashes()
             for node in cluster.nodes:
@@ -366,7 +415,9 @@ class Samples(Case):
                 cluster = sample.cluster_in(folder, name)
                 self.addCleanup(cluster.close)
                 if kind == "backup":
-                    programs.run(read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1")
+                    programs.run(
+                        read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1"
+                    )
                 elif made_by.facts["format_level"] >= read_by.facts["format_level_min"]:
                     shutil.copytree(folder / kind, folder / "n1")
                 else:
@@ -378,7 +429,9 @@ class Samples(Case):
 
     def test_the_backups_and_directories_of_releases_reach_their_final_hashes(self):
         for release in programs.sampled_releases():
-            self.assertEqual(sample.lasting(self.check(programs.of_commit(release["commit"]), programs.TODAY)), release["hashes"])
+            self.assertEqual(
+                sample.lasting(self.check(programs.of_commit(release["commit"]), programs.TODAY)), release["hashes"]
+            )
         if not programs.releases():
             say(sample.lasting(self.check(programs.TODAY, programs.next_level())))
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A machine's own gRPC service, with real processes. The machine is tests/support/service_machine.c."""
+
 import json
 import pathlib
 import queue
@@ -29,8 +30,12 @@ class Counter:
         return getattr(self.channel, shape)(f"/test.v1.Counter/{name}", Note.SerializeToString, Note.FromString)
 
     def call(self, name, text="", number=0, key=None):
-        return self.method("unary_unary", name)(Note(text=text, number=number), timeout=6 * CALL_SECONDS,
-                                                wait_for_ready=True, metadata=[("idempotency-key", key)] if key else [])
+        return self.method("unary_unary", name)(
+            Note(text=text, number=number),
+            timeout=6 * CALL_SECONDS,
+            wait_for_ready=True,
+            metadata=[("idempotency-key", key)] if key else [],
+        )
 
     def follow(self, number, text=""):
         return self.method("unary_stream", "Follow")(Note(text=text, number=number), timeout=12 * CALL_SECONDS)
@@ -44,7 +49,9 @@ class Counter:
 
 class Calls(Case):
     def begin(self, nodes=3, sections=(), **options):
-        self.nodes = self.cluster(nodes=nodes, machine=str(SUPPORT / "service_machine_1.so"), sections=STEADY | dict(sections), **options)
+        self.nodes = self.cluster(
+            nodes=nodes, machine=str(SUPPORT / "service_machine_1.so"), sections=STEADY | dict(sections), **options
+        )
         self.leader = self.nodes.start().ready()
         self.node = self.nodes.followers(self.leader)[0] if nodes > 1 else self.leader
         self.counter = Counter(self, self.node)
@@ -69,12 +76,16 @@ class Calls(Case):
         self.assertEqual(counter.call("Node").text, self.node.name)
         self.assertEqual([note.number for note in counter.talk("Talk", [Note(), Note(), Note(text="bye")])], [1, 2, 3])
         sizes = 20_000_000, 10_000_000, 10_000_000, 10
-        for size, answer in [(size, counter.method("unary_unary", "Get").future(Note(text="large", number=size), 6 * CALL_SECONDS))
-                             for size in sizes]:
+        for size, answer in [
+            (size, counter.method("unary_unary", "Get").future(Note(text="large", number=size), 6 * CALL_SECONDS))
+            for size in sizes
+        ]:
             self.assertTrue(answer.result().text == "0123456789" * (size // 10))
         large = counter.follow(1, "large")
-        self.assertEqual([(note.number, len(note.text)) for _, note in zip(range(6), large)],
-                         [(number, 2 << 20) for number in range(1, 7)])
+        self.assertEqual(
+            [(note.number, len(note.text)) for _, note in zip(range(6), large)],
+            [(number, 2 << 20) for number in range(1, 7)],
+        )
 
     def test_only_one_side_of_a_method_may_stream(self):  # SV6, SV10
         self.begin(nodes=1)
@@ -82,12 +93,23 @@ class Calls(Case):
         self.assertEqual(upload("AddAll", [Note(text="x" * 100_000, number=1)] * 50).number, 50)
         self.assertEqual(upload("Count", [Note()] * 3).number, 3)
         self.assertEqual([upload(name, []) for name in ("AddAll", "Count")], [Note(), Note()])
-        self.fails(Status.NOT_FOUND, "nö", upload, "AddAll", [Note(number=1), Note(text="refuse", number=5), Note(number=1)])
+        self.fails(
+            Status.NOT_FOUND, "nö", upload, "AddAll", [Note(number=1), Note(text="refuse", number=5), Note(number=1)]
+        )
         for _ in range(2):
-            once = self.counter.method("unary_stream", "AddOnce")(Note(number=1), timeout=6 * CALL_SECONDS, metadata=[("idempotency-key", "a")])
+            once = self.counter.method("unary_stream", "AddOnce")(
+                Note(number=1), timeout=6 * CALL_SECONDS, metadata=[("idempotency-key", "a")]
+            )
             self.assertEqual(list(once), [Note(number=52)])
-        for name, answer in ("AddAll", '{"number":"53"}'), ("Count", '{"number":"1"}'), ("AddOnce", '{"result":{"number":"54"}}'):
-            _, out, _ = process.run(["curl", "-s", f"{self.node.client_endpoint}/test.v1.Counter/{name}", "-d", '{"number":1}'], settings.timeout(60))
+        for name, answer in (
+            ("AddAll", '{"number":"53"}'),
+            ("Count", '{"number":"1"}'),
+            ("AddOnce", '{"result":{"number":"54"}}'),
+        ):
+            _, out, _ = process.run(
+                ["curl", "-s", f"{self.node.client_endpoint}/test.v1.Counter/{name}", "-d", '{"number":1}'],
+                settings.timeout(60),
+            )
             self.assertEqual(out.strip(), answer)
 
     def test_a_refusal_or_a_mistake_costs_only_its_own_call(self):  # SV2, SV5
@@ -126,13 +148,26 @@ class Calls(Case):
             self.fails(Status.INTERNAL, "announced size", call, "Get", mistake, 3)
 
         def as_json(count):
-            return json.loads(process.run(["curl", "-s", f"{self.node.client_endpoint}/total", "-d", json.dumps({"text": "parts", "number": count})],
-                                          settings.timeout(60))[1])
+            return json.loads(
+                process.run(
+                    [
+                        "curl",
+                        "-s",
+                        f"{self.node.client_endpoint}/total",
+                        "-d",
+                        json.dumps({"text": "parts", "number": count}),
+                    ],
+                    settings.timeout(60),
+                )[1]
+            )
+
         self.assertEqual(as_json(3), last)
         self.assertIn("exceeds the memory", as_json(300)["message"])
         script = pathlib.Path(self.directory, "script")
         script.write_text('Get {"text":"parts","number":3}\n')
-        _, out, errors = process.run([settings.PROGRAM, "machine", "run", SUPPORT / "service_machine_1.so", script], settings.timeout(60))
+        _, out, errors = process.run(
+            [settings.PROGRAM, "machine", "run", SUPPORT / "service_machine_1.so", script], settings.timeout(60)
+        )
         self.assertEqual(json.loads(out.splitlines()[-1]), last, errors)
 
     def test_a_key_counts_at_every_node_and_after_an_upgrade_and_a_restart(self):  # SV11
@@ -141,8 +176,17 @@ class Calls(Case):
         self.assertEqual(Counter(self, self.leader).call("Add", "", 5, "a").number, 5)
         self.fails(Status.NOT_FOUND, "nö", call, "Add", "refuse", 5, "b")
         self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "c")
-        code, _, errors = process.run([settings.PROGRAM, "machine", "upgrade", SUPPORT / "service_machine_2.so",
-                                       "--to", self.leader.client_endpoint], seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            [
+                settings.PROGRAM,
+                "machine",
+                "upgrade",
+                SUPPORT / "service_machine_2.so",
+                "--to",
+                self.leader.client_endpoint,
+            ],
+            seconds=settings.timeout(60),
+        )
         self.assertEqual(code, 0, errors)
         self.leader.kill()
         self.leader.start()
@@ -163,8 +207,17 @@ class Calls(Case):
         totals, talk = self.counter.follow(0), self.counter.talk("Talk", iter(notes.get, None))
         notes.put(Note())
         self.assertEqual((next(totals).number, next(talk).number), (0, 1))
-        code, _, errors = process.run([settings.PROGRAM, "machine", "upgrade", SUPPORT / "service_machine_2.so",
-                                       "--to", self.leader.client_endpoint], seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            [
+                settings.PROGRAM,
+                "machine",
+                "upgrade",
+                SUPPORT / "service_machine_2.so",
+                "--to",
+                self.leader.client_endpoint,
+            ],
+            seconds=settings.timeout(60),
+        )
         self.assertEqual(code, 0, errors)
         for stream in totals, talk:
             self.fails(Status.UNAVAILABLE, "upgraded", next, stream)
@@ -182,20 +235,28 @@ class Calls(Case):
 
     def test_the_command_line_names_the_method_of_a_call(self):
         def lockstep(*words):
-            code, out, errors = process.run([settings.PROGRAM, *words], environment={"LOCKSTEP_ENDPOINTS": self.node.client_endpoint})
+            code, out, errors = process.run(
+                [settings.PROGRAM, *words], environment={"LOCKSTEP_ENDPOINTS": self.node.client_endpoint}
+            )
             self.assertEqual(code, 0, errors)
             return out
+
         self.begin(nodes=1)
         self.counter.call("Add", "abc")
         self.assertRaises(grpc.RpcError, list, self.counter.talk("AddEach", [Note(text="crash")]))
         self.counter.method("unary_unary", "Add")(Note(), metadata=[("idempotency-key", "a")], timeout=6 * CALL_SECONDS)
         self.assertRegex(lockstep("tail", "--from", "1", "--count", "3", "--results"), r"index=\d+ key=\w{16} method=")
-        self.assertIn("position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skip", "--list"))
+        self.assertIn(
+            "position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skip", "--list")
+        )
         self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skip", "--list", "-o", "json"))
         shown = ' method=/test.v1.Counter/Add bytes=5  {"text":"abc"}'
         self.assertIn(shown + "\n", lockstep("tail", "--from", "1", "--count", "1"))
         self.assertIn(shown + "  -> applied: {", lockstep("tail", "--from", "1", "--count", "1", "--results"))
-        self.assertIn('"method": "/test.v1.Counter/Add", "client": "", "payload": "{\\"text\\":\\"abc\\"}"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
+        self.assertIn(
+            '"method": "/test.v1.Counter/Add", "client": "", "payload": "{\\"text\\":\\"abc\\"}"',
+            lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"),
+        )
         self.nodes.stop()
         self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("inspect", self.node.data, "--commands"))
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the program's commands against real nodes, and checks text output, JSON output and exit codes."""
+
 import contextlib
 import json
 import os
@@ -39,15 +40,22 @@ class WithoutCluster(Case):
         self.assertIn("propose", [c["name"] for c in commands])
         for command in commands:
             self.assertIn("output", [f["name"] for f in command["flags"]])
-        self.assertEqual(lines(run("version", "-o", "json")[1])[0].keys(), {"version", "commit", "format_level_min", "format_level"})
+        self.assertEqual(
+            lines(run("version", "-o", "json")[1])[0].keys(), {"version", "commit", "format_level_min", "format_level"}
+        )
         self.assertRegex(run("help", "machine", "upgrade")[1], r"--timeout .*default: no\s+limit")
         self.assertEqual(run("machine")[:2], (2, run("help", "machine")[1]))
 
     def test_a_mistyped_word_gets_two_lines_with_the_nearest(self):
-        for words, wanted in ((["statsu"], "'status'"), (["querry", "get x"], "'query'"), (["leader", "x"], "'leader transfer'"),
-                              (["member", "replcae", "n2"], "'member replace'"),
-                              (["status", "--tu", "x"], "--to"), (["bench", "--conections=3"], "--connections"),
-                              (["local", "--node", "3"], "--nodes")):
+        for words, wanted in (
+            (["statsu"], "'status'"),
+            (["querry", "get x"], "'query'"),
+            (["leader", "x"], "'leader transfer'"),
+            (["member", "replcae", "n2"], "'member replace'"),
+            (["status", "--tu", "x"], "--to"),
+            (["bench", "--conections=3"], "--connections"),
+            (["local", "--node", "3"], "--nodes"),
+        ):
             code, out, err = run(*words)
             self.assertEqual(code, 2, words)
             self.assertEqual(out, "")
@@ -55,16 +63,22 @@ class WithoutCluster(Case):
             self.assertIn(wanted, err)
 
     def test_usage_errors_say_what_instead(self):
-        for words, wanted in ((["propose"], "COMMAND... is missing\n  'lockstep help propose' shows how"),
-                              (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
-                              (["status", "--timeout"], "its value is missing\n  'lockstep help status' shows how"),
-                              (["query", "q", "--max-staleness", "1s"], "add --consistency bounded-stale"),
-                              (["status", "now"], "one argument too many"),
-                              (["status", "--timeout", "5"], "such as"), (["status", "-o", "yaml"], "json or table"),
-                              (["local", "--nodes", "0"], "from 1 to 16"), (["query", "--min-index", "x", "get a"], "not a whole number"),
-                              (["status", "--to", "localhost"], "127.0.0.1:7401"), (["bench", "--batch", "3"], "--stream"),
-                              (["bench", "--to", "127.0.0.1:1", "--local", "3"], "--local"), (["propose", "--idempotency-key"], "missing"),
-                              (["propose", "put", "a", "-x"], "write -- before it if it is an argument")):
+        for words, wanted in (
+            (["propose"], "COMMAND... is missing\n  'lockstep help propose' shows how"),
+            (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
+            (["status", "--timeout"], "its value is missing\n  'lockstep help status' shows how"),
+            (["query", "q", "--max-staleness", "1s"], "add --consistency bounded-stale"),
+            (["status", "now"], "one argument too many"),
+            (["status", "--timeout", "5"], "such as"),
+            (["status", "-o", "yaml"], "json or table"),
+            (["local", "--nodes", "0"], "from 1 to 16"),
+            (["query", "--min-index", "x", "get a"], "not a whole number"),
+            (["status", "--to", "localhost"], "127.0.0.1:7401"),
+            (["bench", "--batch", "3"], "--stream"),
+            (["bench", "--to", "127.0.0.1:1", "--local", "3"], "--local"),
+            (["propose", "--idempotency-key"], "missing"),
+            (["propose", "put", "a", "-x"], "write -- before it if it is an argument"),
+        ):
             code, _, err = run(*words)
             self.assertEqual(code, 2, words)
             self.assertIn(wanted, err)
@@ -84,14 +98,24 @@ class WithoutCluster(Case):
     def test_explain_knows_every_problem_error_and_exit_code(self):
         everything = lines(run("explain", "-o", "json")[1])
         rows = {row["code"]: row for row in everything}
-        errors = re.findall(r"X\(LOCKSTEP_(\w+),", header := (settings.SOURCE / "sdk/include/lockstep/errors.h").read_text())
-        self.assertEqual([row["code"] for row in everything if row["kind"] == "refusal"], re.findall(r" = (1\d{3})\b", header))
+        errors = re.findall(
+            r"X\(LOCKSTEP_(\w+),", header := (settings.SOURCE / "sdk/include/lockstep/errors.h").read_text()
+        )
+        self.assertEqual(
+            [row["code"] for row in everything if row["kind"] == "refusal"], re.findall(r" = (1\d{3})\b", header)
+        )
         self.assertLessEqual({"no_leader", "disk_space", "not-ready", *errors}, rows.keys())
         self.assertEqual([row["exit_code"] for row in everything if row["kind"] == "exit"], list(range(8)))
         listed = run("explain")[1]
         for code, row in rows.items():
             self.assertTrue(row["meaning"] and row["to_do"] and f" {code} " in listed, code)
-        for word, code in (("disk_space", "disk_space"), ("efull", "EFULL"), ("LOCKSTEP_EIO", "EIO"), ("3", "not-ready"), ("1007", "1007")):
+        for word, code in (
+            ("disk_space", "disk_space"),
+            ("efull", "EFULL"),
+            ("LOCKSTEP_EIO", "EIO"),
+            ("3", "not-ready"),
+            ("1007", "1007"),
+        ):
             out = run("explain", word)[1]
             self.assertIn(rows[code]["to_do"], " ".join(out.split()))
             self.assertLessEqual(max(map(len, (listed + out).splitlines())), 80)
@@ -113,7 +137,9 @@ class WithCluster(SharedCase):
         self.assertEqual(self.run_to("propose", "incr n 5")[:2], (0, "5\n"))
         self.assertEqual(self.run_to("query", "get", "colour")[:2], (0, "light blue\n"))
         cluster_id = lines(self.run_to("query", "get n", "-o", "json")[1])[0]["cluster_id"]
-        self.assertEqual(self.run_to("query", "--local", "--min-index", "1", "--cluster-id", cluster_id, "get n")[:2], (0, "5\n"))
+        self.assertEqual(
+            self.run_to("query", "--local", "--min-index", "1", "--cluster-id", cluster_id, "get n")[:2], (0, "5\n")
+        )
         code, _, err = self.run_to("query", "--min-index", "1", "get n")
         self.assertEqual(code, 2)
         self.assertIn("add --cluster-id", err)
@@ -123,14 +149,16 @@ class WithCluster(SharedCase):
         self.assertIn("refused with code 3", err)
         self.assertEqual(self.run_to("query", "get nothing")[0], 5)
         answer = lines(self.run_to("propose", "incr n 1", "-o", "json")[1])[0]
-        self.assertEqual((answer["outcome"], answer["code"], answer["reply"], answer["durability"]),
-                         ("applied", 0, "6", "fsync"))
+        self.assertEqual(
+            (answer["outcome"], answer["code"], answer["reply"], answer["durability"]), ("applied", 0, "6", "fsync")
+        )
         following = lines(self.run_to("propose", "incr n 1", "--no-session", "-o", "json")[1])[0]
         self.assertEqual(following["reply"], "7")
         self.assertGreater(following["position"], answer["position"])
 
         def sessions():
             return [n.metric("sessions") for n in self.nodes.nodes]
+
         until(lambda: sessions() == [0, 0, 0], settings.timeout(20), "every program has said goodbye to its session")
         answer = lines(self.run_to("query", "get n", "-o", "json")[1])[0]
         self.assertEqual((answer["code"], answer["reply"]), (0, "7"))
@@ -146,12 +174,24 @@ class WithCluster(SharedCase):
         for number in range(3):
             self.assertEqual(self.run_to("propose", "put", "fresh", str(number))[0], 0)
             for node in self.nodes.nodes:
-                for how in (["--consistency", "follower"], ["--consistency", "linearizable"],
-                            ["--consistency", "bounded-stale", "--max-staleness", "1ms"]):
+                for how in (
+                    ["--consistency", "follower"],
+                    ["--consistency", "linearizable"],
+                    ["--consistency", "bounded-stale", "--max-staleness", "1ms"],
+                ):
                     answer = run("query", *how, "get fresh", "--to", node.client_endpoint, *LONG_TIMEOUT)
                     self.assertEqual(answer[:2], (0, f"{number}\n"), (how, node.name, answer))
-        code, out, _ = run("query", "get fresh", "--consistency", "follower", "-o", "json", "--to",
-                           self.follower.client_endpoint, *LONG_TIMEOUT)
+        code, out, _ = run(
+            "query",
+            "get fresh",
+            "--consistency",
+            "follower",
+            "-o",
+            "json",
+            "--to",
+            self.follower.client_endpoint,
+            *LONG_TIMEOUT,
+        )
         self.assertEqual(code, 0)
         self.assertNotEqual(lines(out)[0]["endpoint"], self.leader.client_endpoint)
         code, _, err = self.run_to("query", "--consistency", "bounded", "get fresh")
@@ -159,9 +199,20 @@ class WithCluster(SharedCase):
         self.assertIn("linearizable, follower, bounded-stale or local", err)
         self.assertEqual(self.run_to("query", "--max-staleness", "1s", "get fresh")[0], 2)
         answer = lines(self.run_to("query", "get fresh", "-o", "json")[1])[0]
-        future = "query", "--local", "--min-index", answer["index"] + 1000, "--cluster-id", answer["cluster_id"], "get fresh"
-        until(lambda: run(*future, "--to", self.leader.client_endpoint, "--timeout", "1s")[0] == 3, settings.timeout(20),
-              "the node says that it has not reached the index")
+        future = (
+            "query",
+            "--local",
+            "--min-index",
+            answer["index"] + 1000,
+            "--cluster-id",
+            answer["cluster_id"],
+            "get fresh",
+        )
+        until(
+            lambda: run(*future, "--to", self.leader.client_endpoint, "--timeout", "1s")[0] == 3,
+            settings.timeout(20),
+            "the node says that it has not reached the index",
+        )
 
     def test_lines_of_standard_input_are_applied_in_order(self):
         text = "".join(f"append log {i}.\n" for i in range(5000)) + "get log"
@@ -172,7 +223,9 @@ class WithCluster(SharedCase):
         positions = [a["position"] for a in answers]
         tail = self.run_to("tail", "--results", "-o", "json", "--from", 1, "--count", positions[-1])[1]
         # A line that the client has sent twice takes a second position, without an effect.
-        self.assertEqual(positions, [c["position"] for c in lines(tail)[positions[0] - 1:] if c["effect"] != "repeated"])
+        self.assertEqual(
+            positions, [c["position"] for c in lines(tail)[positions[0] - 1 :] if c["effect"] != "repeated"]
+        )
         self.assertEqual(answers[-1]["reply"], "".join(f"{i}." for i in range(5000)))
         code, out, err = self.run_to("propose", "-", stdin=b"put a 1\nnonsense\nincr a 1\n")
         self.assertEqual(code, 5)
@@ -197,15 +250,22 @@ class WithTrouble(Case):
     def test_an_unknown_outcome_exits_6_and_names_the_line(self):
         """The node dies after the second line was sent, so a client without a session cannot learn that line's outcome."""
         node = self.cluster(nodes=1).start().leader()
-        with subprocess.Popen([LOCKSTEP, "propose", "-", "--no-session", "--to", node.client_endpoint, *LONG_TIMEOUT],
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-                              env=process.clean_environment()) as client:
+        with subprocess.Popen(
+            [LOCKSTEP, "propose", "-", "--no-session", "--to", node.client_endpoint, *LONG_TIMEOUT],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=process.clean_environment(),
+        ) as client:
             self.addCleanup(process.end, client)
             print("put a 1", file=client.stdin, flush=True)
             self.assertEqual(client.stdout.readline(), "ok\n")
             node.pause()
             print("put a " + 1000 * "2", file=client.stdin, flush=True)
-            until(lambda: max(ports.accepted(node.client_port).values()) > 1000, settings.timeout(20), "the line is sent")
+            until(
+                lambda: max(ports.accepted(node.client_port).values()) > 1000, settings.timeout(20), "the line is sent"
+            )
             node.kill()
             self.assertEqual(client.wait(settings.timeout(20)), 6)
             self.assertRegex(client.stderr.read(), "line 2: .*\n  it may have been applied")
@@ -214,15 +274,22 @@ class WithTrouble(Case):
 class Local(Case):
     def start_local(self, *words, port, environment=None):
         output = os.path.join(self.directory, "local.out")
-        local = process.start([LOCKSTEP, "local", "--dir", os.path.join(self.directory, "data"), "--port", port,
-                               "-o", "json", *words], output, environment)
+        local = process.start(
+            [LOCKSTEP, "local", "--dir", os.path.join(self.directory, "data"), "--port", port, "-o", "json", *words],
+            output,
+            environment,
+        )
         self.addCleanup(process.end, local)
 
         def events():
             with open(output, encoding="utf-8") as file:
                 text = file.read()
             self.assertIsNone(local.poll() if "writable" not in text else None, text)
-            return [json.loads(line) for line in text.splitlines(keepends=True) if line.startswith("{") and line.endswith("\n")]
+            return [
+                json.loads(line)
+                for line in text.splitlines(keepends=True)
+                if line.startswith("{") and line.endswith("\n")
+            ]
 
         until(lambda: any(e["event"] == "writable" for e in events()), settings.timeout(30), "writable")
         return local, events
@@ -263,8 +330,11 @@ class Local(Case):
                     held[fd] = os.readlink(f"/proc/{pid}/fd/{fd}")
             self.assertEqual(sorted(fd for fd, name in held.items() if name.endswith(f"/{node}.log")), ["1", "2"], held)
         os.kill(pids["n2"], signal.SIGKILL)
-        until(lambda: sum(e["event"] == "started" and e["node"] == "n2" for e in events()) == 2, settings.timeout(20),
-              "n2 again")
+        until(
+            lambda: sum(e["event"] == "started" and e["node"] == "n2" for e in events()) == 2,
+            settings.timeout(20),
+            "n2 again",
+        )
         ended = next(e for e in events() if e["event"] == "ended")
         self.assertEqual((ended["node"], ended["exit_code"]), ("n2", -signal.SIGKILL))
         local.kill()

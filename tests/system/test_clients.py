@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The behaviours that every client package has; clients/README.md says how they are run. TLS is in test_tls_clients.py, the gaps of
 watches in test_watch.py, and a command that breaks the machine in test_machine.py."""
+
 import contextlib
 import itertools
 import pathlib
@@ -23,10 +24,24 @@ from harness.waiting import until
 from test_machine import build
 
 DEAD = "127.0.0.1:1"
-HIGH, LOW = 2**64 - 1, -2**63
+HIGH, LOW = 2**64 - 1, -(2**63)
 BEYOND_A_CONNECTION = 1100  # a connection carries 1,024 calls, and a session's window has as many commands
 ROUNDS = settings.by_length(1, 1, 10)
-ODD_KEYS = ["a b", "{x}", "100%", "%41", "ü/ß/", "日本語", "😀", "line\nbreak", "line\u2028break", '"\\', "\x7f", "?#&+", "é" * 90]
+ODD_KEYS = [
+    "a b",
+    "{x}",
+    "100%",
+    "%41",
+    "ü/ß/",
+    "日本語",
+    "😀",
+    "line\nbreak",
+    "line\u2028break",
+    '"\\',
+    "\x7f",
+    "?#&+",
+    "é" * 90,
+]
 numbers = itertools.count()
 
 
@@ -93,7 +108,10 @@ class Entities(SharedCluster):
     def test_a_message_gets_its_phase_and_answer_or_a_refusal_with_its_code(self, client):
         self.assertIsNone(client.show(address=client.box))
         self.assertEqual(client.ask(address=client.box, message="add"), {"phase": "open", "answer": {"count": 1}})
-        self.assertEqual(client.read(address=client.box, query="times", fields={"factor": 3}), {"phase": "open", "answer": {"count": 3}})
+        self.assertEqual(
+            client.read(address=client.box, query="times", fields={"factor": 3}),
+            {"phase": "open", "answer": {"count": 3}},
+        )
         with self.fails("Refused", "no factor", code=7):
             client.read(address=client.box, query="times")
         with self.fails("Refused", code=1000):
@@ -103,7 +121,10 @@ class Entities(SharedCluster):
     @behaviour
     def test_no_number_is_rounded_and_no_text_is_changed(self, client):
         watch = client.open_watch("watch", target=client.box)
-        for fields in ({"high": HIGH, "low": LOW, "text": '"\\ {\n\u2028😀 9007199254740993'}, {"high": 2**53 + 1, "low": -1, "text": ""}):
+        for fields in (
+            {"high": HIGH, "low": LOW, "text": '"\\ {\n\u2028😀 9007199254740993'},
+            {"high": 2**53 + 1, "low": -1, "text": ""},
+        ):
             self.assertEqual(client.ask(address=client.box, message="set", fields=fields)["answer"], fields)
             for entity in (client.show(address=client.box), watch.next()):
                 self.assertEqual(entity["record"], {**fields, "count": 0, "reply": 0})
@@ -111,9 +132,13 @@ class Entities(SharedCluster):
     @behaviour
     def test_bools_doubles_structs_and_lists_arrive_as_they_were_sent(self, client):
         address, empty = f"pallet/{client.own}", {"serial": 0, "kg": 0, "is_fragile": False}
-        full = {"__proto__": {"serial": LOW, "kg": 0.1 + 0.2, "is_fragile": True}, "numbers": [0, 2**53 - 1, 2**53 + 1, HIGH],
-                "weights": [-2.5, 3.0, 5e-324, 1e-7, 1234567890123456.5, 1.7976931348623157e308],
-                "labels": ["", '{"":"9007199254740993"}', "a,b\\", "no UTF-8: \udc80"], "parts": [empty, {**empty, "serial": -2**53 - 1}]}
+        full = {
+            "__proto__": {"serial": LOW, "kg": 0.1 + 0.2, "is_fragile": True},
+            "numbers": [0, 2**53 - 1, 2**53 + 1, HIGH],
+            "weights": [-2.5, 3.0, 5e-324, 1e-7, 1234567890123456.5, 1.7976931348623157e308],
+            "labels": ["", '{"":"9007199254740993"}', "a,b\\", "no UTF-8: \udc80"],
+            "parts": [empty, {**empty, "serial": -(2**53) - 1}],
+        }
         bare = {"__proto__": empty, "numbers": [], "weights": [], "labels": [], "parts": []}
         watch = client.open_watch("watch", target=address)
         for fields, expected in ((full, full), ({}, bare)):
@@ -136,8 +161,16 @@ class Entities(SharedCluster):
 
     @behaviour
     def test_no_argument_becomes_another_command(self, client):
-        for address, message in ((".take", "payments"), ("box", "add"), ("box/", "add"), (client.box, "add {}"), (client.box, ""),
-                                 (f"{client.box}\0", "add"), (f"{client.box}\ud800", "add"), (client.box + "x" * 200, "add")):
+        for address, message in (
+            (".take", "payments"),
+            ("box", "add"),
+            ("box/", "add"),
+            (client.box, "add {}"),
+            (client.box, ""),
+            (f"{client.box}\0", "add"),
+            (f"{client.box}\ud800", "add"),
+            (client.box + "x" * 200, "add"),
+        ):
             with self.assertRaisesRegex(Failure, "^Invalid|^Refused") as caught:
                 client.ask(address=address, message=message)
             self.assertIn(caught.exception.code, (None, 1001))
@@ -153,7 +186,9 @@ class Entities(SharedCluster):
     def test_calls_with_one_idempotency_key_are_applied_once(self, client):
         other = client.driver.open(self.nodes.endpoints())
         for caller in (client, other):
-            self.assertEqual(caller.ask(address=client.box, message="add", idempotency_key=client.own)["answer"], {"count": 1})
+            self.assertEqual(
+                caller.ask(address=client.box, message="add", idempotency_key=client.own)["answer"], {"count": 1}
+            )
         other.close()
         with self.fails("Refused", code=1012):
             client.ask(address=client.box, message="end", idempotency_key=client.own)
@@ -162,13 +197,21 @@ class Entities(SharedCluster):
     def test_a_list_goes_through_all_pages_in_the_order_of_an_index(self, client):
         def listed(**options):
             return [entity["record"]["high"] for entity in client.list(page_size=4, **options)]
+
         last = HIGH - 100 * self.drivers.index(client.driver)
         values = list(range(last - 25, last))
-        results([client.start("ask", address=f"{kind}/{client.own}/{value}", message="set", fields={"high": value})
-                 for kind in ("box", "crate") for value in values])
+        results(
+            [
+                client.start("ask", address=f"{kind}/{client.own}/{value}", message="set", fields={"high": value})
+                for kind in ("box", "crate")
+                for value in values
+            ]
+        )
         self.assertCountEqual(listed(type=f"{client.box}/"), values)
         self.assertEqual(listed(type=f"crate/{client.own}/", by="key", limit=9), values[:9])
-        self.assertEqual(listed(type="crate", by="high", reverse=True, **{"from": values[2], "to": values[20]}), values[19:1:-1])
+        self.assertEqual(
+            listed(type="crate", by="high", reverse=True, **{"from": values[2], "to": values[20]}), values[19:1:-1]
+        )
         self.assertEqual(listed(type="crate", by="high", equal=values[7]), values[7:8])
 
     @behaviour
@@ -179,7 +222,10 @@ class Entities(SharedCluster):
         results(adding)
         client.ask(address=f"{client.box}0", message="add")
         client.ask(address=client.box, message="end")
-        counts = [entity["record"]["count"] for entity in itertools.takewhile(lambda entity: not entity["ended"], iter(watch.next, None))]
+        counts = [
+            entity["record"]["count"]
+            for entity in itertools.takewhile(lambda entity: not entity["ended"], iter(watch.next, None))
+        ]
         self.assertEqual(counts, list(range(counts[0], 52)))
         waiting = watch.start("next")
         watch.unwatch()
@@ -195,7 +241,9 @@ class Entities(SharedCluster):
             results(adding + [client.start("ask", address=client.box, message="add") for _ in range(10)])
             shown = first.next()["record"]["count"]
             client.ask(address=client.box, message="add")
-            self.assertEqual(client.open_watch("watch", target=client.box, resume=first.name).next()["record"]["count"], shown + 1)
+            self.assertEqual(
+                client.open_watch("watch", target=client.box, resume=first.name).next()["record"]["count"], shown + 1
+            )
 
     @behaviour
     def test_a_watch_of_an_unknown_type_does_not_begin(self, client):
@@ -218,13 +266,18 @@ class Entities(SharedCluster):
     def test_an_entity_is_shown_at_each_level_of_consistency(self, client):
         client.ask(address=client.box, message="add")
         for consistency in ("linearizable", "follower", "bounded-stale", "local"):
-            self.assertEqual(self.wait(lambda: client.show(address=client.box, consistency=consistency))["record"]["count"], 1)
+            self.assertEqual(
+                self.wait(lambda: client.show(address=client.box, consistency=consistency))["record"]["count"], 1
+            )
             with self.fails("Refused", "there is no type boxes", code=1014):
                 client.show(address="boxes/1", consistency=consistency)
 
     @behaviour
     def test_closing_ends_calls_and_watches(self, client):
-        held, waiting = client.start("ask", address=client.box, message="hold"), client.open_watch("watch", target="crate/none").start("next")
+        held, waiting = (
+            client.start("ask", address=client.box, message="hold"),
+            client.open_watch("watch", target="crate/none").start("next"),
+        )
         self.wait(lambda: client.show(address=client.box))
         client.close()
         with self.fails("OutcomeUnknown"):
@@ -235,7 +288,9 @@ class Entities(SharedCluster):
 
     @behaviour
     def test_the_next_endpoint_serves_although_it_is_a_follower(self, client):
-        other = client.driver.open([DEAD, *(node.client_endpoint for node in self.nodes.followers(self.nodes.leader()))])
+        other = client.driver.open(
+            [DEAD, *(node.client_endpoint for node in self.nodes.followers(self.nodes.leader()))]
+        )
         self.assertEqual(other.ask(address=client.box, message="add")["answer"], {"count": 1})
         other.close()
 
@@ -250,6 +305,7 @@ class Faults(SharedCluster):
         def go_on():
             goal = len(counts) + 20
             self.wait(lambda: len(counts) >= goal or any(adder.done() for adder in adders))
+
         counts, is_stopped, pool = [], threading.Event(), futures.ThreadPoolExecutor(4)
         self.addCleanup(is_stopped.set)
         yield lambda: self.nodes.hand_over(self.nodes.nodes[0])  # a watch begins at the first node, which must die
@@ -257,13 +313,20 @@ class Faults(SharedCluster):
         watch = client.open_watch("watch", target=client.box)
         adders = [pool.submit(add) for _ in range(4)]
         for _ in range(ROUNDS):
-            for fault in (self.kill_leader, lambda: self.nodes.start().ready(), lambda: self.pause(self.nodes.leader()), self.resume):
+            for fault in (
+                self.kill_leader,
+                lambda: self.nodes.start().ready(),
+                lambda: self.pause(self.nodes.leader()),
+                self.resume,
+            ):
                 go_on()
                 yield fault
         is_stopped.set()
         results(adders)
         self.assertEqual(sorted(counts), list(range(1, len(counts) + 1)))
-        self.assertEqual([watch.next()["record"]["count"] for _ in range(len(counts) + 1)], list(range(len(counts) + 1)))
+        self.assertEqual(
+            [watch.next()["record"]["count"] for _ in range(len(counts) + 1)], list(range(len(counts) + 1))
+        )
 
     @behaviour
     def test_pending_replies_outlive_the_leader_and_hold_up_no_command(self, client):
@@ -283,6 +346,7 @@ class Faults(SharedCluster):
             with self.assertRaisesRegex(Failure, "^OutcomeUnknown|^Unavailable") as caught:
                 client.ask(address=client.box, message="add", timeout=0.3)
             return caught.exception.kind == "OutcomeUnknown"
+
         nowhere = client.driver.open([DEAD], timeout=0.2)
         with self.fails("Unavailable"):
             nowhere.ask(address=client.box, message="add", idempotency_key="a")
@@ -326,9 +390,21 @@ class Workers(SharedCluster):
     def test_each_free_place_is_filled_while_other_jobs_still_run(self, client):
         worker = self.work(client, concurrency=2)
         self.order(client, "slow ü")
-        slow = worker.next_job()  # before the others are ordered, because the threads of two handlers begin in any order
+        slow = (
+            worker.next_job()
+        )  # before the others are ordered, because the threads of two handlers begin in any order
         self.order(client, *range(4))
-        self.assertEqual(slow, {"id": slow["id"], "attempt": 1, "address": f"{client.box}/slow ü", "message": "times", "fields": {"factor": HIGH}, "data": ""})
+        self.assertEqual(
+            slow,
+            {
+                "id": slow["id"],
+                "attempt": 1,
+                "address": f"{client.box}/slow ü",
+                "message": "times",
+                "fields": {"factor": HIGH},
+                "data": "",
+            },
+        )
         for waiting in (3, 2, 1, 0):
             job = worker.next_job()
             self.assertEqual(self.queue(client).waiting, waiting)
@@ -340,10 +416,23 @@ class Workers(SharedCluster):
     @behaviour
     def test_a_lease_is_renewed_and_the_handler_learns_of_its_loss(self, client):
         def two_renewals():
-            request = pb.WatchRequest(prefix=jobs_pb2.RenewRequest(queue=client.own, id=job["id"]).SerializeToString(), commands=True)
+            request = pb.WatchRequest(
+                prefix=jobs_pb2.RenewRequest(queue=client.own, id=job["id"]).SerializeToString(), commands=True
+            )
             call = self.nodes.leader().client.lockstep.Watch(request, timeout=SECONDS)
             self.addCleanup(call.cancel)
-            return list(itertools.islice((event for response in call for event in response.events if (event.command.kind, event.command.code) == (pb.KIND_RENEW, 0)), 2))
+            return list(
+                itertools.islice(
+                    (
+                        event
+                        for response in call
+                        for event in response.events
+                        if (event.command.kind, event.command.code) == (pb.KIND_RENEW, 0)
+                    ),
+                    2,
+                )
+            )
+
         self.order(client, 1)
         worker = self.work(client, concurrency=2, lease=1)
         job = worker.next_job()
@@ -378,7 +467,12 @@ class Workers(SharedCluster):
         worker = self.work(client, concurrency=len(values))
         for job, value in [(worker.next_job(), value) for value in values]:
             worker.finish(job=job["id"], answer=value)
-        self.wait(lambda: sum("a handler returns " in job.why for job in self.jobs(client)) == len(values) or self.queue(client).jobs < len(values))
+        self.wait(
+            lambda: (
+                sum("a handler returns " in job.why for job in self.jobs(client)) == len(values)
+                or self.queue(client).jobs < len(values)
+            )
+        )
         self.assertEqual(self.queue(client).jobs, len(values))
 
     @behaviour
@@ -387,13 +481,22 @@ class Workers(SharedCluster):
         worker = self.work(client, concurrency=2)
         job = worker.next_job()
         self.take_away("Fail", jobs_pb2.FailRequest(id=job["id"], attempt=1))
-        self.wait(lambda: [(listed.state, listed.job.attempt) for listed in self.jobs(client)] == [(jobs_pb2.JOB_STATE_TAKEN, 2)])
+        self.wait(
+            lambda: (
+                [(listed.state, listed.job.attempt) for listed in self.jobs(client)] == [(jobs_pb2.JOB_STATE_TAKEN, 2)]
+            )
+        )
         self.order(client, 2)
         self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
 
     @behaviour
     def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self, client):  # Y17
-        answers = [["set", {"unknown": 3}], ["no name", {}], ["set", {"text": "x" * 2000}], ["set", {"text": "x" * 200000}]]
+        answers = [
+            ["set", {"unknown": 3}],
+            ["no name", {}],
+            ["set", {"text": "x" * 2000}],
+            ["set", {"text": "x" * 200000}],
+        ]
         self.order(client, *range(len(answers)))
         worker = self.work(client)
         for answer in answers:
@@ -412,7 +515,10 @@ class Workers(SharedCluster):
             worker.finish(job=job["id"], answer=["add", {}])
             worker.ended.result(SECONDS)
             self.assertEqual(client.show(address=job["address"])["record"]["count"], 1)
-            self.assertEqual([(listed.state, listed.job.attempt) for listed in self.jobs(client)], [(jobs_pb2.JOB_STATE_WAITING, 0)] * waiting)
+            self.assertEqual(
+                [(listed.state, listed.job.attempt) for listed in self.jobs(client)],
+                [(jobs_pb2.JOB_STATE_WAITING, 0)] * waiting,
+            )
 
     @behaviour
     def test_a_job_that_outlasts_the_grace_is_given_back(self, client):
@@ -462,9 +568,12 @@ class OtherClusters(ClientsCase):
             hosts.write_text(f"127.0.0.9 nodes.test\n{address} nodes.test\n")  # nothing listens at the first address
             server.environment["LOCKSTEP_LISTEN_CLIENT"] = f"{address}:{server.client_port}"
             server.start()
+
         hosts, server = pathlib.Path(self.directory, "hosts"), self.cluster(nodes=1).start().settled()
         hosts.write_text("127.0.0.1 nodes.test\n")
-        self.drivers = start_drivers(self.addCleanup, prefix=privileges.with_mounts(f"mount --bind '{hosts}' /etc/hosts"))
+        self.drivers = start_drivers(
+            self.addCleanup, prefix=privileges.with_mounts(f"mount --bind '{hosts}' /etc/hosts")
+        )
         self.connect([f"nodes.test:{server.client_port}"])
         watches = [client.open_watch("watch_events", prefix=client.own) for client in self.clients]
         for client in self.clients:
@@ -494,7 +603,9 @@ class OtherClusters(ClientsCase):
         for client in self.clients[1:]:  # Python's two clients differ only in how they wait
             client.propose(command=f"put large {value}")
             for op, text in (("query", {"query": "get large"}), ("propose", {"command": "get large"})):
-                self.assertEqual({result["reply"] for result in results([client.start(op, **text) for _ in range(30)])}, {value})
+                self.assertEqual(
+                    {result["reply"] for result in results([client.start(op, **text) for _ in range(30)])}, {value}
+                )
             with self.fails("Invalid", "limit"):
                 client.propose(command=f"put large {value * 5}")
 
@@ -502,9 +613,14 @@ class OtherClusters(ClientsCase):
         self.connect([self.cluster(nodes=1).start().settled().client_endpoint])
         for client in self.clients:
             watches = [client.driver.new("watch") for _ in range(BEYOND_A_CONNECTION)]
-            opening = [client.start("watch_events", name=watch.name, prefix=f"{client.own}{number}", exact=True) for number, watch in enumerate(watches)]
+            opening = [
+                client.start("watch_events", name=watch.name, prefix=f"{client.own}{number}", exact=True)
+                for number, watch in enumerate(watches)
+            ]
             failures = [future.exception(SECONDS) for future in opening]
-            self.assertLessEqual({failure.kind for failure in failures if failure}, {"Invalid"})  # a client may limit its watches
+            self.assertLessEqual(
+                {failure.kind for failure in failures if failure}, {"Invalid"}
+            )  # a client may limit its watches
             number = failures.index(None)
             client.propose(command=f"put {client.own}{number}x 1")
             client.propose(command=f"put {client.own}{number} 2")
@@ -514,7 +630,11 @@ class OtherClusters(ClientsCase):
 
 PENDING = entities_pb2.Error(code=1009, pending=entities_pb2.PendingReply(address="a/b", number=HIGH))
 LOST, NOT_APPENDED = (grpc.StatusCode.ABORTED,), ("lockstep-outcome", "not-appended")
-STILL_PENDING = ("lockstep-outcome", "pending"), ("lockstep-code", "1009"), ("lockstep-error-bin", PENDING.SerializeToString())
+STILL_PENDING = (
+    ("lockstep-outcome", "pending"),
+    ("lockstep-code", "1009"),
+    ("lockstep-error-bin", PENDING.SerializeToString()),
+)
 
 
 class FakeEntities(entities_pb2_grpc.EntitiesServicer):
@@ -528,7 +648,7 @@ class FakeEntities(entities_pb2_grpc.EntitiesServicer):
     AwaitReply = Ask
 
     def Watch(self, request, context):
-        yield from self.node.changes[int(request.bookmark or 0):]
+        yield from self.node.changes[int(request.bookmark or 0) :]
 
 
 class FakeNode(rpc.LockstepServicer):
@@ -574,15 +694,22 @@ class FakeNode(rpc.LockstepServicer):
 
     def _respond(self, request, context):
         events = self.events  # a test may replace the list meanwhile
-        yield pb.WatchResponse(events=[event for event in events if event.position >= request.start.position],
-                               next=pb.Bookmark(cluster_id=HIGH, position=len(events) + 1))
+        yield pb.WatchResponse(
+            events=[event for event in events if event.position >= request.start.position],
+            next=pb.Bookmark(cluster_id=HIGH, position=len(events) + 1),
+        )
 
 
 class Relay:
     """Passes connections on to an endpoint. After forget(), the present connections stay open and silent, as behind a router that has lost them."""
 
     def __init__(self, target):
-        self.listener, self.target, self.sockets, self.forgotten = socket.create_server(("127.0.0.1", 0)), target.split(":"), [], []
+        self.listener, self.target, self.sockets, self.forgotten = (
+            socket.create_server(("127.0.0.1", 0)),
+            target.split(":"),
+            [],
+            [],
+        )
         self.endpoint = f"127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -625,13 +752,20 @@ class Proxy:
     def _serve(self, connection):
         def send(kind, flags, stream, payload):
             connection.sendall(len(payload).to_bytes(3) + bytes([kind, flags]) + stream + payload)
+
         with contextlib.suppress(OSError), connection, connection.makefile("rb") as frames:
             frames.read(24)
             send(4, 0, bytes(4), b"" if self.status else b"\0\3\0\0\0\0")  # SETTINGS, with MAX_CONCURRENT_STREAMS
             while len(head := frames.read(9)) == 9:
                 frames.read(int.from_bytes(head[:3]))
                 if head[3] == 1:  # HEADERS; without a status, RST_STREAM with REFUSED_STREAM
-                    send(*((1, 5, head[5:], b"\x08\3%d" % self.status) if self.status else (3, 0, head[5:], (7).to_bytes(4))))
+                    send(
+                        *(
+                            (1, 5, head[5:], b"\x08\3%d" % self.status)
+                            if self.status
+                            else (3, 0, head[5:], (7).to_bytes(4))
+                        )
+                    )
 
     def close(self):
         with self.listener:
@@ -682,19 +816,29 @@ class Protocol(ClientsCase):
             other.propose(command="b")
             other.close()
             return client.fake.is_closed.is_set()
+
         self.assertEqual(client.propose(command="a")["position"], HIGH)
         self.assertTrue(client.fake.is_kept.wait(SECONDS))
         self.wait(closes_its_session)
 
     @behaviour
     def test_only_a_command_that_was_surely_not_applied_moves_to_a_new_session(self, client):
-        client.fake.script = [(grpc.StatusCode.RESOURCE_EXHAUSTED, ("lockstep-outcome", "not-appended"), ("lockstep-retry-after-ms", "1")),
-                              (grpc.StatusCode.NOT_FOUND,)]
+        client.fake.script = [
+            (
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                ("lockstep-outcome", "not-appended"),
+                ("lockstep-retry-after-ms", "1"),
+            ),
+            (grpc.StatusCode.NOT_FOUND,),
+        ]
         client.propose(command="a")
         client.fake.script = [(grpc.StatusCode.ABORTED,), (grpc.StatusCode.NOT_FOUND,)]
         with self.fails("OutcomeUnknown"):
             client.propose(command="b")
-        self.assertEqual([(request.session, request.seq) for request in client.fake.requests], [(1, 1), (1, 1), (2, 1), (2, 2), (2, 2)])
+        self.assertEqual(
+            [(request.session, request.seq) for request in client.fake.requests],
+            [(1, 1), (1, 1), (2, 1), (2, 2), (2, 2)],
+        )
         client.fake.script = [(grpc.StatusCode.ALREADY_EXISTS,)]
         with self.fails("ReplyGone"):
             client.propose(command="c")
@@ -706,12 +850,27 @@ class Protocol(ClientsCase):
                 status, *trailers = script.pop(0)
                 context.set_trailing_metadata(trailers)
                 context.abort(status, "not today")
+
         pause = (grpc.StatusCode.RESOURCE_EXHAUSTED, NOT_APPENDED, ("lockstep-retry-after-ms", "30100"))
-        scripts, client.fake._serve = {b"unknown": [LOST, pause], b"unsent": [pause, LOST], b"numbered": [LOST, pause], "a/unknown": [LOST, pause],
-                                       "a/b": [LOST, (grpc.StatusCode.DEADLINE_EXCEEDED, *STILL_PENDING), pause]}, serve
-        others = [client.start("propose", command="unsent", idempotency_key="a"), client.start("propose", command="numbered"),
-                  client.start("ask", address="a/b", message="c")]
-        for unknown in (client.start("propose", command="unknown", idempotency_key="b"), client.start("ask", address="a/unknown", message="c")):
+        scripts, client.fake._serve = (
+            {
+                b"unknown": [LOST, pause],
+                b"unsent": [pause, LOST],
+                b"numbered": [LOST, pause],
+                "a/unknown": [LOST, pause],
+                "a/b": [LOST, (grpc.StatusCode.DEADLINE_EXCEEDED, *STILL_PENDING), pause],
+            },
+            serve,
+        )
+        others = [
+            client.start("propose", command="unsent", idempotency_key="a"),
+            client.start("propose", command="numbered"),
+            client.start("ask", address="a/b", message="c"),
+        ]
+        for unknown in (
+            client.start("propose", command="unknown", idempotency_key="b"),
+            client.start("ask", address="a/unknown", message="c"),
+        ):
             with self.fails("OutcomeUnknown", "may forget its key"):
                 unknown.result(SECONDS)
         results(others)
@@ -719,6 +878,7 @@ class Protocol(ClientsCase):
     @behaviour
     def test_a_watch_does_not_take_its_own_stall_for_the_silence_of_the_node(self, client):
         """Otherwise a client that is busy with many watches opens them all again, and stays busy for ever."""
+
         def respond(request, context):
             calls.append(context)
             while context.is_active():
@@ -737,6 +897,7 @@ class Protocol(ClientsCase):
             is_silent.clear()
             client.propose(command="a")
             return call.is_active()
+
         calls, is_silent, client.fake._respond = [], threading.Event(), respond
         client.open_watch("watch_events", prefix="")
         self.wait(keeps_its_call)
@@ -746,9 +907,14 @@ class Protocol(ClientsCase):
         client.fake.script = [LOST]
         for message, options in (("first", {}), ("second", {}), ("own", {"idempotency_key": "a"})):
             client.ask(address="a/b", message=message, **options)
-        sent = {(request.message, metadata["idempotency-key"], metadata.get("lockstep-key-minutes"))
-                for request, metadata in zip(client.fake.requests, client.fake.metadata)}
-        self.assertEqual([(message, minutes) for message, _, minutes in sorted(sent)], [("first", "1"), ("own", None), ("second", "1")])
+        sent = {
+            (request.message, metadata["idempotency-key"], metadata.get("lockstep-key-minutes"))
+            for request, metadata in zip(client.fake.requests, client.fake.metadata)
+        }
+        self.assertEqual(
+            [(message, minutes) for message, _, minutes in sorted(sent)],
+            [("first", "1"), ("own", None), ("second", "1")],
+        )
         self.assertEqual(len({key for _, key, _ in sent}), 3)
 
     @behaviour
@@ -769,10 +935,21 @@ class Protocol(ClientsCase):
 
     @behaviour
     def test_an_entity_that_is_absent_after_a_move_has_ended(self, client):  # SV19
-        states = [{"absent": True}, {"entity": {"address": "a/b", "phase": "first"}}, {"absent": True}, {"absent": True}, {"entity": {"address": "a/b", "phase": "again"}}]
-        client.fake.changes = [entities_pb2.WatchEntitiesResponse(bookmark=str(number), **state) for number, state in enumerate(states, 1)]
+        states = [
+            {"absent": True},
+            {"entity": {"address": "a/b", "phase": "first"}},
+            {"absent": True},
+            {"absent": True},
+            {"entity": {"address": "a/b", "phase": "again"}},
+        ]
+        client.fake.changes = [
+            entities_pb2.WatchEntitiesResponse(bookmark=str(number), **state) for number, state in enumerate(states, 1)
+        ]
         watch = client.open_watch("watch", target="a/b")
-        self.assertEqual([(entity["phase"], entity["ended"]) for entity in (watch.next() for _ in range(3))], [("first", False), ("first", True), ("again", False)])
+        self.assertEqual(
+            [(entity["phase"], entity["ended"]) for entity in (watch.next() for _ in range(3))],
+            [("first", False), ("first", True), ("again", False)],
+        )
 
     @behaviour
     def test_no_command_is_sent_beyond_the_window(self, client):  # C5
@@ -780,12 +957,13 @@ class Protocol(ClientsCase):
             if request.seq == 1:
                 is_first_let_go.wait(SECONDS)
             seen.append(request.seq)
+
         seen, is_first_let_go, client.fake._serve = [], threading.Event(), serve
         pending = [client.start("propose", command="a") for _ in range(20)]
         self.wait(lambda: len(set(seen)) >= 7)
         is_first_let_go.set()
         results(pending)
-        self.assertEqual(set(seen[:seen.index(1)]), set(range(2, 9)))
+        self.assertEqual(set(seen[: seen.index(1)]), set(range(2, 9)))
 
     @behaviour
     def test_a_connection_that_has_fallen_silent_is_replaced(self, client):
@@ -803,6 +981,7 @@ class Protocol(ClientsCase):
             if context.add_callback(has_ended.set):
                 has_ended.wait(SECONDS)
             context.abort(grpc.StatusCode.UNAVAILABLE, "too late")
+
         silent, silent_at = self.start_fake()
         silent._serve = hang
         other = client.driver.open([silent_at, client.endpoint])
@@ -818,6 +997,7 @@ class Protocol(ClientsCase):
             if len(seconds) <= 3:
                 context.set_trailing_metadata(STILL_PENDING)
                 context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no reply yet")
+
         seconds, client.fake._serve = [], serve
         client.ask(address="a/b", message="c")
         self.assertGreater(max(seconds), 6, "the deadlines of the attempts do not grow")
@@ -832,9 +1012,18 @@ class Protocol(ClientsCase):
     @behaviour
     def test_a_query_carries_its_bounds(self, client):  # C6
         first = client.query(query="a")
-        client.query(query="a", consistency="bounded-stale", max_staleness=0.75, after={name: first[name] for name in ("index", "cluster_id")})
-        self.assertEqual(client.fake.requests[-1], pb.QueryRequest(query=b"a", consistency=pb.CONSISTENCY_BOUNDED_STALE, max_staleness_ms=750,
-                                                                   min_index=7, cluster_id=HIGH))
+        client.query(
+            query="a",
+            consistency="bounded-stale",
+            max_staleness=0.75,
+            after={name: first[name] for name in ("index", "cluster_id")},
+        )
+        self.assertEqual(
+            client.fake.requests[-1],
+            pb.QueryRequest(
+                query=b"a", consistency=pb.CONSISTENCY_BOUNDED_STALE, max_staleness_ms=750, min_index=7, cluster_id=HIGH
+            ),
+        )
 
     @behaviour
     def test_a_query_that_may_end_nodes_is_not_sent_to_a_third(self, client):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Wall clocks that are a day ahead under real nodes: wrong_clock.so is preloaded and controlled through files.
 tests/unit/server/node/requests/test_clocks.c has the other cases."""
+
 from harness import process, settings
 from harness.case import main
 from test_entities import EntityCase, pumps

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """dist/compose without a container engine. Each service runs the image's command in a network namespace of its own,
 with its environment, and with its volumes replaced by directories."""
+
 import json
 import pathlib
 import re

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`config check` and `config check --show`."""
+
 import json
 import os
 import pathlib
@@ -14,8 +15,13 @@ CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk", "
 
 class Config(Case):
     def config(self, *words, prefix=(), **environment):
-        code, out, _ = process.run([settings.PROGRAM, "config", *words, "-o", "json"], settings.timeout(120), environment,
-                                   self.directory, prefix)
+        code, out, _ = process.run(
+            [settings.PROGRAM, "config", *words, "-o", "json"],
+            settings.timeout(120),
+            environment,
+            self.directory,
+            prefix,
+        )
         printed = json.loads(out)
         return code, {check["name"]: check for check in printed["checks"]} if "checks" in printed else printed
 
@@ -40,7 +46,9 @@ class Config(Case):
         self.finds("addresses", "failed", "192.0.2.1:1 cannot be bound", LOCKSTEP_LISTEN_PEER="192.0.2.1:1")
         with socket.create_server(("127.0.0.1", cluster["n1"].peer_port)):
             self.finds("addresses", "failed", "already in use")
-        self.finds("addresses", "failed", "are the same port", LOCKSTEP_LISTEN_MONITOR=f"0.0.0.0:{cluster['n1'].client_port}")
+        self.finds(
+            "addresses", "failed", "are the same port", LOCKSTEP_LISTEN_MONITOR=f"0.0.0.0:{cluster['n1'].client_port}"
+        )
         self.finds("directory", "failed", "a/b cannot be written", LOCKSTEP_DATA="a/b/c")
         self.finds("directory", "failed", "Not a directory", LOCKSTEP_DATA="lockstep.toml")
         self.finds("certificates", "failed", "admin.key", "--tls.key", "tls/admin.key")
@@ -54,13 +62,17 @@ class Config(Case):
     def test_a_disk_that_is_too_small_or_in_memory_is_named(self):
         self.cluster(nodes=1)["n1"].data.mkdir()
         for size, result, text in [("1m", "failed", "the journal needs 64"), ("100m", "warning", "in memory")]:
-            self.finds("disk", result, text, prefix=privileges.with_mounts(f"mount -t tmpfs -o size={size},mode=700 none n1"))
+            self.finds(
+                "disk", result, text, prefix=privileges.with_mounts(f"mount -t tmpfs -o size={size},mode=700 none n1")
+            )
 
     def test_a_read_only_folder_is_named_with_the_setting_of_systemd(self):
         self.cluster(nodes=1)
         read_only = privileges.with_mounts('mount --bind -o ro . . && cd "$PWD"')
         self.assertIn("ReadWritePaths=", self.config("check", prefix=read_only)[1]["directory"]["advice"])
-        code, _, errors = process.run([settings.PROGRAM, "serve"], settings.timeout(30), directory=self.directory, prefix=read_only)
+        code, _, errors = process.run(
+            [settings.PROGRAM, "serve"], settings.timeout(30), directory=self.directory, prefix=read_only
+        )
         self.assertEqual((code, "ReadWritePaths=" in errors), (1, True), errors)
 
     def test_modes_do_not_count_on_a_read_only_volume_or_without_the_check(self):  # Z5
@@ -81,11 +93,18 @@ class Config(Case):
         frozen = privileges.with_mounts(in_memory + "mount --options-mode ignore -o remount,ro memory && " + show)
         self.finds("machine", "ok", "kv", *machine, prefix=frozen)
         self.finds("certificates", "failed", "open to other users", *key, prefix=frozen)
-        as_kubernetes = in_memory + ("(cd memory && mkdir ..2026_01 && mv * ..2026_01 && ln -s ..2026_01 ..data && ln -s ..data/* .) && "
-                                     + show)
+        as_kubernetes = in_memory + (
+            "(cd memory && mkdir ..2026_01 && mv * ..2026_01 && ln -s ..2026_01 ..data && ln -s ..data/* .) && " + show
+        )
         self.finds("machine", "ok", "kv", *machine, *key, prefix=privileges.with_mounts(as_kubernetes))
         (volume / "kv.so").chmod(0o666)
-        self.finds("machine", "failed", "kv.so: other users may write it", *machine, prefix=privileges.with_mounts(as_kubernetes))
+        self.finds(
+            "machine",
+            "failed",
+            "kv.so: other users may write it",
+            *machine,
+            prefix=privileges.with_mounts(as_kubernetes),
+        )
         self.finds("machine", "ok", "kv", *machine, *key, LOCKSTEP_CHECK_FILE_MODES="false")
 
     def test_the_group_of_a_pod_may_write_and_a_named_group_may_not(self):  # Z5
@@ -93,11 +112,20 @@ class Config(Case):
         data.mkdir()
         data.chmod(0o2770)
         group = os.getegid() if os.geteuid() == 0 else 0  # see privileges.with_mounts()
-        for groups, result, text in (("", "ok", "no data yet"), (f"staff:x:{group}:ann\n", "failed", "other users may write it")):
+        for groups, result, text in (
+            ("", "ok", "no data yet"),
+            (f"staff:x:{group}:ann\n", "failed", "other users may write it"),
+        ):
             pathlib.Path(self.directory, "group").write_text(groups)
             pathlib.Path(self.directory, "nsswitch").write_text("passwd: files\ngroup: files\nhosts: files\n")
-            self.finds("directory", result, text, prefix=privileges.with_mounts(
-                "mount --bind group /etc/group && mount --bind nsswitch /etc/nsswitch.conf"))
+            self.finds(
+                "directory",
+                result,
+                text,
+                prefix=privileges.with_mounts(
+                    "mount --bind group /etc/group && mount --bind nsswitch /etc/nsswitch.conf"
+                ),
+            )
 
     def test_a_running_node_s_directory_is_compared_with_the_file(self):
         cluster = self.cluster(nodes=1).start()
@@ -127,13 +155,27 @@ class Config(Case):
 
     def test_each_value_is_shown_with_its_origin(self):
         self.cluster(nodes=2, tls=True)
-        code, shown = self.config("check", "--show", "--node", "n2", "--limits.ring", "8192KiB", LOCKSTEP_LIMITS_RING="32MiB",
-                                  LOCKSTEP_DURABILITY="os")
+        code, shown = self.config(
+            "check",
+            "--show",
+            "--node",
+            "n2",
+            "--limits.ring",
+            "8192KiB",
+            LOCKSTEP_LIMITS_RING="32MiB",
+            LOCKSTEP_DURABILITY="os",
+        )
         self.assertEqual(code, 0)
-        for key, value, origin in [("machine", "kv", "line 2"), ("limits.ring", "8MiB", "flag"), ("data", "./n2", "line 11"),
-                                   ("durability", "os", "LOCKSTEP_DURABILITY"), ("runner.on_fault", "skip", "default"),
-                                   ("tls.key", "./tls/n2.key", "default"), ("storage.snapshot_age", "24h", "default"),
-                                   ("access.admin", "monitor,read,write,operate,tail,deploy,backup", "file")]:
+        for key, value, origin in [
+            ("machine", "kv", "line 2"),
+            ("limits.ring", "8MiB", "flag"),
+            ("data", "./n2", "line 11"),
+            ("durability", "os", "LOCKSTEP_DURABILITY"),
+            ("runner.on_fault", "skip", "default"),
+            ("tls.key", "./tls/n2.key", "default"),
+            ("storage.snapshot_age", "24h", "default"),
+            ("access.admin", "monitor,read,write,operate,tail,deploy,backup", "file"),
+        ]:
             self.assertIn({"key": key, "value": value, "origin": origin}, shown["settings"])
 
 

@@ -2,6 +2,7 @@
 """Corrupts the files of one of three nodes. A start must repair the corruption from the peers or report it, and never serve
 corrupt data. LOCKSTEP_FULL=1 runs a thousand cases. A start must also refuse an older copy of the whole directory.
 A running node must survive corruption of its data.mdb, or name it and exit with 7."""
+
 import contextlib
 import shutil
 import struct
@@ -19,7 +20,7 @@ FILES = ("journal", "data.mdb", "identity", "boot")
 
 def lmdb_targets(content):
     """The byte ranges of data.mdb that are in use, by their kind. storage/log/kv_lmdb_check.c describes the layout."""
-    page_bytes, = struct.unpack_from("<I", content, 40)
+    (page_bytes,) = struct.unpack_from("<I", content, 40)
     targets = {"meta page": [(0, 152), (page_bytes, 152)]}
 
     def walk(tree, number):
@@ -29,7 +30,7 @@ def lmdb_targets(content):
         flags, lower = struct.unpack_from("<HH", content, page + 10)
         targets.setdefault(f"page header of {tree}", []).append((page, lower))
 
-        for offset, in struct.iter_unpack("<H", content[page + 16:page + lower]):
+        for (offset,) in struct.iter_unpack("<H", content[page + 16 : page + lower]):
             node = page + offset
             size, node_flags, key_bytes = struct.unpack_from("<IHH", content, node)
             value = node + 8 + key_bytes
@@ -37,12 +38,12 @@ def lmdb_targets(content):
             if flags & 1:  # a branch, whose size field is a page number
                 walk(tree, size)
             elif node_flags & 1:  # the value has pages of its own
-                first, = struct.unpack_from("<Q", content, value)
+                (first,) = struct.unpack_from("<Q", content, value)
                 targets.setdefault(f"overflow page of {tree}", []).extend([(value, 8), (first * page_bytes, 80)])
             else:
                 targets.setdefault(f"value of {tree}", []).append((value, size))
                 if node_flags & 2:  # the value is a table
-                    walk(content[node + 8:value].decode(), *struct.unpack_from("<Q", content, value + 40))
+                    walk(content[node + 8 : value].decode(), *struct.unpack_from("<Q", content, value + 40))
 
     meta = max(0, page_bytes, key=lambda at: struct.unpack_from("<Q", content, at + 144))
     walk("the free list", *struct.unpack_from("<Q", content, meta + 80))
@@ -63,6 +64,7 @@ class RunningNode(Case):
 
     def compact(self):
         """Write until two more snapshots have shortened the log, or the node has exited."""
+
         def snapshots():
             return self.node.output.read_text(errors="replace").count("snapshot: index")
 
@@ -107,7 +109,9 @@ class RunningNode(Case):
             start, count = self.random.choice(targets[kind])
             offset = start + self.random.randrange(count)
             flipped = bytes([content[offset] ^ 1 << self.random.randrange(8)])
-            garbage = self.random.choice((flipped, flipped, self.random.randbytes(8), self.random.randbytes(512), bytes(512)))
+            garbage = self.random.choice(
+                (flipped, flipped, self.random.randbytes(8), self.random.randbytes(512), bytes(512))
+            )
             say(f"{len(garbage)} bytes at byte {offset - start} of a {kind}")
             return offset, garbage
 
@@ -150,17 +154,19 @@ class Corruption(Case):
         else:
             size = 512 if kind == "sector" else PAGE
             at -= at % size
-            content[at:at + size] = self.random.randbytes(len(content[at:at + size]))
+            content[at : at + size] = self.random.randbytes(len(content[at : at + size]))
         path.write_bytes(content)
         return f"{kind} of {name} at {at}"
 
     def settle(self, cluster, node):
         """Wait until the node has caught up or exited. Returns the exit code, or None."""
+
         def settled():
             if not node.running():
                 return True
             seen = [n.status(0.5) for n in cluster.nodes]
             return all(s is not None for s in seen) and len({s.applied_index for s in seen}) == 1
+
         until(settled, settings.timeout(60), lambda: f"{node.name} is ready or ends\n{node.tail()}")
         return None if node.running() else node.wait_exit()
 
@@ -216,8 +222,11 @@ class Corruption(Case):
             self.assertIn("give the node an empty directory and run member replace", node.output.read_text())
         shutil.rmtree(node.data)
         node.start()
-        until(lambda: "no voter" in node.tail() and f"lockstep member replace {node.name}" in node.tail(), settings.timeout(30),
-              node.tail)
+        until(
+            lambda: "no voter" in node.tail() and f"lockstep member replace {node.name}" in node.tail(),
+            settings.timeout(30),
+            node.tail,
+        )
         self.assertEqual(node.status_now().role, "starting")
         code, out, errors = cluster.member("replace", node.name)
         self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the claims of the demo and the reports of the bench."""
+
 import json
 import os
 
@@ -37,7 +38,9 @@ class Demo(Case):
         """Falsify the demo's record of one acknowledged command. The demo's check of the logs must then fail."""
         code, out, err = demo("--commands", "20000", "--dir", self.directory, LOCKSTEP_DEMO_BREAK="record")
         self.assertEqual(code, 1)
-        self.assertRegex(err, r"line \d+ does not hold: the log of n1: 'put d\d-\d+ [0-9a-f]+' was acknowledged at position")
+        self.assertRegex(
+            err, r"line \d+ does not hold: the log of n1: 'put d\d-\d+ [0-9a-f]+' was acknowledged at position"
+        )
         self.assertNotIn("Every line above was checked", out)
         self.assertTrue([name for name in os.listdir(self.directory) if name.startswith("lockstep-demo-")])
 
@@ -45,7 +48,9 @@ class Demo(Case):
 class Bench(Case):
     def test_both_modes_report_the_same_fields(self):
         for mode in (["--inflight", "32", "--connections", "3"], ["--stream", "--connections", "2", "--inflight", "4"]):
-            code, out, err = run("bench", *mode, "--duration", "500ms", "--warmup", "100ms", "--dir", self.directory, "-o", "json")
+            code, out, err = run(
+                "bench", *mode, "--duration", "500ms", "--warmup", "100ms", "--dir", self.directory, "-o", "json"
+            )
             self.assertEqual(code, 0, err)
             report = json.loads(out)
             self.assertGreater(report["commands_per_second"], 0)
@@ -53,7 +58,9 @@ class Bench(Case):
             order = [report["latency_us"][k] for k in ("p50", "p90", "p99", "p99_9", "max")]
             self.assertEqual(order, sorted(order))
             self.assertGreater(report["resident_bytes"], 0)
-            if report["commands"] > (200000 if "--stream" in mode else 20000):  # less work may stay below a tick of the kernel
+            if report["commands"] > (
+                200000 if "--stream" in mode else 20000
+            ):  # less work may stay below a tick of the kernel
                 self.assertGreater(report["cpu_seconds_per_million"]["servers"], 0)
             self.assertGreater(report["fdatasync_us"], 0)
             self.assertEqual(report["durability"], "fsync")
@@ -61,15 +68,42 @@ class Bench(Case):
         self.assertFalse(os.listdir(self.directory))
 
     def test_a_measurement_lasts_until_a_command_is_applied(self):
-        code, out, err = run("bench", "--inflight", "1", "--duration", "100ms", "--warmup", "0s", "--dir", self.directory,
-                             "-o", "json", program=settings.PROGRAM_WITH_FAULTS, **settings.faults("dir=out, delay=60ms"))
+        code, out, err = run(
+            "bench",
+            "--inflight",
+            "1",
+            "--duration",
+            "100ms",
+            "--warmup",
+            "0s",
+            "--dir",
+            self.directory,
+            "-o",
+            "json",
+            program=settings.PROGRAM_WITH_FAULTS,
+            **settings.faults("dir=out, delay=60ms"),
+        )
         self.assertEqual(code, 0, err)
         self.assertGreater(json.loads(out)["commands"], 0)
 
     def test_a_rate_limits_the_commands(self):
         for mode in (["--connections", "2"], ["--stream", "--batch", "2"]):
-            code, out, err = run("bench", *mode, "--rate", "100", "--local", "1", "--duration", "200ms", "--warmup", "0s",
-                                 "--dir", self.directory, "-o", "json")
+            code, out, err = run(
+                "bench",
+                *mode,
+                "--rate",
+                "100",
+                "--local",
+                "1",
+                "--duration",
+                "200ms",
+                "--warmup",
+                "0s",
+                "--dir",
+                self.directory,
+                "-o",
+                "json",
+            )
             self.assertEqual(code, 0, err)
             report = json.loads(out)
             self.assertLessEqual(report["commands"], 100 * report["seconds"] + 3)  # the first request is due at once
@@ -77,8 +111,24 @@ class Bench(Case):
     def test_a_machine_of_entities_takes_commands_with_random_digits(self):
         machine = build(settings.SOURCE / "tests/system/runners.c", f"{self.directory}/runners.so")
         for mode in ([], ["--stream"]):  # the address has 35 bytes, which is also the code of #
-            code, out, err = run("bench", *mode, "--machine", machine, "--command", f'runner/{"1" * 26}## pass {{"to":1#}}', "--local", "1",
-                                 "--duration", "100ms", "--warmup", "0s", "--dir", self.directory, "-o", "json")
+            code, out, err = run(
+                "bench",
+                *mode,
+                "--machine",
+                machine,
+                "--command",
+                f'runner/{"1" * 26}## pass {{"to":1#}}',
+                "--local",
+                "1",
+                "--duration",
+                "100ms",
+                "--warmup",
+                "0s",
+                "--dir",
+                self.directory,
+                "-o",
+                "json",
+            )
             self.assertEqual(code, 0, err)
             self.assertEqual(json.loads(out)["errors"], {"refused": 0, "not_appended": 0, "unknown": 0})
 
@@ -86,8 +136,9 @@ class Bench(Case):
         code, _, err = run("bench", "--dir", "/dev/shm")
         self.assertEqual(code, 5)
         self.assertIn("tmpfs", err)
-        code, out, err = run("bench", "--dir", "/dev/shm", "--durability", "os", "--duration", "100ms", "--warmup", "0s",
-                             "-o", "json")
+        code, out, err = run(
+            "bench", "--dir", "/dev/shm", "--durability", "os", "--duration", "100ms", "--warmup", "0s", "-o", "json"
+        )
         self.assertEqual(code, 0, err)
         self.assertEqual(json.loads(out)["durability"], "os")
 

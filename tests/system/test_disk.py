@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Full disks, on small file systems in a private mount namespace that ends with this process."""
+
 import contextlib
 import errno
 import fcntl
@@ -16,7 +17,13 @@ from harness.cluster import until
 
 FICLONERANGE = 0x4020940D
 PAGE = os.sysconf("SC_PAGE_SIZE")
-LARGE = {"bytes_min": 128 << 10, "bytes_max": 256 << 10, "unary": 4, "streams": 1, "per_message": 2}  # a load that fills disks
+LARGE = {
+    "bytes_min": 128 << 10,
+    "bytes_max": 256 << 10,
+    "unary": 4,
+    "streams": 1,
+    "per_message": 2,
+}  # a load that fills disks
 
 
 def fill(path):
@@ -45,7 +52,9 @@ def wait_full(node, full=True):
 
 def wait_refused(load):
     """Wait until the ring is full too, so that commands are refused. Queries must still be answered."""
-    load.wait(lambda: any("RESOURCE_EXHAUSTED" in c.why for c in load.commands[-100:]), settings.timeout(60), "a refusal")
+    load.wait(
+        lambda: any("RESOURCE_EXHAUSTED" in c.why for c in load.commands[-100:]), settings.timeout(60), "a refusal"
+    )
     load.wait_reads(10)
 
 
@@ -81,7 +90,9 @@ class CopyingDisks(DiskCase):
         with self.load(cluster, **LARGE) as load:
             load.wait_acknowledged(30)
             share(node.data)
-            stored = node.metric("stored_index")  # a commit that meets both the copy and the full disk: FULL_META in test_bad_disk.py
+            stored = node.metric(
+                "stored_index"
+            )  # a commit that meets both the copy and the full disk: FULL_META in test_bad_disk.py
             until(lambda: node.metric("stored_index") > stored, settings.timeout(60), node.tail, pause=0.005)
             fill(filler)
             wait_full(node)
@@ -96,13 +107,18 @@ class CopyingDisks(DiskCase):
         self.goes_on("btrfs", lambda data: None)
 
     def test_on_btrfs_with_a_snapshot_of_the_file_system(self):
-        self.goes_on("btrfs", lambda data: subprocess.run(
-            ["btrfs", "subvolume", "snapshot", data, data / "copy"], check=True, stdout=subprocess.DEVNULL))
+        self.goes_on(
+            "btrfs",
+            lambda data: subprocess.run(
+                ["btrfs", "subvolume", "snapshot", data, data / "copy"], check=True, stdout=subprocess.DEVNULL
+            ),
+        )
 
     def test_on_xfs_with_a_copy_of_the_directory(self):
         def share(data):
             (data / "copy").mkdir()
             subprocess.run(["cp", "--reflink=always", data / "journal", data / "data.mdb", data / "copy"], check=True)
+
         self.goes_on("xfs", share)
 
     def goes_on_with_shared_pages(self, pages):
@@ -118,7 +134,9 @@ class CopyingDisks(DiskCase):
             filler.unlink(missing_ok=True)
             with open(node.data / "data.mdb", "rb") as original, open(node.data / "copy", "wb") as copy:
                 for page in pages:
-                    fcntl.ioctl(copy, FICLONERANGE, struct.pack("qQQQ", original.fileno(), page * PAGE, PAGE, page * PAGE))
+                    fcntl.ioctl(
+                        copy, FICLONERANGE, struct.pack("qQQQ", original.fileno(), page * PAGE, PAGE, page * PAGE)
+                    )
             fill(filler)
             node.write(b"put behind " + value)
             until(lambda: says_full(node) or all_is_stored(), settings.timeout(60), node.tail)
@@ -162,8 +180,13 @@ class SmallDisks(DiskCase):
                 index = written.index
         away.start()
         words = "that the leader sends finds no space"
-        until(lambda: (answer := away.readyz())[0] == 503 and words in answer[1] and words in away.tail() and says_full(away),
-              settings.timeout(60), lambda: f"{away.readyz()}\n{away.tail()}")
+        until(
+            lambda: (
+                (answer := away.readyz())[0] == 503 and words in answer[1] and words in away.tail() and says_full(away)
+            ),
+            settings.timeout(60),
+            lambda: f"{away.readyz()}\n{away.tail()}",
+        )
         privileges.resize_tmpfs(away.data, "1g")
         cluster.wait_equal()
         until(lambda: away.readyz()[0] == 200, settings.timeout(30), lambda: f"{away.readyz()}\n{away.tail()}")
@@ -211,7 +234,16 @@ class FullDisks(DiskCase):
         before = one.status_now()
         for node in cluster.nodes:
             node.kill()
-        recover = [settings.PROGRAM, "recover", "--config", cluster.config, "--node", one.name, "--confirm", cluster.name]
+        recover = [
+            settings.PROGRAM,
+            "recover",
+            "--config",
+            cluster.config,
+            "--node",
+            one.name,
+            "--confirm",
+            cluster.name,
+        ]
         filler = one.data / "somebody-elses"
         fill(filler)
         code, out, errors = process.run(recover)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One cluster under load for an hour, with a fault every few seconds. The load is a stream of increments, so the reply to the
 n-th increment must be n. Between the increments, writes keep a state of some megabytes changing."""
+
 import collections
 import concurrent.futures
 import itertools
@@ -26,8 +27,12 @@ class Stream:
     def __init__(self, cluster):
         self.counted = 0
         self._stop = threading.Event()
-        self._client = subprocess.Popen([settings.PROGRAM, "propose", "-", "--timeout", "120s", "--to", ",".join(cluster.endpoints())],
-                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=process.clean_environment())
+        self._client = subprocess.Popen(
+            [settings.PROGRAM, "propose", "-", "--timeout", "120s", "--to", ",".join(cluster.endpoints())],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env=process.clean_environment(),
+        )
         threads = concurrent.futures.ThreadPoolExecutor(2)
         self._sent, self._checked = threads.submit(self._send), threads.submit(self._check)
 
@@ -36,7 +41,9 @@ class Stream:
             for first in itertools.count(0, BATCH):
                 if self._stop.wait(0.02):
                     return first
-                commands.write(b"".join(b"put key%d %0500d\nincr count 1\n" % (n % KEYS, n) for n in range(first, first + BATCH)))
+                commands.write(
+                    b"".join(b"put key%d %0500d\nincr count 1\n" % (n % KEYS, n) for n in range(first, first + BATCH))
+                )
                 commands.flush()
 
     def _check(self):
@@ -109,7 +116,9 @@ class Endurance(Case):
 
         faults, end = collections.Counter(), time.monotonic() + 60 * MINUTES
         while time.monotonic() < end:
-            fault = self.random.choice([self.kill, self.kill_all, self.restart, self.pause, self.isolate, self.lose_disk])
+            fault = self.random.choice(
+                [self.kill, self.kill_all, self.restart, self.pause, self.isolate, self.lose_disk]
+            )
             leader = self.nodes.ready()
             fault(leader if self.random.random() < 0.6 else self.random.choice(self.nodes.followers(leader)))
             faults[fault.__name__] += 1
@@ -119,7 +128,9 @@ class Endurance(Case):
         self.nodes.wait_hashes()
         for node in self.nodes.nodes:
             self.assertEqual(node.read(b"get count").reply, b"%d" % self.stream.counted)
-            self.assertNotIn(b"state differs", node.output.read_bytes())  # the cluster would have repaired the replica by now
+            self.assertNotIn(
+                b"state differs", node.output.read_bytes()
+            )  # the cluster would have repaired the replica by now
         say(f"{2 * self.stream.counted} commands in {MINUTES} minutes; {faults.total()} faults: {dict(faults)}")
 
 

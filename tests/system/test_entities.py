@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Entities with real processes: the program's commands, and the faults that only a cluster can show. The entities are those of
 pumps.c. tests/unit/entities has the rules of a single machine."""
+
 import json
 import pathlib
 import shutil
@@ -31,7 +32,9 @@ class EntityCase(MachineCase):
         return super().command(*words, *timeout, to=to)
 
     def objects(self, *words, **options):
-        return [json.loads(line) for line in self.lockstep(*words, "-o", "json", **options).splitlines() if line[0] == "{"]
+        return [
+            json.loads(line) for line in self.lockstep(*words, "-o", "json", **options).splitlines() if line[0] == "{"
+        ]
 
     def fields(self, address):
         return self.json("show", address)["fields"]
@@ -44,7 +47,9 @@ class EntityCase(MachineCase):
 
     def held_worker(self, queue, *flags, jobs=1):
         """Start a worker, and wait until its jobs have begun."""
-        worker = self.background(self.command("work", queue, "--exec", HELD, *flags), cwd=self.directory, stderr=subprocess.STDOUT)
+        worker = self.background(
+            self.command("work", queue, "--exec", HELD, *flags), cwd=self.directory, stderr=subprocess.STDOUT
+        )
         self.wait(lambda: len(list(pathlib.Path(self.directory).glob("begun-*"))) == jobs)
         return worker
 
@@ -59,13 +64,19 @@ class EntityCase(MachineCase):
 class Status(EntityCase):
     def see(self, *codes):
         """Wait until every node shows exactly these problems. Returns a follower's overview."""
+
         def overviews():
             return [self.json("status", to=node.client_endpoint) for node in self.nodes.nodes]
-        self.wait(lambda: all(sorted(problem["code"] for problem in o["problems"]) == sorted(codes) for o in overviews()))
+
+        self.wait(
+            lambda: all(sorted(problem["code"] for problem in o["problems"]) == sorted(codes) for o in overviews())
+        )
         return self.json("status", to=self.nodes.followers(self.nodes.leader())[0].client_endpoint)
 
     def test_every_node_names_stuck_work_until_it_is_done_and_stays_ready(self):  # O8, O9
-        self.nodes = self.cluster(machine=pumps(self.directory, 1), sections={**STEADY, "runner": {"stuck_after": "1s"}})
+        self.nodes = self.cluster(
+            machine=pumps(self.directory, 1), sections={**STEADY, "runner": {"stuck_after": "1s"}}
+        )
         self.nodes.start().settled()
         self.lockstep("jobs", "q39", "--attempts", 1)
         self.propose_all([f"pump/q{number:02} service" for number in range(40)] + ['.take q39 {"lease_ms":1}'])
@@ -75,7 +86,10 @@ class Status(EntityCase):
         self.assertIn("use 'lockstep list'", self.lockstep("state", "list", code=5))
         status, wide = self.lockstep("status"), self.lockstep("status", "--wide")
         self.assertLessEqual(max(map(len, status.splitlines())), 80, status)
-        self.assertRegex(status, r"(?s)pump +40 +40 idle\n.*\n! +q00 +1 +1 +\d+ s +0\n.*and 30 more queues.*\$ lockstep jobs q39 --failed")
+        self.assertRegex(
+            status,
+            r"(?s)pump +40 +40 idle\n.*\n! +q00 +1 +1 +\d+ s +0\n.*and 30 more queues.*\$ lockstep jobs q39 --failed",
+        )
         self.assertRegex(wide, r"\n! +q39 +0 +0 +- +1\n")
 
         self.nodes.stop()
@@ -83,8 +97,12 @@ class Status(EntityCase):
         self.see("jobs_stuck", "jobs_failed")
         self.wait_level()
         client = self.nodes.leader().client
-        jobs = [again(lambda: client.jobs.ListJobs(jobs_pb2.ListJobsRequest(queue=f"q{number:02}"), timeout=CALL_SECONDS)).jobs[0].job.id
-                for number in range(39)]
+        jobs = [
+            again(lambda: client.jobs.ListJobs(jobs_pb2.ListJobsRequest(queue=f"q{number:02}"), timeout=CALL_SECONDS))
+            .jobs[0]
+            .job.id
+            for number in range(39)
+        ]
         self.propose_all([f".discard {name}" for name in (*jobs, "q39")])
         self.assertEqual(self.see()["health"]["text"], "Working normally")
         self.assertEqual(metric(self.nodes["n1"], 'queue_jobs{queue="q00"}'), -1)
@@ -103,7 +121,9 @@ class Commands(EntityCase):
         cls.nodes.start().leader()
 
     def test_ask_prints_the_answer_or_the_refusal(self):
-        self.assertEqual(self.lockstep("ask", "pump/ask", "service", "parts=1,2", "note=a b"), 'idle parts=1,2 note="a b"\n')
+        self.assertEqual(
+            self.lockstep("ask", "pump/ask", "service", "parts=1,2", "note=a b"), 'idle parts=1,2 note="a b"\n'
+        )
         fields = {"parts": [2**64 - 1], "note": 'ä"\n'}
         self.assertEqual(self.json("ask", "pump/ask", "service", json.dumps(fields))["answer"], fields)
         self.assertEqual(self.json("ask", "pump/ask", "set", REFUSED, code=5)["code"], 7)
@@ -117,7 +137,14 @@ class Commands(EntityCase):
         self.assertEqual([entity["address"] for entity in self.objects("list", "pump/odd/Zoë = {5")], [pump])
         for words in (("show", pump), ("list", "pump/odd/"), ("watch", pump, "--until", "idle"), ("jobs", "odd")):
             self.assertIn(shown, self.lockstep(*words))
-        self.lockstep("work", "odd", "--drain", "--exec", 'printf %s "$JOB_ENTITY" >entity; echo nonsense', directory=self.directory)
+        self.lockstep(
+            "work",
+            "odd",
+            "--drain",
+            "--exec",
+            'printf %s "$JOB_ENTITY" >entity; echo nonsense',
+            directory=self.directory,
+        )
         self.assertEqual(pathlib.Path(self.directory, "entity").read_text(), pump)
         self.assertIn(f"to {shown}: ", self.lockstep("dead-letters"))
         self.lockstep("dead-letters", "--drop", self.dead_letters_to(pump)[0]["dead_letter"])
@@ -125,12 +152,23 @@ class Commands(EntityCase):
         self.assertIn("the key has more than 200 bytes", self.lockstep("show", "pump/" + "ë" * 500, code=5))
 
     def test_wrong_arguments_are_named(self):
-        for words, text in (("ask .take q", "not TYPE/KEY"), ("ask pump/1 set 5", "not NAME=VALUE"), ("show pump", "not TYPE/KEY"),
-                            ("list pump --types", "omit the other"), ('list --phase a"', "not a valid name"), ("work q", "--exec"),
-                            ("work a/b --exec true", "not a queue name"), ("dead-letters --again 1 --drop 1", "exclude"),
-                            ("jobs --failed", "QUEUE is missing"), ("jobs a/b", "not a queue name"), ("jobs --retry a-b", "neither a job nor a queue"),
-                            ("jobs q --drop q", "no further argument"), ("jobs q --failed --attempts 1", "exclude"),
-                            ("jobs q --attempts 0", "--attempts"), ("state quota 4", "not a size")):
+        for words, text in (
+            ("ask .take q", "not TYPE/KEY"),
+            ("ask pump/1 set 5", "not NAME=VALUE"),
+            ("show pump", "not TYPE/KEY"),
+            ("list pump --types", "omit the other"),
+            ('list --phase a"', "not a valid name"),
+            ("work q", "--exec"),
+            ("work a/b --exec true", "not a queue name"),
+            ("dead-letters --again 1 --drop 1", "exclude"),
+            ("jobs --failed", "QUEUE is missing"),
+            ("jobs a/b", "not a queue name"),
+            ("jobs --retry a-b", "neither a job nor a queue"),
+            ("jobs q --drop q", "no further argument"),
+            ("jobs q --failed --attempts 1", "exclude"),
+            ("jobs q --attempts 0", "--attempts"),
+            ("state quota 4", "not a size"),
+        ):
             self.assertIn(text, self.lockstep(*words.split(), code=2))
 
     def test_a_list_of_several_pages_has_each_entity_once(self):
@@ -138,7 +176,9 @@ class Commands(EntityCase):
         self.propose_all([*(f"{address} set" for address in addresses), 'pump/many/7 run {"ms":3600000}'])
         self.assertCountEqual([entity["address"] for entity in self.objects("list", "pump/many/")], addresses)
         self.assertEqual(len(self.objects("list", "--count", "4500")), 4500)
-        self.assertRegex(self.lockstep("list", "--phase", "running"), r"^pump/many/7  running  level=0 .*  timer in \w+\n$")
+        self.assertRegex(
+            self.lockstep("list", "--phase", "running"), r"^pump/many/7  running  level=0 .*  timer in \w+\n$"
+        )
         self.assertEqual(self.objects("list", "--types")[0]["phases"], ["idle", "running", "done"])
 
     def test_a_supervisor_decides_about_a_fault(self):  # Y13
@@ -153,7 +193,10 @@ class Commands(EntityCase):
             self.lockstep("ask", "station/stop", *words)
         self.assertEqual([entity["address"] for entity in self.objects("list", "--stopped")], ["pump/stop"])
         first, second = (dead_letter["dead_letter"] for dead_letter in self.dead_letters_to("pump/stop"))
-        self.assertIn(f"dead letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n", self.lockstep("dead-letters"))
+        self.assertIn(
+            f"dead letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n",
+            self.lockstep("dead-letters"),
+        )
         self.assertIn("stopped", self.lockstep("dead-letters", "--again", second, code=5))
         self.lockstep("ask", "pump/stop", ".resume")
         self.assertEqual(self.json("dead-letters", "--again", second)["phase"], "idle")
@@ -165,20 +208,31 @@ class Commands(EntityCase):
         program = "(cat; printenv JOB_ID JOB_ATTEMPT JOB_ENTITY JOB_MESSAGE FIELD_parts FIELD_note JOB_FIELDS) >seen; echo set level=3"
         job = self.json("work", "input", "--drain", "--exec", program, directory=self.directory)
         *seen, fields = pathlib.Path(self.directory, "seen").read_text().splitlines()
-        self.assertEqual(seen, [r'service parts=1,2 note="$(x) \"y\""', job["job"], "1", "pump/input", "service", "1,2", '$(x) "y"'])
+        self.assertEqual(
+            seen, [r'service parts=1,2 note="$(x) \"y\""', job["job"], "1", "pump/input", "service", "1,2", '$(x) "y"']
+        )
         self.assertEqual((json.loads(fields), self.fields("pump/input")["level"]), (job["fields"], 3))
 
     def test_a_worker_of_an_empty_queue_names_the_other_queues(self):
         self.lockstep("ask", "pump/mail", "service")
-        self.assertRegex(self.lockstep("work", "mial", "--drain", "--exec", "true"),
-                         r"^lockstep: work: the queue mial has no jobs, but these queues have: .*\bmail\b.*\n$")
+        self.assertRegex(
+            self.lockstep("work", "mial", "--drain", "--exec", "true"),
+            r"^lockstep: work: the queue mial has no jobs, but these queues have: .*\bmail\b.*\n$",
+        )
 
     def test_each_end_of_a_program_is_reported(self):
-        ends = {"true": ("done", ""), f"echo set {REFUSED}": ("dead_letter", "too low"), "echo hello": ("dead_letter", "no message `hello`"),
-                "echo set level=1 new=2": ("dead_letter", "new"), "yes | head -c 999999": ("dead_letter", "too long"),
-                r"printf '\0set'": ("dead_letter", "zero byte"), "echo set level=1 2": ("dead_letter", "not NAME=VALUE"),
-                "printf 'set new=%099000d' 0": ("dead_letter", "no field `new`"),
-                "echo set; exit 1": ("failed", "exited with code 1; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
+        ends = {
+            "true": ("done", ""),
+            f"echo set {REFUSED}": ("dead_letter", "too low"),
+            "echo hello": ("dead_letter", "no message `hello`"),
+            "echo set level=1 new=2": ("dead_letter", "new"),
+            "yes | head -c 999999": ("dead_letter", "too long"),
+            r"printf '\0set'": ("dead_letter", "zero byte"),
+            "echo set level=1 2": ("dead_letter", "not NAME=VALUE"),
+            "printf 'set new=%099000d' 0": ("dead_letter", "no field `new`"),
+            "echo set; exit 1": ("failed", "exited with code 1; the next attempt is in 1 s"),
+            "kill $$": ("failed", "signal 15"),
+        }
         self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
         jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
         self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])
@@ -187,7 +241,9 @@ class Commands(EntityCase):
         self.assertEqual(len(self.dead_letters_to("pump/ends")), 7)
         self.assertIn(": answer set level=1 2 to pump/ends: not NAME=VALUE\n", self.lockstep("dead-letters"))
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "ends")], [job["job"] for job in jobs[-2:]])
-        self.assertIn("--limit", self.json("work", "ends", "--exec", "yes; true", "--limit", "50ms", "--count", 1)["why"])
+        self.assertIn(
+            "--limit", self.json("work", "ends", "--exec", "yes; true", "--limit", "50ms", "--count", 1)["why"]
+        )
         self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
 
     def test_a_job_that_returns_to_its_worker_does_not_run_twice(self):  # Y17

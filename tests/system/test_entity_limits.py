@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an operator does when entities reach a limit, with the commands of docs/limits.md; and the cluster's secret."""
+
 import base64
 import itertools
 import json
@@ -25,23 +26,29 @@ class Operator(LimitCase):
 
     def fail_all(self, queue):
         """Let each job's only attempt end without an answer."""
+
         def none_is_open():
             self.lockstep("propose", f'.take {queue} {{"count":1024,"lease_ms":1}}')
             return self.queue(queue)["jobs"] == 0
+
         self.wait(none_is_open, 60)
 
     def test_failed_jobs_are_listed_retried_and_dropped(self):  # Y16
         count = 5000  # more than a page has, and more than one command retries
         self.start()
         self.assertEqual(self.lockstep("jobs"), "no queue has jobs\n")
-        self.assertRegex(self.lockstep("jobs", "q", "--attempts", "1", "--backoff", "250ms", "--backoff-max", "1h"),
-                         r"^QUEUE .*\nq +0 +0 +0 +- +1  250ms to 1h0m\n$")
+        self.assertRegex(
+            self.lockstep("jobs", "q", "--attempts", "1", "--backoff", "250ms", "--backoff-max", "1h"),
+            r"^QUEUE .*\nq +0 +0 +0 +- +1  250ms to 1h0m\n$",
+        )
         self.propose_all(["pump/q service"] * count)
         ids = [job["job"] for job in self.objects("jobs", "q")]
         self.assertEqual(len(set(ids)), count)
         self.assertIn("last attempt", self.json("work", "q", "--exec", "exit 3", "--count", "1")["why"])
-        self.assertRegex(self.lockstep("jobs", "q", "--failed"),
-                         rf"^job {ids[0]} of pump/q: service .*  failed \w+ ago, attempt 1: the program exited with code 3\n$")
+        self.assertRegex(
+            self.lockstep("jobs", "q", "--failed"),
+            rf"^job {ids[0]} of pump/q: service .*  failed \w+ ago, attempt 1: the program exited with code 3\n$",
+        )
         self.assertIn("has not failed", self.lockstep("jobs", "--retry", ids[1], code=5))
         self.fail_all("q")
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "q", "--failed")], ids)
@@ -49,7 +56,10 @@ class Operator(LimitCase):
 
         self.assertEqual(self.lockstep("jobs", "--drop", ids[0]), f"job {ids[0]} was dropped\n")
         self.assertIn("there is no job", self.lockstep("jobs", "--drop", ids[0], code=5))
-        self.assertEqual(self.json("jobs", "--retry", ids[1]), {"target": ids[1], "outcome": "retried", "count": 1, "left": count - 2, "phase": None})
+        self.assertEqual(
+            self.json("jobs", "--retry", ids[1]),
+            {"target": ids[1], "outcome": "retried", "count": 1, "left": count - 2, "phase": None},
+        )
         self.assertEqual(self.lockstep("jobs", "--retry", "q"), "4,998 failed jobs of q were offered again\n")
         self.assertEqual((self.queue("q")["waiting"], self.queue("q")["failed"]), (count - 1, 0))
 
@@ -62,16 +72,28 @@ class Operator(LimitCase):
 
     def test_all_dead_letters_are_sent_again_or_dropped(self):  # Y14
         self.start()
-        for words in (("station", STOP), ("set", FAULT), ("set", REFUSED), *[("set", "level=6")] * 3, ("set", "level=7")):
+        for words in (
+            ("station", STOP),
+            ("set", FAULT),
+            ("set", REFUSED),
+            *[("set", "level=6")] * 3,
+            ("set", "level=7"),
+        ):
             self.lockstep("ask", "station/1", *words)
         self.assertEqual([dead_letter["count"] for dead_letter in self.objects("dead-letters")], [1, 1, 3, 1])
         self.assertIn(", 3 times: set level=6 from station/1 to pump/1: ", self.lockstep("dead-letters"))
         self.lockstep("dead-letters", "--drop", self.objects("dead-letters")[0]["dead_letter"])
         self.lockstep("ask", "pump/1", ".resume")
-        self.assertEqual(self.json("dead-letters", "--again", "all", code=5), {"target": "all", "outcome": "handled", "count": 4, "left": 1, "phase": None})
+        self.assertEqual(
+            self.json("dead-letters", "--again", "all", code=5),
+            {"target": "all", "outcome": "handled", "count": 4, "left": 1, "phase": None},
+        )
         self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a dead letter go before the next one")
         self.assertIn("nobody confirmed", self.lockstep("dead-letters", "--drop", "all", code=5))
-        self.assertEqual(self.lockstep("dead-letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")
+        self.assertEqual(
+            self.lockstep("dead-letters", "--drop", "all", "--confirm", self.nodes.name),
+            "dead letters dropped: 1 of 1\n",
+        )
         self.assertEqual(self.lockstep("dead-letters"), "no dead letters\n")
 
     def test_the_first_quota_fits_the_memory_and_an_operator_changes_it(self):  # M10, Y26
@@ -95,7 +117,9 @@ class Operator(LimitCase):
         self.assertNotIn("not applied", output)
 
     def test_kept_replies_do_not_use_up_the_memory_for_a_snapshot(self):  # X3
-        node = self.start(nodes=1, machine="kv", sections={"runner": {"memory": "16MiB"}, "storage": {"snapshot_after": "512KiB"}})
+        node = self.start(
+            nodes=1, machine="kv", sections={"runner": {"memory": "16MiB"}, "storage": {"snapshot_after": "512KiB"}}
+        )
         node.write(b"put large " + b"x" * 100000)
         client = self.background(self.command("propose", "-"))
         for _ in range(500):  # the open session keeps 50 MB of replies
@@ -108,8 +132,10 @@ class Operator(LimitCase):
 
     def test_only_an_operator_sets_the_quota(self):  # F3
         self.nodes = self.cluster(nodes=1, machine=pumps(self.directory, 1), tls=True)
-        writer, admin = (["--ca", who.ca, "--certificate", who.certificate, "--key", who.key]
-                         for who in (self.nodes.grant("app", ["read", "write"]), self.nodes.identity))
+        writer, admin = (
+            ["--ca", who.ca, "--certificate", who.certificate, "--key", who.key]
+            for who in (self.nodes.grant("app", ["read", "write"]), self.nodes.identity)
+        )
         self.nodes.start().leader()
         self.assertIn('"operate"', self.lockstep("state", "quota", "1B", *writer, code=5))
         self.assertIn('"operate"', self.lockstep("propose", '.limits {"quota":1}', *writer, code=5))
@@ -118,15 +144,23 @@ class Operator(LimitCase):
 
     def test_limited_permissions_are_enough_for_their_commands_at_a_follower(self):  # F10
         self.nodes = self.cluster(nodes=3, machine=pumps(self.directory, 1), tls=True)
-        app, worker, stranger, tailer = (self.nodes.grant(name, permissions).flags() for name, permissions in (
-            ("app", ["write:pump", "read:pump", "read:pump"]), ("worker", ["work:mechanics"]),
-            ("stranger", ["write:valve", "read:valve", "work:others"]), ("tailer", ["tail"])))
+        app, worker, stranger, tailer = (
+            self.nodes.grant(name, permissions).flags()
+            for name, permissions in (
+                ("app", ["write:pump", "read:pump", "read:pump"]),
+                ("worker", ["work:mechanics"]),
+                ("stranger", ["write:valve", "read:valve", "work:others"]),
+                ("tailer", ["tail"]),
+            )
+        )
         leader = self.nodes.start().leader()
         follower = next(node for node in self.nodes.nodes if node is not leader)
         self.wait(lambda: follower.get("/readyz", self.nodes.identity)[0] == 200)
 
         def run(flags, *words, code=0):
-            found, out, errors = process.run([settings.PROGRAM, *words, "--to", follower.client_endpoint, *flags], settings.timeout(60))
+            found, out, errors = process.run(
+                [settings.PROGRAM, *words, "--to", follower.client_endpoint, *flags], settings.timeout(60)
+            )
             self.assertEqual(found, code, errors)
             return out + errors
 
@@ -135,9 +169,15 @@ class Operator(LimitCase):
         self.assertIn("pump/mechanics", run(app, "list", "pump"))
         phase = json.loads(run(app, "show", "pump/mechanics", "-o", "json"))["phase"]
         run(app, "watch", "pump/mechanics", "--until", phase)
-        for words, lacks in ((["ask", "pump/1", "set"], "write:pump"), (["show", "pump/1"], "read:pump"), (["dead-letters"], "read"),
-                             (["watch", "pump/"], "read:pump"), (["work", "mechanics", "--exec", "true"], "work:mechanics"),
-                             (["tail", "--results"], "tail"), (["ask", "valve/1", ".restart"], "operate")):
+        for words, lacks in (
+            (["ask", "pump/1", "set"], "write:pump"),
+            (["show", "pump/1"], "read:pump"),
+            (["dead-letters"], "read"),
+            (["watch", "pump/"], "read:pump"),
+            (["work", "mechanics", "--exec", "true"], "work:mechanics"),
+            (["tail", "--results"], "tail"),
+            (["ask", "valve/1", ".restart"], "operate"),
+        ):
             self.assertIn(f'lacks the permission "{lacks}"', run(stranger, *words, code=5))
         job = run(worker, "propose", ".take mechanics").split()[0]
         self.assertIn("there is no job", run(stranger, "propose", f".done others/{job}", code=5))
@@ -156,7 +196,9 @@ class Secret(LimitCase):
     def fill(self):
         """The secret orders the entities within a bucket, so all are in one."""
         addresses = (f"pump/{key}" for key in itertools.count())
-        self.propose_all(f"{address} set" for address in itertools.islice((a for a in addresses if bucket_of(a) == 0), 100))
+        self.propose_all(
+            f"{address} set" for address in itertools.islice((a for a in addresses if bucket_of(a) == 0), 100)
+        )
 
     def first_page(self):
         """The order of the entities, and the cursor, depend on the secret."""
@@ -178,12 +220,14 @@ class Secret(LimitCase):
         self.assertNotEqual(page.splitlines()[:-1], other.splitlines()[:-1])
 
         identity = (node.data / "identity").read_bytes()
-        secret = identity[identity.index(b"LSCG") + 72:][:32]  # storage/configuration.c
+        secret = identity[identity.index(b"LSCG") + 72 :][:32]  # storage/configuration.c
         shown = self.lockstep("status", "-o", "json") + self.lockstep("support", "bundle", "--file", bundle)
         with tarfile.open(bundle) as files:
             shown += "".join(files.extractfile(file).read().decode("latin-1") for file in files if file.isfile())
         self.nodes.stop()
-        shown += self.offline("inspect", node.data, "-o", "json") + self.offline("backup", "create", node.data, "--to", backup)
+        shown += self.offline("inspect", node.data, "-o", "json") + self.offline(
+            "backup", "create", node.data, "--to", backup
+        )
 
         shutil.rmtree(node.data)
         for words in (("backup", "restore", backup), ("recover", "--confirm", self.nodes.name)):
@@ -192,7 +236,7 @@ class Secret(LimitCase):
             self.assertEqual((self.first_page(), self.json("state", "quota")["quota"]), (page, quota))
             self.nodes.stop()
         shown += node.output.read_text()
-        for word in (secret[at:at + 8] for at in range(0, 32, 8)):
+        for word in (secret[at : at + 8] for at in range(0, 32, 8)):
             for form in (word.decode("latin-1"), word.hex(), word[::-1].hex(), str(int.from_bytes(word, "little"))):
                 self.assertNotIn(form, shown)
         self.assertNotIn(base64.b64encode(secret[:30]).decode(), shown)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """etcdctl and three client libraries for etcd, unchanged, on a cluster of etcd-api."""
+
 import json
 import queue
 import re
@@ -21,8 +22,13 @@ SECONDS = settings.timeout(30)
 class Etcdctl(Case):
     def connect(self, cluster, identity=None):
         self.nodes = cluster
-        self.program = ["etcdctl", "--endpoints", ",".join(cluster.endpoints()), f"--dial-timeout={SECONDS}s",
-                        f"--command-timeout={SECONDS}s"]
+        self.program = [
+            "etcdctl",
+            "--endpoints",
+            ",".join(cluster.endpoints()),
+            f"--dial-timeout={SECONDS}s",
+            f"--command-timeout={SECONDS}s",
+        ]
         if identity:
             self.program += ["--cacert", identity.ca, "--cert", identity.certificate, "--key", identity.key]
 
@@ -36,7 +42,9 @@ class Etcdctl(Case):
         output = self.nodes.directory / f"{name}.out"
         popen = process.start([*self.program, *words], output)
         self.addCleanup(process.end, popen)
-        return popen, lambda pattern: until(lambda: re.fullmatch(pattern, output.read_text()), SECONDS, output.read_text)
+        return popen, lambda pattern: until(
+            lambda: re.fullmatch(pattern, output.read_text()), SECONDS, output.read_text
+        )
 
     def check_keys(self):
         self.assertEqual(self.etcdctl("put", "fruit/a", "apple"), "OK\n")
@@ -56,14 +64,22 @@ class Etcdctl(Case):
     def check_leases(self):
         lease = re.fullmatch(r"lease (\w+) granted with TTL\(600s\)\n", self.etcdctl("lease", "grant", "600"))[1]
         self.etcdctl("put", "leased", "yes", f"--lease={lease}")
-        self.assertEqual(self.etcdctl("lease", "keep-alive", "--once", lease), f"lease {lease} keepalived with TTL(600)\n")
-        self.assertRegex(self.etcdctl("lease", "timetolive", "--keys", lease), r"remaining\(\d{3}s\), attached keys\(\[leased\]\)")
+        self.assertEqual(
+            self.etcdctl("lease", "keep-alive", "--once", lease), f"lease {lease} keepalived with TTL(600)\n"
+        )
+        self.assertRegex(
+            self.etcdctl("lease", "timetolive", "--keys", lease), r"remaining\(\d{3}s\), attached keys\(\[leased\]\)"
+        )
         self.assertEqual(self.etcdctl("lease", "list"), f"found 1 leases\n{lease}\n")
         self.assertEqual(self.etcdctl("lease", "revoke", lease), f"lease {lease} revoked\n")
         self.assertEqual(self.etcdctl("get", "leased"), "")
 
     def wait_for_contenders(self, name, count):
-        until(lambda: len(self.etcdctl("get", "--prefix", "--keys-only", name).split()) == count, SECONDS, f"{count} contenders")
+        until(
+            lambda: len(self.etcdctl("get", "--prefix", "--keys-only", name).split()) == count,
+            SECONDS,
+            f"{count} contenders",
+        )
 
     def check_lock(self):
         first, first_shows = self.background("first", "lock", "mutex")
@@ -86,13 +102,19 @@ class Etcdctl(Case):
 
     def check_members(self, scheme):
         members = json.loads(self.etcdctl("member", "list", "-w", "json"))["members"]
-        self.assertEqual({member["name"]: member["clientURLs"] for member in members},
-                         {node.name: [f"{scheme}://{node.client_endpoint}"] for node in self.nodes.nodes})
+        self.assertEqual(
+            {member["name"]: member["clientURLs"] for member in members},
+            {node.name: [f"{scheme}://{node.client_endpoint}"] for node in self.nodes.nodes},
+        )
         ids = {member["name"]: member["ID"] for member in members}
         leader = self.nodes.ready()
-        statuses = {row["Endpoint"]: row["Status"] for row in json.loads(self.etcdctl("endpoint", "status", "-w", "json"))}
-        self.assertEqual({endpoint: (status["header"]["member_id"], status["leader"]) for endpoint, status in statuses.items()},
-                         {node.client_endpoint: (ids[node.name], ids[leader.name]) for node in self.nodes.nodes})
+        statuses = {
+            row["Endpoint"]: row["Status"] for row in json.loads(self.etcdctl("endpoint", "status", "-w", "json"))
+        }
+        self.assertEqual(
+            {endpoint: (status["header"]["member_id"], status["leader"]) for endpoint, status in statuses.items()},
+            {node.client_endpoint: (ids[node.name], ids[leader.name]) for node in self.nodes.nodes},
+        )
         self.assertEqual(self.etcdctl("endpoint", "health", "--cluster").count(" is healthy"), 3)
 
     def check_unserved(self):
@@ -120,9 +142,12 @@ class Etcdctl(Case):
 
     def test_the_metrics_have_the_figures_of_the_store_also_after_a_restart(self):
         def wait_for_figures():
-            lines = [f"lockstep_app_etcd_{figure}" for figure in ("revision 4", "compacted_revision 3", "keys 2", "leases 1")]
+            lines = [
+                f"lockstep_app_etcd_{figure}" for figure in ("revision 4", "compacted_revision 3", "keys 2", "leases 1")
+            ]
             until(lambda: set(lines) <= set(node.get("/metrics")[1].splitlines()), SECONDS, f"{lines}")
             self.assertGreater(node.metric("app_etcd_history_bytes"), 0)
+
         self.connect(self.cluster(nodes=1, machine="etcd-api").start())
         node = self.nodes.ready()
         for words in ("put a 1", "put b 1", "put b 2", "compact 3", "lease grant 600"):
@@ -186,20 +211,36 @@ class Libraries(Case):
             def changed(response):
                 for event in getattr(response, "events", ()):  # a lost node causes an error instead
                     changes.put((event.key, event.mod_revision))
+
             changes = queue.Queue()
             client.add_watch_prefix_callback(prefix, changed, **options)
             return changes
-        self.lose_the_leader(lambda node: etcd3.client(node.host, node.client_port, timeout=SECONDS), watch,
-                             lambda client, lease: client.get_lease_info(lease.id).TTL)
+
+        self.lose_the_leader(
+            lambda node: etcd3.client(node.host, node.client_port, timeout=SECONDS),
+            watch,
+            lambda client, lease: client.get_lease_info(lease.id).TTL,
+        )
 
     def test_python3_etcd3gw_keeps_its_lock_lease_and_watch_when_the_leader_is_lost(self):
         def watch(client, prefix, **options):
             changes = queue.Queue()
-            etcd3gw.watch.Watcher(client, prefix, lambda event: changes.put((event["kv"]["key"], int(event["kv"]["mod_revision"]))),
-                                  range_end=prefix[:-1] + "0", **options)
+            etcd3gw.watch.Watcher(
+                client,
+                prefix,
+                lambda event: changes.put((event["kv"]["key"], int(event["kv"]["mod_revision"]))),
+                range_end=prefix[:-1] + "0",
+                **options,
+            )
             return changes
-        self.lose_the_leader(lambda node: etcd3gw.Etcd3Client(node.host, node.client_port, api_path="/v3/"), watch,
-                             lambda client, lease: int(client.post(client.get_url("/kv/lease/timetolive"), json={"ID": lease.id}).get("TTL", 0)))
+
+        self.lose_the_leader(
+            lambda node: etcd3gw.Etcd3Client(node.host, node.client_port, api_path="/v3/"),
+            watch,
+            lambda client, lease: int(
+                client.post(client.get_url("/kv/lease/timetolive"), json={"ID": lease.id}).get("TTL", 0)
+            ),
+        )
 
     def test_npm_etcd3_keeps_its_lock_lease_and_watch_while_each_node_is_lost_in_turn(self):
         self.nodes.settled()

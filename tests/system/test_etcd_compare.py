@@ -2,6 +2,7 @@
 """The machine etcd-api beside a real etcd: both get the same random calls, by gRPC and by JSON, and must give the same
 answers, errors and events. The function `comparable` and the comments that begin with "Differs:" hold the exceptions.
 docs/etcd.md names them, and also the differences that these calls avoid."""
+
 import base64
 import collections
 import http.client
@@ -17,10 +18,17 @@ from harness.etcd_requests import LONG_TTL, Requests
 from harness.waiting import until
 
 PATHS = {
-    "KV/Range": ["kv/range"], "KV/Put": ["kv/put"], "KV/DeleteRange": ["kv/deleterange"], "KV/Txn": ["kv/txn"],
-    "KV/Compact": ["kv/compaction"], "Lease/LeaseGrant": ["lease/grant"], "Lease/LeaseKeepAlive": ["lease/keepalive"],
-    "Lease/LeaseRevoke": ["lease/revoke", "kv/lease/revoke"], "Lease/LeaseLeases": ["lease/leases", "kv/lease/leases"],
-    "Lease/LeaseTimeToLive": ["lease/timetolive", "kv/lease/timetolive"], "Maintenance/Alarm": ["maintenance/alarm"],
+    "KV/Range": ["kv/range"],
+    "KV/Put": ["kv/put"],
+    "KV/DeleteRange": ["kv/deleterange"],
+    "KV/Txn": ["kv/txn"],
+    "KV/Compact": ["kv/compaction"],
+    "Lease/LeaseGrant": ["lease/grant"],
+    "Lease/LeaseKeepAlive": ["lease/keepalive"],
+    "Lease/LeaseRevoke": ["lease/revoke", "kv/lease/revoke"],
+    "Lease/LeaseLeases": ["lease/leases", "kv/lease/leases"],
+    "Lease/LeaseTimeToLive": ["lease/timetolive", "kv/lease/timetolive"],
+    "Maintenance/Alarm": ["maintenance/alarm"],
 }
 SORTED_BY = {1: "version", 2: "create_revision", 3: "mod_revision", 4: "value"}
 STABLE_SORT_MAX = 12  # Go's sort keeps the order of ties only up to this length
@@ -43,7 +51,9 @@ def comparable(request, answer):
         answer.get(name, []).sort(key=str)
     if request.get("sort_target") in SORTED_BY and int(answer.get("count", 0)) > STABLE_SORT_MAX and "kvs" in answer:
         answer["kvs"] = [kv.get(SORTED_BY[request["sort_target"]]) for kv in answer["kvs"]]
-    for operation, response in zip(request.get("success" if answer.get("succeeded") else "failure", []), answer.get("responses", [])):
+    for operation, response in zip(
+        request.get("success" if answer.get("succeeded") else "failure", []), answer.get("responses", [])
+    ):
         for inner_request, inner_answer in zip(operation.values(), response.values()):
             comparable(inner_request, inner_answer)
     if "result" in answer:
@@ -121,12 +131,14 @@ class Server:
 
     def progress(self, revision):
         """Return the response to a progress request. A server may drop the request while a watch catches up."""
+
         def answered():
             self.stream.send(progress_request={})
             while response := self.receive(0.1):
                 if response.watch_id == -1 and response.header.revision >= revision:
                     return comparable({}, as_json(response))
             return None
+
         return until(answered, api.CALL_SECONDS, f"progress up to revision {revision}", pause=0)
 
     def close(self):
@@ -142,7 +154,10 @@ class Comparison(Case):
         super().setUp()
         self.real = etcd.Etcd(f"{self.directory}/etcd", self.version, flags=["--unsafe-no-fsync"])
         self.addCleanup(self.close_etcd)
-        self.theirs, self.ours = self.servers = Server(self.real.endpoint, self.real.endpoint), Server(*self.start_ours())
+        self.theirs, self.ours = self.servers = (
+            Server(self.real.endpoint, self.real.endpoint),
+            Server(*self.start_ours()),
+        )
         for server in self.servers:
             self.addCleanup(server.close)
         self.old = self.theirs.client.call("Maintenance/Status").version.startswith("3.4.")
@@ -166,25 +181,33 @@ class Comparison(Case):
 
     def same(self, what, theirs, ours):
         if theirs != ours:
-            self.fail(f"after {self.counts['calls']} calls, at revision {self.requests.revision}, compacted to "
-                      f"{self.requests.compacted}:\n{pprint.pformat(what)[:9000]}\n"
-                      f"etcd:\n{pprint.pformat(theirs)[:9000]}\netcd-api:\n{pprint.pformat(ours)[:9000]}")
+            self.fail(
+                f"after {self.counts['calls']} calls, at revision {self.requests.revision}, compacted to "
+                f"{self.requests.compacted}:\n{pprint.pformat(what)[:9000]}\n"
+                f"etcd:\n{pprint.pformat(theirs)[:9000]}\netcd-api:\n{pprint.pformat(ours)[:9000]}"
+            )
 
     # ---- calls with one answer ----
 
     def spell(self, method, request):
         """Return the request in one of the forms of JSON: bare numbers, or quoted numbers with either kind of names."""
         if self.requests.chance(0.6):
-            request = MessageToDict(etcd.types(method)[0](**request), preserving_proto_field_name=self.requests.chance(0.5))
-        return json.dumps(request, default=lambda data: base64.b64encode(data).decode(), indent=self.requests.one(None, 1))
+            request = MessageToDict(
+                etcd.types(method)[0](**request), preserving_proto_field_name=self.requests.chance(0.5)
+            )
+        return json.dumps(
+            request, default=lambda data: base64.b64encode(data).decode(), indent=self.requests.one(None, 1)
+        )
 
     def call(self, method, request, json_share=0.25):
         """Make the call at both servers, and return the answer."""
         by_json = self.requests.chance(json_share)
         if by_json:
             path, body = "/v3/" + self.random.choice(PATHS[method]), self.spell(method, request)
-        theirs, ours = (comparable(request, server.post(path, body) if by_json else server.call(method, request))
-                        for server in self.servers)
+        theirs, ours = (
+            comparable(request, server.post(path, body) if by_json else server.call(method, request))
+            for server in self.servers
+        )
         if self.old:  # Differs: etcd 3.4 has no header in Alarm, and another HTTP status for FAILED_PRECONDITION
             if method == "Maintenance/Alarm":
                 del ours["header"]
@@ -277,7 +300,10 @@ class Comparison(Case):
             self.watches = dict.fromkeys(self.watches, 0)
         self.same("progress", self.theirs.progress(self.requests.revision), ours)
         # Differs: the progress response of etcd 3.4 can overtake events.
-        while any(len(self.theirs.received[w]) < len(got) for w, got in self.ours.received.items()) and self.theirs.receive():
+        while (
+            any(len(self.theirs.received[w]) < len(got) for w, got in self.ours.received.items())
+            and self.theirs.receive()
+        ):
             pass
         for watch, body, responses in self.json_watches:
             got = [], []
@@ -287,7 +313,9 @@ class Comparison(Case):
                         found += items(json.loads(response.readline())["result"])
             self.same(body, *got)
         self.json_watches.clear()
-        changes = collections.Counter((event["kv"]["mod_revision"], event["kv"]["key"]) for event in self.theirs.received[0])
+        changes = collections.Counter(
+            (event["kv"]["mod_revision"], event["kv"]["key"]) for event in self.theirs.received[0]
+        )
         self.doubled |= {int(revision) for (revision, _), count in changes.items() if count > 1}
         for watch in {*self.theirs.received, *self.ours.received}:
             self.counts["events"] += len(self.theirs.received[watch])
@@ -298,7 +326,9 @@ class Comparison(Case):
 
     def compare_large_messages(self):
         """Values near the limit of a request, and one revision that needs fragments."""
-        self.create_watch({"key": b"large", "range_end": b"largf", "prev_kv": True, "fragment": True, "progress_notify": True})
+        self.create_watch(
+            {"key": b"large", "range_end": b"largf", "prev_kv": True, "fragment": True, "progress_notify": True}
+        )
         for number, kib in enumerate([1000, 1000, 1530, 1540]):
             self.call("KV/Put", {"key": b"large%d" % number, "value": self.random.randbytes(kib << 10)}, json_share=0)
         self.call("KV/Range", {"key": b"large", "range_end": b"largf"}, json_share=0)
@@ -308,8 +338,16 @@ class Comparison(Case):
 
     def compare_odd_json(self):
         """Differs: the text of an error in the JSON itself."""
-        fields = ['"range_end": 1', '"range_end": "!"', '"range_end": null', '"limit": "x"', '"limit": 1.5', '"limit": null',
-                  '"limit": 9223372036854775808', '"keys_only": 1']
+        fields = [
+            '"range_end": 1',
+            '"range_end": "!"',
+            '"range_end": null',
+            '"limit": "x"',
+            '"limit": 1.5',
+            '"limit": null',
+            '"limit": 9223372036854775808',
+            '"keys_only": 1',
+        ]
         for body in ["", "{", "[]", "null", "nonsense", *(f'{{"key": "YQ==", {field}}}' for field in fields)]:
             answers = [comparable({}, server.post("/v3/kv/range", body)) for server in self.servers]
             self.same(body, *({**answer, "message": None} for answer in answers))
@@ -318,10 +356,19 @@ class Comparison(Case):
         """A lease deletes its keys in one revision. If the host stalls, the lease expires early and is granted again."""
         txn = {"success": [{"request_put": {"key": key, "lease": 77}} for key in (b"brief2", b"brief3", b"brief1")]}
         for server in self.servers:
-            until(lambda s=server: s.call("Lease/LeaseGrant", {"ID": 77, "TTL": 1}) and "code" not in s.call("KV/Txn", txn),
-                  api.CALL_SECONDS, "keys with a lease")
+            until(
+                lambda s=server: (
+                    s.call("Lease/LeaseGrant", {"ID": 77, "TTL": 1}) and "code" not in s.call("KV/Txn", txn)
+                ),
+                api.CALL_SECONDS,
+                "keys with a lease",
+            )
         for server in self.servers:
-            until(lambda s=server: "grantedTTL" not in s.call("Lease/LeaseTimeToLive", {"ID": 77}), api.CALL_SECONDS, "an expiry")
+            until(
+                lambda s=server: "grantedTTL" not in s.call("Lease/LeaseTimeToLive", {"ID": 77}),
+                api.CALL_SECONDS,
+                "an expiry",
+            )
         self.call("KV/Range", {"key": b"brief", "range_end": b"brieg"})
         self.compare_events()
 
@@ -354,7 +401,10 @@ class Comparison(Case):
         self.compare_odd_json()
         self.compare_expiry()
         self.compare_large_messages()
-        say(f"no difference up to revision {make.revision}:\n" + "\n".join(f"{n:9} {name}" for name, n in self.counts.most_common()))
+        say(
+            f"no difference up to revision {make.revision}:\n"
+            + "\n".join(f"{n:9} {name}" for name, n in self.counts.most_common())
+        )
 
 
 class Short(Comparison):

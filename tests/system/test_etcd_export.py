@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`lockstep export etcd`, judged by a real etcd that is restored from the snapshot. At full length, that is etcd 3.5."""
+
 import json
 import pathlib
 
@@ -21,7 +22,8 @@ class Base(Case):
         self.nodes.ready()
         self.source = self.closing(etcd.Client(self.nodes.endpoints()[0]))
         self.file, self.unfinished, self.hang, self.output = (
-            pathlib.Path(self.directory, name) for name in ("snapshot.db", "snapshot.db.new", "hang", "export.out"))
+            pathlib.Path(self.directory, name) for name in ("snapshot.db", "snapshot.db.new", "hang", "export.out")
+        )
         self.command = [settings.PROGRAM, "export", "etcd", "--from", self.nodes.endpoints()[0], "--to", self.file]
 
     def closing(self, thing):
@@ -43,15 +45,22 @@ class Base(Case):
         return self.closing(etcd.Client(self.etcd.endpoint))
 
     def check_equal(self, target):
-        self.assertTrue(list(target.call("KV/Range", **ALL).kvs) == list(self.source.call("KV/Range", **ALL).kvs), "the keys differ")
+        self.assertTrue(
+            list(target.call("KV/Range", **ALL).kvs) == list(self.source.call("KV/Range", **ALL).kvs), "the keys differ"
+        )
 
 
 class Export(Base):
     def test_etcd_goes_on_with_the_keys_their_revisions_and_the_leases(self):
         numbers = self.random.sample(range(1000), 1000)  # the order of the revisions is not that of the keys
         for first in range(0, len(numbers), 100):  # enough leaves for two levels of branches
-            self.source.call("KV/Txn", success=[{"request_put": {"key": b"many/%d" % number, "value": self.random.randbytes(number * 2)}}
-                                                for number in numbers[first:first + 100]])
+            self.source.call(
+                "KV/Txn",
+                success=[
+                    {"request_put": {"key": b"many/%d" % number, "value": self.random.randbytes(number * 2)}}
+                    for number in numbers[first : first + 100]
+                ],
+            )
         for lease, seconds in ((-7, 600), (2**62, 900)):
             self.source.call("Lease/LeaseGrant", ID=lease, TTL=seconds)
         for key in (b"\0", b"\0\0", b"\xff", b"many/1", b"many/1", b"deleted"):
@@ -62,9 +71,21 @@ class Export(Base):
         revision = self.source.call("KV/DeleteRange", key=b"deleted").header.revision
 
         report, start = self.succeed(), revision + 10**6
-        self.assertEqual(report, {"file": str(self.file), "file_bytes": self.file.stat().st_size, "keys": 1007, "leases": 2,
-                                  "revision": revision, "etcd_revision": start, "lacks_writes": False})
-        code, out, errors = process.run([*etcd.restore_command(VERSION)[:2], "status", self.file, "-w", "json"])  # checks the trees
+        self.assertEqual(
+            report,
+            {
+                "file": str(self.file),
+                "file_bytes": self.file.stat().st_size,
+                "keys": 1007,
+                "leases": 2,
+                "revision": revision,
+                "etcd_revision": start,
+                "lacks_writes": False,
+            },
+        )
+        code, out, errors = process.run(
+            [*etcd.restore_command(VERSION)[:2], "status", self.file, "-w", "json"]
+        )  # checks the trees
         self.assertEqual((code, json.loads(out or "{}").get("revision")), (0, start), errors)
         target = self.restore()
         self.check_equal(target)
@@ -78,28 +99,46 @@ class Export(Base):
         watch.send(create_request={"start_revision": revision + 1, **ALL})
         self.assertEqual([watch.receive().compact_revision for _ in range(2)], [0, start])
         known = self.source.call("KV/Range", key=b"many/1").kvs[0]
-        changed = target.call("KV/Txn", compare=[{"key": known.key, "target": "MOD", "mod_revision": known.mod_revision}],
-                              success=[{"request_put": {"key": known.key}}])
+        changed = target.call(
+            "KV/Txn",
+            compare=[{"key": known.key, "target": "MOD", "mod_revision": known.mod_revision}],
+            success=[{"request_put": {"key": known.key}}],
+        )
         self.assertEqual((changed.succeeded, changed.header.revision), (True, start + 1))
 
         for client in (target, self.source):  # etcd takes the trees apart, and opens them again
-            client.call("KV/Compact", physical=True, revision=client.call("KV/DeleteRange", key=b"many/", range_end=b"many/9").header.revision)
+            client.call(
+                "KV/Compact",
+                physical=True,
+                revision=client.call("KV/DeleteRange", key=b"many/", range_end=b"many/9").header.revision,
+            )
         self.etcd.close()
         self.etcd.start()
         self.check_equal(target)
 
     def test_etcd_can_empty_a_last_leaf_that_would_be_alone_below_its_branch(self):
         for first in (0, 124):  # a leaf has two of these keys, and a branch 123 leaves
-            self.source.call("KV/Txn", success=[{"request_put": {"key": b"%03d" % number, "value": bytes(1900)}}
-                                                for number in range(first, first + 124)])
+            self.source.call(
+                "KV/Txn",
+                success=[
+                    {"request_put": {"key": b"%03d" % number, "value": bytes(1900)}}
+                    for number in range(first, first + 124)
+                ],
+            )
         self.succeed()
         target = self.restore()
-        target.call("KV/Compact", physical=True, revision=target.call("KV/DeleteRange", key=b"246", range_end=b"3").header.revision)
+        target.call(
+            "KV/Compact",
+            physical=True,
+            revision=target.call("KV/DeleteRange", key=b"246", range_end=b"3").header.revision,
+        )
         self.assertEqual(target.call("KV/Range", **ALL).count, 246)
 
     def test_an_empty_store_is_exported_and_no_file_is_overwritten(self):
         self.refuse(2, "looks like an address", [*self.command[:-1], "127.0.0.1:2379"])
-        self.refuse(4, "cluster: .*refused.*\n.*--from", [*self.command[:4], f"127.0.0.1:{free_port()}", *self.command[5:]])
+        self.refuse(
+            4, "cluster: .*refused.*\n.*--from", [*self.command[:4], f"127.0.0.1:{free_port()}", *self.command[5:]]
+        )
         self.refuse(2, "--from: ", [*self.command[:4], "https://127.0.0.1:1", *self.command[5:]])
         self.refuse(1, "temporary file.*\n.*TMPDIR", self.command, {"TMPDIR": f"{self.directory}/missing"})
         self.assertEqual(self.succeed()["keys"], 0)
@@ -115,7 +154,9 @@ class Export(Base):
         self.command[4] = relay.endpoint
         self.assertEqual(self.succeed()["leases"], 0)
         target = self.restore()
-        until(lambda: target.call("KV/Range", **ALL).count == 1, settings.timeout(30), "the ended lease deletes its key")
+        until(
+            lambda: target.call("KV/Range", **ALL).count == 1, settings.timeout(30), "the ended lease deletes its key"
+        )
         self.check_equal(target)
 
 
@@ -125,9 +166,17 @@ class Disturbed(Base):
         Returns the exit code and the output."""
         self.hang.touch()
         self.output.write_text("")
-        popen = process.start([*self.command, *flags], self.output, {"LD_PRELOAD": str(settings.BAD_DISK), "BAD_DISK_HANG": str(self.hang)})
+        popen = process.start(
+            [*self.command, *flags],
+            self.output,
+            {"LD_PRELOAD": str(settings.BAD_DISK), "BAD_DISK_HANG": str(self.hang)},
+        )
         self.addCleanup(process.end, popen)
-        until(lambda: self.unfinished.exists() and any(self.unfinished.read_bytes()[4096:8192]), settings.timeout(30), self.output.read_text)
+        until(
+            lambda: self.unfinished.exists() and any(self.unfinished.read_bytes()[4096:8192]),
+            settings.timeout(30),
+            self.output.read_text,
+        )
         act(popen)
         self.hang.unlink()
         return popen.wait(settings.timeout(30)), self.output.read_text()
@@ -141,7 +190,9 @@ class Disturbed(Base):
                 file.write(b"T")
 
         code, out = self.export_around(corrupt)
-        self.assertEqual((code, "ok:" in out, self.file.exists(), self.unfinished.exists()), (7, False, False, False), out)
+        self.assertEqual(
+            (code, "ok:" in out, self.file.exists(), self.unfinished.exists()), (7, False, False, False), out
+        )
         self.export_around(lambda popen: (self.refuse(5, "another process", self.command), popen.kill()))
         self.assertEqual((self.file.exists(), self.unfinished.exists()), (False, True))
         self.assertEqual(self.succeed()["keys"], 1)

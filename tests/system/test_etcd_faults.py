@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Concurrent clients of the machine etcd-api, while nodes are killed, paused and partitioned."""
+
 import collections
 import concurrent.futures
 import dataclasses
@@ -33,8 +34,11 @@ class Clients:
         self.resumed = []  # the text with which each stream ended
         self._stop_calls, self._stop_watches = threading.Event(), threading.Event()
         self._threads = concurrent.futures.ThreadPoolExecutor(32)
-        self._callers = [self._threads.submit(self._call_randomly, node, writes, random.Random(seeds()))
-                         for node in cluster.nodes for writes in (True, True, False)]
+        self._callers = [
+            self._threads.submit(self._call_randomly, node, writes, random.Random(seeds()))
+            for node in cluster.nodes
+            for writes in (True, True, False)
+        ]
         self._callers.append(self._threads.submit(self._compact, random.Random(seeds())))
         self._watchers = [self._threads.submit(self._watch, watch, random.Random(seeds())) for watch in self.watches]
 
@@ -54,12 +58,27 @@ class Clients:
 
     def _call_randomly(self, node, writes, choose):
         while not self._stop_calls.wait(choose.uniform(0, 0.02)):
-            puts = [{"key": key, "value": choose.randbytes(8).hex().encode(), "prev_kv": True} for key in choose.sample(KEYS, 2)]
+            puts = [
+                {"key": key, "value": choose.randbytes(8).hex().encode(), "prev_kv": True}
+                for key in choose.sample(KEYS, 2)
+            ]
             key = puts[0]["key"]
-            reads = [("KV/Range", {"key": key}), ("KV/Range", {**ALL, "revision": max(1, self.revision - choose.randrange(20))})]
-            changes = [("KV/Put", puts[0]), ("KV/DeleteRange", {"key": key, "prev_kv": True}), ("KV/Txn", {
-                "compare": [{"key": key, "target": "MOD", "mod_revision": 0}],
-                "success": [{"request_put": put} for put in puts], "failure": [{"request_range": ALL}]})]
+            reads = [
+                ("KV/Range", {"key": key}),
+                ("KV/Range", {**ALL, "revision": max(1, self.revision - choose.randrange(20))}),
+            ]
+            changes = [
+                ("KV/Put", puts[0]),
+                ("KV/DeleteRange", {"key": key, "prev_kv": True}),
+                (
+                    "KV/Txn",
+                    {
+                        "compare": [{"key": key, "target": "MOD", "mod_revision": 0}],
+                        "success": [{"request_put": put} for put in puts],
+                        "failure": [{"request_range": ALL}],
+                    },
+                ),
+            ]
             method, request = choose.choice(changes if writes else reads)
             if method == "KV/Txn" and (response := self.call(node, "KV/Range", ALL)):
                 request["compare"][0]["mod_revision"] = sum(kv.mod_revision for kv in response.kvs if kv.key == key)
@@ -83,7 +102,10 @@ class Clients:
                         stream.send(progress_request={})
                     assert not (response and response.canceled), response
                     if response and not response.created:
-                        events = [Event(key_value(e.kv), key_value(e.prev_kv) if e.HasField("prev_kv") else None) for e in response.events]
+                        events = [
+                            Event(key_value(e.kv), key_value(e.prev_kv) if e.HasField("prev_kv") else None)
+                            for e in response.events
+                        ]
                         watch.responses.append((response.header.revision, events))
                         watch.next_revision = 1 + (events[-1].kv.mod_revision if events else response.header.revision)
             except grpc.RpcError as error:
@@ -98,6 +120,7 @@ class Clients:
                 if thread.done():
                     thread.result()
             return condition()
+
         return until(holds, settings.timeout(60), what)
 
     def wait_for_writes(self):
@@ -117,6 +140,7 @@ class Clients:
             responses = [self.call(node, "KV/Range", ALL) for node in self.clients]
             revisions = {response and response.header.revision for response in responses}
             return revisions == {watch.next_revision - 1 for watch in self.watches} == {self.revision} and self.revision
+
         self.wait(last_revision, "every watch reaches the last revision")
         self._stop_watches.set()
         concurrent.futures.wait(self._watchers)
@@ -180,7 +204,9 @@ class Faults(Case):
             self.clients.wait_for_writes()
         last_revision = self.clients.finish()
         say(f"{len(faults)} faults; " + judge(self.clients.calls, self.clients.watches, last_revision))
-        say(f"streams that were resumed: {collections.Counter(text[:60] for text in self.clients.resumed).most_common(8)}")
+        say(
+            f"streams that were resumed: {collections.Counter(text[:60] for text in self.clients.resumed).most_common(8)}"
+        )
         self.nodes.wait_hashes()
         self.check_the_checker(self.clients.calls, self.clients.watches[0], last_revision)
 

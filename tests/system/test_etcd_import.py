@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`lockstep import etcd` from a real etcd, and the benchmark beside etcd at its smallest scale. At full length, the source is etcd 3.5,
 limited to TLS 1.2 like its early releases."""
+
 import concurrent.futures
 import json
 import pathlib
@@ -39,6 +40,7 @@ class Relay(grpc.GenericRpcHandler):
                 return self.source.channel.unary_unary(path)(request)
             except grpc.RpcError as error:
                 return context.abort(error.code(), error.details())
+
         return grpc.unary_unary_rpc_method_handler(relay)
 
 
@@ -56,7 +58,9 @@ class Base(Case):
         self.target = self.closing(etcd.Client(self.nodes.endpoints()[-1], self.nodes.identity))
 
     def run_import(self, source, *flags):
-        return process.run([settings.PROGRAM, "import", "etcd", "--from", source, "--to", ",".join(self.nodes.endpoints()), *flags])
+        return process.run(
+            [settings.PROGRAM, "import", "etcd", "--from", source, "--to", ",".join(self.nodes.endpoints()), *flags]
+        )
 
     def succeed(self, source, *flags):
         code, out, errors = self.run_import(source, "-o", "json", *flags)
@@ -70,11 +74,19 @@ class Base(Case):
 
     def fill(self, count):
         for first in range(0, count, 100):
-            self.source.call("KV/Txn", success=[{"request_put": {"key": b"many/%d" % number, "value": self.random.randbytes(200)}}
-                                                for number in range(first, first + 100)])
+            self.source.call(
+                "KV/Txn",
+                success=[
+                    {"request_put": {"key": b"many/%d" % number, "value": self.random.randbytes(200)}}
+                    for number in range(first, first + 100)
+                ],
+            )
 
     def check_equal(self, revision=0):
-        self.assertEqual(list(self.target.call("KV/Range", **ALL).kvs), list(self.source.call("KV/Range", revision=revision, **ALL).kvs))
+        self.assertEqual(
+            list(self.target.call("KV/Range", **ALL).kvs),
+            list(self.source.call("KV/Range", revision=revision, **ALL).kvs),
+        )
 
     def check_fails(self, code, pattern, method, **fields):
         with self.assertRaises(grpc.RpcError) as caught:
@@ -98,10 +110,16 @@ class Import(Base):
         early = self.closing(self.target.stream("Watch/Watch"))
         early.send(create_request=ALL)
         self.assertTrue(early.receive().created)
-        until(lambda: self.source.call("Lease/LeaseTimeToLive", ID=-7).TTL < 599, settings.timeout(10), "the lease is older")
+        until(
+            lambda: self.source.call("Lease/LeaseTimeToLive", ID=-7).TTL < 599,
+            settings.timeout(10),
+            "the lease is older",
+        )
 
         report = self.succeed(f"http://127.0.0.1:{free_port()},http://{self.etcd.endpoint}/")
-        self.assertEqual([report[name] for name in ("keys", "leases", "etcd_revision", "lacks_writes")], [1007, 2, revision, False])
+        self.assertEqual(
+            [report[name] for name in ("keys", "leases", "etcd_revision", "lacks_writes")], [1007, 2, revision, False]
+        )
         self.check_equal()
         lease = self.target.call("Lease/LeaseTimeToLive", ID=-7, keys=True)
         self.assertEqual((lease.grantedTTL, lease.keys), (600, [b"leased"]))
@@ -114,8 +132,11 @@ class Import(Base):
         except grpc.RpcError as error:  # the watch has had a step during the import
             self.assertEqual(error.code(), grpc.StatusCode.UNAVAILABLE)
         known = self.source.call("KV/Range", key=b"many/1").kvs[0]
-        changed = self.target.call("KV/Txn", compare=[{"key": known.key, "target": "MOD", "mod_revision": known.mod_revision}],
-                                   success=[{"request_put": {"key": known.key}}])
+        changed = self.target.call(
+            "KV/Txn",
+            compare=[{"key": known.key, "target": "MOD", "mod_revision": known.mod_revision}],
+            success=[{"request_put": {"key": known.key}}],
+        )
         self.assertEqual((changed.succeeded, changed.header.revision), (True, report["revision"] + 1))
         self.refuse(5, "is not empty", self.etcd.endpoint)
 
@@ -134,56 +155,123 @@ class Import(Base):
         self.check_fails(grpc.StatusCode.UNAVAILABLE, "import", "KV/Range", **ALL)
         self.check_fails(grpc.StatusCode.UNAVAILABLE, "import", "KV/Put", key=b"k")
 
-        relay.meanwhile = lambda: self.source.call("KV/Compact", revision=self.source.call("KV/Put", key=b"k").header.revision)
+        relay.meanwhile = lambda: self.source.call(
+            "KV/Compact", revision=self.source.call("KV/Put", key=b"k").header.revision
+        )
         self.refuse(5, "was compacted", relay.endpoint)
         relay.meanwhile = lambda: self.source.call("KV/DeleteRange", key=b"many/1", range_end=b"many/2")
         self.refuse(5, "a client has written", relay.endpoint)
 
         self.source.call("KV/Put", key=b"leased", lease=self.source.call("Lease/LeaseGrant", ID=5, TTL=600).ID)
         leader = self.nodes.leader()
-        relay.meanwhile = lambda: (self.source.call("Lease/LeaseRevoke", ID=5), self.source.call("KV/Put", key=b"late"), leader.kill())
+        relay.meanwhile = lambda: (
+            self.source.call("Lease/LeaseRevoke", ID=5),
+            self.source.call("KV/Put", key=b"late"),
+            leader.kill(),
+        )
         report = self.succeed(relay.endpoint, "--allow-writes")
         self.assertIn("the cluster lacks these writes", report["errors"])
         self.assertEqual((report["lacks_writes"], report["leases"]), (True, 0))
         self.source.call("KV/DeleteRange", key=b"late")
         self.target = self.closing(etcd.Client(self.nodes.leader().client_endpoint))
-        until(lambda: not self.target.call("KV/Range", key=b"leased").kvs, settings.timeout(10), "the ended lease deletes its key")
+        until(
+            lambda: not self.target.call("KV/Range", key=b"leased").kvs,
+            settings.timeout(10),
+            "the ended lease deletes its key",
+        )
         self.check_equal()
 
     def test_leases_may_end_during_the_copy_and_during_the_check_for_writes(self):
         self.start()
         for lease in 5, 6, 7:
-            self.source.call("KV/Put", key=b"%d" % lease, lease=self.source.call("Lease/LeaseGrant", ID=lease, TTL=600).ID)
+            self.source.call(
+                "KV/Put", key=b"%d" % lease, lease=self.source.call("Lease/LeaseGrant", ID=lease, TTL=600).ID
+            )
         relay = Relay(self.source)
         self.addCleanup(relay.server.stop, None)
 
         def end_two_leases():
             self.source.call("Lease/LeaseRevoke", ID=5)
             relay.meanwhile = lambda: self.source.call("Lease/LeaseRevoke", ID=6)
+
         relay.meanwhile = end_two_leases
         report = self.succeed(relay.endpoint)
         self.assertEqual((report["lacks_writes"], report["leases"], relay.meanwhile), (False, 1, None))
-        until(lambda: self.target.call("KV/Range", **ALL).count == 1, settings.timeout(10), "the ended leases delete their keys")
+        until(
+            lambda: self.target.call("KV/Range", **ALL).count == 1,
+            settings.timeout(10),
+            "the ended leases delete their keys",
+        )
 
     def test_both_sides_have_tls_and_permissions(self):
         folder = pathlib.Path(self.directory)
 
         def certify(name, *flags):
-            code, _, errors = process.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-384", "-nodes", "-subj",
-                                           f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.crt", *flags], directory=folder)
+            code, _, errors = process.run(
+                [
+                    "openssl",
+                    "req",
+                    "-x509",
+                    "-newkey",
+                    "ec",
+                    "-pkeyopt",
+                    "ec_paramgen_curve:P-384",
+                    "-nodes",
+                    "-subj",
+                    f"/CN={name}",
+                    "-keyout",
+                    f"{name}.key",
+                    "-out",
+                    f"{name}.crt",
+                    *flags,
+                ],
+                directory=folder,
+            )
             self.assertEqual(code, 0, errors)
-            return ["--from-ca", folder / "ca.crt", "--from-certificate", folder / f"{name}.crt", "--from-key", folder / f"{name}.key"]
+            return [
+                "--from-ca",
+                folder / "ca.crt",
+                "--from-certificate",
+                folder / f"{name}.crt",
+                "--from-key",
+                folder / f"{name}.key",
+            ]
 
         stranger = certify("ca")
-        root, nobody = (certify(name, "-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:false", "-addext",
-                                "subjectAltName=IP:127.0.0.1") for name in ("root", "nobody"))
+        root, nobody = (
+            certify(
+                name,
+                "-CA",
+                "ca.crt",
+                "-CAkey",
+                "ca.key",
+                "-addext",
+                "basicConstraints=CA:false",
+                "-addext",
+                "subjectAltName=IP:127.0.0.1",
+            )
+            for name in ("root", "nobody")
+        )
         plain, url = f"127.0.0.1:{free_port()}", f"https://127.0.0.1:{free_port()}"
-        self.start([f"--listen-client-urls=http://{plain},{url}", f"--cert-file={folder}/root.crt", f"--key-file={folder}/root.key",
-                    f"--trusted-ca-file={folder}/ca.crt", "--client-cert-auth"], tls=True, sections={"access": {"writer": ["read", "write"]}})
+        self.start(
+            [
+                f"--listen-client-urls=http://{plain},{url}",
+                f"--cert-file={folder}/root.crt",
+                f"--key-file={folder}/root.key",
+                f"--trusted-ca-file={folder}/ca.crt",
+                "--client-cert-auth",
+            ],
+            tls=True,
+            sections={"access": {"writer": ["read", "write"]}},
+        )
         source = self.closing(etcd.Client(plain))
         source.call("KV/Put", key=b"k", value=b"v")
-        for method, request in (("UserAdd", b"\n\4root\x1a\2\x08\1"), ("RoleAdd", b"\n\4root"), ("UserGrantRole", b"\n\4root\x12\4root"),
-                                ("AuthEnable", b"")):
+        for method, request in (
+            ("UserAdd", b"\n\4root\x1a\2\x08\1"),
+            ("RoleAdd", b"\n\4root"),
+            ("UserGrantRole", b"\n\4root\x12\4root"),
+            ("AuthEnable", b""),
+        ):
             source.channel.unary_unary(f"/etcdserverpb.Auth/{method}")(request)
         admin, writer = self.nodes.identity.flags(), self.nodes.authority.client("writer").flags()
 
@@ -194,7 +282,11 @@ class Import(Base):
         self.succeed(url, *root, *admin)
         self.assertEqual(self.target.call("KV/Range", key=b"k").kvs[0].value, b"v")
         audit = self.nodes.nodes[0].data / "audit.log"
-        until(lambda: audit.exists() and "Import/Step" in audit.read_text(), settings.timeout(10), "the import is in the audit log")
+        until(
+            lambda: audit.exists() and "Import/Step" in audit.read_text(),
+            settings.timeout(10),
+            "the import is in the audit log",
+        )
 
 
 class Guide(GuideCase):
@@ -204,16 +296,36 @@ class Guide(GuideCase):
         self.start_local("lockstep local --machine etcd-api")
         target = self.environment["LOCKSTEP_ENDPOINTS"]
         restore = " ".join(map(str, etcd.restore_command()))
-        self.follow((command.replace("127.0.0.1:2379", source.endpoint).replace("127.0.0.1:7401", target)
-                     .replace("etcdutl snapshot restore", restore), shown)
-                    for heading in ("Moving from etcd", "Moving back to etcd") for command, shown in steps("docs/etcd.md", heading))
+        self.follow(
+            (
+                command.replace("127.0.0.1:2379", source.endpoint)
+                .replace("127.0.0.1:7401", target)
+                .replace("etcdutl snapshot restore", restore),
+                shown,
+            )
+            for heading in ("Moving from etcd", "Moving back to etcd")
+            for command, shown in steps("docs/etcd.md", heading)
+        )
         self.stop_local()
 
 
 class Bench(Case):
     def test_every_row_has_figures_for_both(self):
-        code, out, errors = process.run([settings.SOURCE / "tests/bench/etcd", "--scale", "0.005", "--rounds", "1", "--etcd", "host", "--dir",
-                                         self.directory], settings.timeout(120), {"LOCKSTEP_BUILD": str(settings.BUILD)})
+        code, out, errors = process.run(
+            [
+                settings.SOURCE / "tests/bench/etcd",
+                "--scale",
+                "0.005",
+                "--rounds",
+                "1",
+                "--etcd",
+                "host",
+                "--dir",
+                self.directory,
+            ],
+            settings.timeout(120),
+            {"LOCKSTEP_BUILD": str(settings.BUILD)},
+        )
         self.assertEqual(code, 0, errors)
         for row in ("Put, 1 in flight", "Range, 64 in flight", "one key", "list of", "memory after"):
             self.assertRegex(out, rf"{row}[^|]*\|[^|]+\| [\d,.]+ \| [\d,.]+ \|")
@@ -221,8 +333,11 @@ class Bench(Case):
 
 class Troubles(Case):
     def test_the_benchmark_finds_what_the_guide_claims(self):
-        code, out, errors = process.run([settings.SOURCE / "tests/bench/etcd", "--troubles", "--scale", "0.05", "--dir", self.directory],
-                                        settings.timeout(300), {"LOCKSTEP_BUILD": str(settings.BUILD)})
+        code, out, errors = process.run(
+            [settings.SOURCE / "tests/bench/etcd", "--troubles", "--scale", "0.05", "--dir", self.directory],
+            settings.timeout(300),
+            {"LOCKSTEP_BUILD": str(settings.BUILD)},
+        )
         self.assertEqual(code, 0, errors)
         self.assertRegex(out, r"Puts refused[^|]*\| 0 \| [1-9]")
         self.assertIn("| nothing | compact, defragment, disarm |", out)
@@ -233,11 +348,30 @@ class PerformancePage(Case):
         tree, page = pathlib.Path(self.directory), "docs/performance.md"
         (tree / "docs").mkdir()
         (tree / "README.md").touch()
-        empty = re.sub(r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text())
+        empty = re.sub(
+            r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text()
+        )
         (tree / page).write_text(empty)
-        code, _, errors = process.run([settings.SOURCE / "tests/bench/run", "--compare", "--scale", "--lease", "--minutes", "0.01",
-                                       "--length", "0.01", "--rounds", "1", "--dir", tree, "--tree", tree], settings.timeout(140),
-                                      {"LOCKSTEP_BUILD": str(settings.BUILD)})
+        code, _, errors = process.run(
+            [
+                settings.SOURCE / "tests/bench/run",
+                "--compare",
+                "--scale",
+                "--lease",
+                "--minutes",
+                "0.01",
+                "--length",
+                "0.01",
+                "--rounds",
+                "1",
+                "--dir",
+                tree,
+                "--tree",
+                tree,
+            ],
+            settings.timeout(140),
+            {"LOCKSTEP_BUILD": str(settings.BUILD)},
+        )
         self.assertEqual(code, 0, errors)
         filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
         self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))

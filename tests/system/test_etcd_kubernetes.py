@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with TLS and client
 certificates. `./dev test long programs` runs these tests."""
+
 import base64
 import http.client
 import json
@@ -23,8 +24,9 @@ from test_guide import code_blocks
 SECONDS = settings.timeout(450)  # on a busy host, an API server needs minutes to load 1.5 GB
 GUIDE = "docs/etcd.md"
 TOKEN = "token-of-the-test"
-MAPS, SECRETS, EVENTS, PODS, ACCOUNTS = (f"/api/v1/namespaces/default/{kind}"
-                                         for kind in ("configmaps", "secrets", "events", "pods", "serviceaccounts"))
+MAPS, SECRETS, EVENTS, PODS, ACCOUNTS = (
+    f"/api/v1/namespaces/default/{kind}" for kind in ("configmaps", "secrets", "events", "pods", "serviceaccounts")
+)
 NO_ANSWER = (OSError, http.client.HTTPException)
 
 
@@ -36,18 +38,35 @@ class ApiServer:
         self.context = ssl.create_default_context()
         self.context.check_hostname, self.context.verify_mode = False, ssl.CERT_NONE
         (self.folder / "tokens.csv").write_text(f"{TOKEN},admin,1,system:masters\n")
-        (self.folder / "kubeconfig").write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "clusters": [{"name": "test", "cluster": {"server": self.url, "insecure-skip-tls-verify": True}}],
-            "users": [{"name": "test", "user": {"token": TOKEN}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}]}))
+        (self.folder / "kubeconfig").write_text(
+            json.dumps(
+                {
+                    "apiVersion": "v1",
+                    "kind": "Config",
+                    "current-context": "test",
+                    "clusters": [{"name": "test", "cluster": {"server": self.url, "insecure-skip-tls-verify": True}}],
+                    "users": [{"name": "test", "user": {"token": TOKEN}}],
+                    "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                }
+            )
+        )
         case.shell("openssl genrsa -out accounts.key 2048")
-        self.flags = ["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={port}",
-                      "--endpoint-reconciler-type=none", "--cert-dir=serving", "--token-auth-file=tokens.csv",
-                      "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/24", "--event-ttl=10s",
-                      "--etcd-compaction-interval=20s", "--watch-cache-sizes=serviceaccounts#0",
-                      "--service-account-issuer=test", "--service-account-key-file=accounts.key",
-                      "--service-account-signing-key-file=accounts.key"]
+        self.flags = [
+            "--bind-address=127.0.0.1",
+            "--advertise-address=127.0.0.1",
+            f"--secure-port={port}",
+            "--endpoint-reconciler-type=none",
+            "--cert-dir=serving",
+            "--token-auth-file=tokens.csv",
+            "--authorization-mode=RBAC",
+            "--service-cluster-ip-range=10.96.0.0/24",
+            "--event-ttl=10s",
+            "--etcd-compaction-interval=20s",
+            "--watch-cache-sizes=serviceaccounts#0",
+            "--service-account-issuer=test",
+            "--service-account-key-file=accounts.key",
+            "--service-account-signing-key-file=accounts.key",
+        ]
         self.start(flags)
 
     def start(self, flags):
@@ -58,11 +77,16 @@ class ApiServer:
         def ready():
             assert self.popen.poll() is None, "the API server has ended"
             return self.attempt("GET", "/readyz")[0] == 200 == self.attempt("GET", "/api/v1/namespaces/default")[0]
+
         until(ready, SECONDS, lambda: f"the API server is ready: {self.attempt('GET', '/readyz')}", pause=0.5)
 
     def open(self, method, path, body=None):
-        request = urllib.request.Request(self.url + path, body and json.dumps(body).encode(), method=method,
-                                         headers={"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"})
+        request = urllib.request.Request(
+            self.url + path,
+            body and json.dumps(body).encode(),
+            method=method,
+            headers={"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"},
+        )
         return urllib.request.urlopen(request, timeout=SECONDS, context=self.context)
 
     def attempt(self, method, path, body=None):
@@ -77,7 +101,9 @@ class ApiServer:
 
     def call(self, method, path, body=None):
         """Return the answer to a request that must succeed. Like client-go, repeat it while a cache fills (429)."""
-        status, answer = until(lambda: (result := self.attempt(method, path, body))[0] != 429 and result, SECONDS, path, pause=0.2)
+        status, answer = until(
+            lambda: (result := self.attempt(method, path, body))[0] != 429 and result, SECONDS, path, pause=0.2
+        )
         assert status in (200, 201), f"{method} {path}: {status} {answer[:1000]}"
         return json.loads(answer)
 
@@ -136,7 +162,11 @@ class Writer(threading.Thread):
     def run(self):
         while not self.stopping.wait(0.01):
             name, method = f"map-{self.random.randrange(20)}", self.random.choice(("POST", "PUT", "PUT", "DELETE"))
-            body = {"metadata": {"name": name}, "data": {"value": str(self.random.random())}} if method != "DELETE" else None
+            body = (
+                {"metadata": {"name": name}, "data": {"value": str(self.random.random())}}
+                if method != "DELETE"
+                else None
+            )
             status, answer = self.api.attempt(method, MAPS if method == "POST" else f"{MAPS}/{name}", body)
             if status in (200, 201) and body:
                 self.acknowledged.append(identify(json.loads(answer)))
@@ -145,7 +175,11 @@ class Writer(threading.Thread):
 
     def wait_for_progress(self):
         goal = len(self.acknowledged) + 30
-        until(lambda: len(self.acknowledged) >= goal, SECONDS, lambda: f"30 more writes; the last failures: {self.failures[-3:]}")
+        until(
+            lambda: len(self.acknowledged) >= goal,
+            SECONDS,
+            lambda: f"30 more writes; the last failures: {self.failures[-3:]}",
+        )
 
 
 class KubernetesCase(Case):
@@ -176,7 +210,11 @@ class KubernetesCase(Case):
         writer.wait_for_progress()
         writer.stopping.set()
         writer.join()
-        until(lambda: watch.error or watch.state == self.api.versions(MAPS)[0], SECONDS, lambda: f"the watch has {watch.state}")
+        until(
+            lambda: watch.error or watch.state == self.api.versions(MAPS)[0],
+            SECONDS,
+            lambda: f"the watch has {watch.state}",
+        )
         self.assertIsNone(watch.error)
         versions = [version for _, version in watch.events]
         self.assertEqual(versions, sorted(set(versions)))
@@ -195,8 +233,11 @@ class GuideCluster(KubernetesCase):
         super().setUp()
         config = tomllib.loads(code_blocks(GUIDE, "toml")[0])
         certificates, command = code_blocks(GUIDE, "sh")[:2]
-        self.nodes = self.cluster(name=config["cluster"], machine=config["machine"],
-                                  sections={**STEADY, **{name: config[name] for name in ("limits", "tls", "access")}})
+        self.nodes = self.cluster(
+            name=config["cluster"],
+            machine=config["machine"],
+            sections={**STEADY, **{name: config[name] for name in ("limits", "tls", "access")}},
+        )
         self.shell(certificates)
         self.nodes.identity = Identity(self.nodes.directory / "tls", "ops")
         self.nodes.start().settled()
@@ -210,23 +251,48 @@ class Kubeadm(GuideCluster):
         """Return what the checks of `kubeadm init` say. The last check fails for lack of a container runtime, so no image is pulled."""
         header = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
         version = self.shell(f"{conda.program('kubeadm')} version -o short").strip()
-        (self.nodes.directory / "kubeadm.yaml").write_text("\n---\n".join(map(json.dumps, [
-            {**header, "kind": "InitConfiguration", "localAPIEndpoint": {"advertiseAddress": "10.0.0.1"},
-             "nodeRegistration": {"name": "localhost", "criSocket": "unix:///nonexistent"}},
-            {**header, "kind": "ClusterConfiguration", "kubernetesVersion": version, "etcd": {"external": external}}])))
-        return self.shell(f"{conda.program('kubeadm')} init phase preflight --config kubeadm.yaml --ignore-preflight-errors=all -v=1 "
-                          "2>&1 || true")
+        (self.nodes.directory / "kubeadm.yaml").write_text(
+            "\n---\n".join(
+                map(
+                    json.dumps,
+                    [
+                        {
+                            **header,
+                            "kind": "InitConfiguration",
+                            "localAPIEndpoint": {"advertiseAddress": "10.0.0.1"},
+                            "nodeRegistration": {"name": "localhost", "criSocket": "unix:///nonexistent"},
+                        },
+                        {
+                            **header,
+                            "kind": "ClusterConfiguration",
+                            "kubernetesVersion": version,
+                            "etcd": {"external": external},
+                        },
+                    ],
+                )
+            )
+        )
+        return self.shell(
+            f"{conda.program('kubeadm')} init phase preflight --config kubeadm.yaml --ignore-preflight-errors=all -v=1 "
+            "2>&1 || true"
+        )
 
     def test_the_preflight_accepts_the_cluster_as_an_external_etcd(self):
         flags = dict(flag.removeprefix("--etcd-").split("=") for flag in self.storage_flags)
-        said = self.preflight({"endpoints": flags["servers"].split(","),
-                               **{f"{name}File": f"{self.directory}/{flags[f'{name}file']}" for name in ("ca", "cert", "key")}})
+        said = self.preflight(
+            {
+                "endpoints": flags["servers"].split(","),
+                **{f"{name}File": f"{self.directory}/{flags[f'{name}file']}" for name in ("ca", "cert", "key")},
+            }
+        )
         self.assertRegex(said, "(?s)validating the external etcd version.*Pulling images")
         self.assertNotIn("ExternalEtcd", said)
 
         old = etcd.Etcd(f"{self.directory}/etcd", "3.4")
         self.addCleanup(old.close)
-        self.assertRegex(self.preflight({"endpoints": [f"http://{old.endpoint}"]}), "ExternalEtcdVersion.*only supports")
+        self.assertRegex(
+            self.preflight({"endpoints": [f"http://{old.endpoint}"]}), "ExternalEtcdVersion.*only supports"
+        )
 
 
 class Kubernetes(GuideCluster):
@@ -235,17 +301,31 @@ class Kubernetes(GuideCluster):
         self.api = ApiServer(self, self.storage_flags)
 
     def etcdctl(self, words):
-        return self.shell(f"etcdctl --endpoints {self.nodes.endpoints()[0]} --cacert tls/ca.pem --cert tls/ops.pem --key tls/ops.key "
-                          f"{words} 2>&1 || true")
+        return self.shell(
+            f"etcdctl --endpoints {self.nodes.endpoints()[0]} --cacert tls/ca.pem --cert tls/ops.pem --key tls/ops.key "
+            f"{words} 2>&1 || true"
+        )
 
     def check_deployment(self, name):
         """The controller manager elects itself with a Lease object, and its controllers make the Pods."""
-        self.shell(f"{conda.program('kubectl')} --kubeconfig=kubeconfig --cache-dir=cache create deployment {name} --image=none --replicas=3")
-        until(lambda: len(self.api.versions(f"{PODS}?labelSelector=app={name}")[0]) == 3, SECONDS, f"three Pods of {name}", pause=0.5)
+        self.shell(
+            f"{conda.program('kubectl')} --kubeconfig=kubeconfig --cache-dir=cache create deployment {name} --image=none --replicas=3"
+        )
+        until(
+            lambda: len(self.api.versions(f"{PODS}?labelSelector=app={name}")[0]) == 3,
+            SECONDS,
+            f"three Pods of {name}",
+            pause=0.5,
+        )
 
     def start_controllers(self, *flags):
-        return self.background("kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0",
-                               "--controllers=deployment,replicaset,serviceaccount", *flags)
+        return self.background(
+            "kube-controller-manager",
+            "--kubeconfig=kubeconfig",
+            "--secure-port=0",
+            "--controllers=deployment,replicaset,serviceaccount",
+            *flags,
+        )
 
     def check_pages(self):
         """The API server has no cache of ServiceAccounts here, so each page is a Range at the first page's revision."""
@@ -256,7 +336,10 @@ class Kubernetes(GuideCluster):
         self.api.call("DELETE", f"{ACCOUNTS}/{names[-1]}")
         while token := pages[-1]["metadata"].get("continue"):
             pages.append(self.api.call("GET", f"{ACCOUNTS}?limit=10&continue={token}"))
-        self.assertEqual([[item["metadata"]["name"] for item in page["items"]] for page in pages], [names[:10], names[10:20], names[20:]])
+        self.assertEqual(
+            [[item["metadata"]["name"] for item in page["items"]] for page in pages],
+            [names[:10], names[10:20], names[20:]],
+        )
 
     def test_the_api_server_works_through_killed_leaders_and_its_own_restart(self):
         self.api.create(EVENTS, "brief", involvedObject={"namespace": "default"})
@@ -267,17 +350,27 @@ class Kubernetes(GuideCluster):
         until(lambda: self.api.attempt("GET", f"{EVENTS}/brief")[0] == 404, SECONDS, "the Event expires", pause=0.5)
 
         self.check_watch_through(*[self.kill_the_leader] * 5)
-        until(lambda: "has been compacted" in self.etcdctl("get any --rev 1"), SECONDS, "the API server compacts", pause=1)
+        until(
+            lambda: "has been compacted" in self.etcdctl("get any --rev 1"), SECONDS, "the API server compacts", pause=1
+        )
 
-        secrets = {f"large-{number}": {"key": base64.b64encode(self.random.randbytes(1 << 20)).decode()} for number in range(12)}
+        secrets = {
+            f"large-{number}": {"key": base64.b64encode(self.random.randbytes(1 << 20)).decode()}
+            for number in range(12)
+        }
         for name, data in secrets.items():
             self.api.create(SECRETS, name, data=data)
-        self.assertEqual(self.api.attempt("POST", SECRETS, {"metadata": {"name": "large-0"}, "data": secrets["large-1"]})[0], 409)
+        self.assertEqual(
+            self.api.attempt("POST", SECRETS, {"metadata": {"name": "large-0"}, "data": secrets["large-1"]})[0], 409
+        )
         secrets["large-0"] = secrets["large-1"]
         self.api.call("PUT", f"{SECRETS}/large-0", {"metadata": {"name": "large-0"}, "data": secrets["large-0"]})
         process.end(self.api.popen)
         self.api.start(self.storage_flags)  # fills its cache of Secrets with one Range
-        listed = {item["metadata"]["name"]: item["data"] for item in self.api.call("GET", f"{SECRETS}?resourceVersion=0")["items"]}
+        listed = {
+            item["metadata"]["name"]: item["data"]
+            for item in self.api.call("GET", f"{SECRETS}?resourceVersion=0")["items"]
+        }
         self.assertTrue(listed == secrets, f"the Secrets differ: {list(listed)}")
 
     def upgrade(self, _):
@@ -327,7 +420,12 @@ class Kubernetes(GuideCluster):
         self.check_watch_through(self.upgrade, self.replace_the_leader)
 
         # The API server panics if a restore goes back to before its first compaction, which creates this key.
-        until(lambda: self.etcdctl("get compact_rev_key").startswith("compact_rev_key\n"), SECONDS, "the API server compacts", pause=1)
+        until(
+            lambda: self.etcdctl("get compact_rev_key").startswith("compact_rev_key\n"),
+            SECONDS,
+            "the API server compacts",
+            pause=1,
+        )
         self.api.create(MAPS, "deleted-by-mistake")
         saved, _ = self.api.versions(MAPS)
         self.shell(f"lockstep backup create --to saved --timeout {SECONDS}s")

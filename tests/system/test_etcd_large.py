@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A Kubernetes API server with 1.5 GB of objects, which move from etcd-api to etcd and back. Prints how both stores bear the same data.
 `./dev test long large` runs this test. LOCKSTEP_OBJECTS_MB sets another size."""
+
 import base64
 import concurrent.futures
 import contextlib
@@ -21,17 +22,23 @@ from test_etcd_kubernetes import EVENTS, MAPS, SECONDS, TOKEN, ApiServer, Kubern
 
 BYTES = int(os.environ.get("LOCKSTEP_OBJECTS_MB", 1500)) * 10**6
 # A collection, the field for an object's bytes, their number, and the collection's percentage of BYTES.
-COLLECTIONS = [("/api/v1/namespaces/large/secrets", "data", 1_000_000, 60),
-               ("/api/v1/namespaces/large/configmaps", "binaryData", 50_000, 35),
-               ("/api/v1/namespaces/small/configmaps", "binaryData", 5_000, 5)]
+COLLECTIONS = [
+    ("/api/v1/namespaces/large/secrets", "data", 1_000_000, 60),
+    ("/api/v1/namespaces/large/configmaps", "binaryData", 50_000, 35),
+    ("/api/v1/namespaces/small/configmaps", "binaryData", 5_000, 5),
+]
 CREATORS = 4
 ETCD_FLAGS = [f"--election-timeout={STEADY_SECONDS * 1000}", f"--quota-backend-bytes={8 << 30}"]
 
 
 def api_flags(endpoints):
     """The API server compacts at its default interval."""
-    return [f"--etcd-servers={','.join(f'http://{endpoint}' for endpoint in endpoints)}", "--etcd-compaction-interval=5m",
-            "--event-ttl=10h", f"--request-timeout={SECONDS}s"]
+    return [
+        f"--etcd-servers={','.join(f'http://{endpoint}' for endpoint in endpoints)}",
+        "--etcd-compaction-interval=5m",
+        "--event-ttl=10h",
+        f"--request-timeout={SECONDS}s",
+    ]
 
 
 @contextlib.contextmanager
@@ -55,10 +62,17 @@ class Large(KubernetesCase):
         return json.loads(out)
 
     def create_some(self, path, field, value, numbers):
-        connection = http.client.HTTPSConnection(self.api.url.removeprefix("https://"), timeout=SECONDS, context=self.api.context)
+        connection = http.client.HTTPSConnection(
+            self.api.url.removeprefix("https://"), timeout=SECONDS, context=self.api.context
+        )
         for number in numbers:
-            body = {"metadata": {"name": f"object-{number}"}, field: {"value": base64.b64encode(value(number)).decode()}}
-            connection.request("POST", path, json.dumps(body), {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"})
+            body = {
+                "metadata": {"name": f"object-{number}"},
+                field: {"value": base64.b64encode(value(number)).decode()},
+            }
+            connection.request(
+                "POST", path, json.dumps(body), {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
+            )
             answer = connection.getresponse()
             text = answer.read()
             self.assertEqual(answer.status, 201, text[:1000])
@@ -75,12 +89,19 @@ class Large(KubernetesCase):
                 return hashlib.shake_128(f"{seed} {number}".encode()).digest(size)
 
             with concurrent.futures.ThreadPoolExecutor(CREATORS) as pool:
-                list(pool.map(lambda first: self.create_some(path, field, value, range(first, count, CREATORS)), range(CREATORS)))
+                list(
+                    pool.map(
+                        lambda first: self.create_some(path, field, value, range(first, count, CREATORS)),
+                        range(CREATORS),
+                    )
+                )
             self.assertEqual(self.api.call("GET", f"{path}?limit=1")["metadata"]["remainingItemCount"], count - 1)
 
     def digest(self, path):
         """Return a hash of all objects of a list, with their resource versions, but without the list's own."""
-        self.api.call("GET", f"{path}?resourceVersion=0&fieldSelector=metadata.name=none")  # waits until the cache is filled
+        self.api.call(
+            "GET", f"{path}?resourceVersion=0&fieldSelector=metadata.name=none"
+        )  # waits until the cache is filled
         with self.api.open("GET", path) as answer:
             digest = hashlib.sha256(answer.read(4096).split(b'"items":', 1)[1])
             while chunk := answer.read(1 << 20):
@@ -99,12 +120,19 @@ class Large(KubernetesCase):
             self.api.start(api_flags(probe.members))
             ready = time.monotonic()
             self.assertEqual(self.digests(), self.expected)
-        return {"until the API server is ready, s": ready - began, "until all objects are listed, s": time.monotonic() - began,
-                **{f"slowest small {name} meanwhile, ms": probe.most[name] * 1000 for name in ("read", "write")},
-                "processor time of the API server, s": process.cpu_seconds(self.api.popen.pid),
-                "processor time of all members, s": sum(map(process.cpu_seconds, pids)) - used,
-                "small calls that failed": len(probe.failures),
-                **{f"{name} {when}, MiB": sizes[name] / 2**20 for name in before for when, sizes in (("before", before), ("at most", probe.most))}}
+        return {
+            "until the API server is ready, s": ready - began,
+            "until all objects are listed, s": time.monotonic() - began,
+            **{f"slowest small {name} meanwhile, ms": probe.most[name] * 1000 for name in ("read", "write")},
+            "processor time of the API server, s": process.cpu_seconds(self.api.popen.pid),
+            "processor time of all members, s": sum(map(process.cpu_seconds, pids)) - used,
+            "small calls that failed": len(probe.failures),
+            **{
+                f"{name} {when}, MiB": sizes[name] / 2**20
+                for name in before
+                for when, sizes in (("before", before), ("at most", probe.most))
+            },
+        }
 
     def list_at_once_and_measure(self, store):
         """Ask for all Secrets in one response, as the API server does when a compaction has overtaken its pages. Returns the figures."""
@@ -112,12 +140,27 @@ class Large(KubernetesCase):
         _, response = etcd.types("KV/Range")
         before, began = probe.memory()["memory"], time.monotonic()
         with probe:  # etcdctl has the API server's library, and does not hold up the probe's threads
-            listed = subprocess.run(["etcdctl", f"--endpoints={next(iter(probe.members))}", f"--command-timeout={SECONDS}s", "get", "--prefix", key,
-                                     "-w", "protobuf"], stdout=subprocess.PIPE, check=True).stdout
+            listed = subprocess.run(
+                [
+                    "etcdctl",
+                    f"--endpoints={next(iter(probe.members))}",
+                    f"--command-timeout={SECONDS}s",
+                    "get",
+                    "--prefix",
+                    key,
+                    "-w",
+                    "protobuf",
+                ],
+                stdout=subprocess.PIPE,
+                check=True,
+            ).stdout
         seconds, (_, _, size, percent) = time.monotonic() - began, COLLECTIONS[0]
         self.assertEqual(len(response.FromString(listed).kvs), BYTES * percent // 100 // size)
-        return {"all Secrets at once, s": seconds, "memory that this adds, MiB": (probe.most["memory"] - before) / 2**20,
-                **{f"slowest small {name} during this, ms": probe.most[name] * 1000 for name in ("read", "write")}}
+        return {
+            "all Secrets at once, s": seconds,
+            "memory that this adds, MiB": (probe.most["memory"] - before) / 2**20,
+            **{f"slowest small {name} during this, ms": probe.most[name] * 1000 for name in ("read", "write")},
+        }
 
     def stop_api(self):
         """Return the last resource version that a client has seen."""
@@ -163,7 +206,9 @@ class Large(KubernetesCase):
         for node in self.nodes.nodes:
             shutil.rmtree(node.data)
         with step("three members of etcd are restored, and start"):
-            other = etcd.Etcd(f"{self.directory}/etcd", "3.5", 3, ETCD_FLAGS, pathlib.Path(self.directory, "snapshot.db"))
+            other = etcd.Etcd(
+                f"{self.directory}/etcd", "3.5", 3, ETCD_FLAGS, pathlib.Path(self.directory, "snapshot.db")
+            )
         self.addCleanup(other.close)
         with step("all members of etcd are killed, and start again"):
             other.close()
@@ -175,10 +220,17 @@ class Large(KubernetesCase):
         other.close()  # frees the memory of the lists
         other.start()
         theirs |= self.list_at_once_and_measure(other)
-        say("| | lockstep | etcd |\n|---|---|---|\n" + "\n".join(f"| {name} | {ours[name]:,.1f} | {theirs[name]:,.1f} |" for name in ours))
+        say(
+            "| | lockstep | etcd |\n|---|---|---|\n"
+            + "\n".join(f"| {name} | {ours[name]:,.1f} | {theirs[name]:,.1f} |" for name in ours)
+        )
         self.start_nodes()
         with step("import etcd"):
-            say(self.lockstep("import", "etcd", "--from", ",".join(other.endpoints), "--to", ",".join(self.nodes.endpoints())))
+            say(
+                self.lockstep(
+                    "import", "etcd", "--from", ",".join(other.endpoints), "--to", ",".join(self.nodes.endpoints())
+                )
+            )
         other.close()
         self.api.start(api_flags(self.nodes.endpoints()))
         self.assertEqual(self.digests(), self.expected)

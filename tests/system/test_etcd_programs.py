@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """grpcurl, Traefik, CoreDNS and Patroni, unchanged, on a cluster of etcd-api. `./dev test long programs` runs these tests."""
+
 import contextlib
 import glob
 import json
@@ -49,8 +50,20 @@ class ProgramCase(Case):
 
     def etcdctl(self, *words):
         endpoints = ",".join(node.client_endpoint for node in self.nodes.running())
-        tls = ["--cacert", self.identity.ca, "--cert", self.identity.certificate, "--key", self.identity.key] if self.identity else []
-        return self.succeed("etcdctl", "--endpoints", endpoints, f"--dial-timeout={SECONDS}s", f"--command-timeout={SECONDS}s", *tls, *words)
+        tls = (
+            ["--cacert", self.identity.ca, "--cert", self.identity.certificate, "--key", self.identity.key]
+            if self.identity
+            else []
+        )
+        return self.succeed(
+            "etcdctl",
+            "--endpoints",
+            endpoints,
+            f"--dial-timeout={SECONDS}s",
+            f"--command-timeout={SECONDS}s",
+            *tls,
+            *words,
+        )
 
     def background(self, name, command, **options):
         output = self.nodes.directory / f"{name}.log"
@@ -63,16 +76,22 @@ class ProgramCase(Case):
 class Grpcurl(ProgramCase):
     def grpcurl(self, *words, data="{}"):
         call = ["-d", data] if "/" in words[0] else []
-        return self.succeed(conda.program("grpcurl"), "-plaintext", *call, self.random.choice(self.nodes.endpoints()), *words)
+        return self.succeed(
+            conda.program("grpcurl"), "-plaintext", *call, self.random.choice(self.nodes.endpoints()), *words
+        )
 
     def test_reflection_lists_and_describes_the_services_and_suffices_for_a_call(self):
         self.etcdctl("put", "a", "b")
         self.nodes.wait_equal()
-        self.assertLessEqual({f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Cluster", "Maintenance")},
-                             set(self.grpcurl("list").split()))
+        self.assertLessEqual(
+            {f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Cluster", "Maintenance")},
+            set(self.grpcurl("list").split()),
+        )
         self.assertIn("etcdserverpb.KV.Txn\n", self.grpcurl("list", "etcdserverpb.KV"))
-        self.assertIn("rpc Watch ( stream .etcdserverpb.WatchRequest ) returns ( stream .etcdserverpb.WatchResponse )",
-                      self.grpcurl("describe", "etcdserverpb.Watch"))
+        self.assertIn(
+            "rpc Watch ( stream .etcdserverpb.WatchRequest ) returns ( stream .etcdserverpb.WatchResponse )",
+            self.grpcurl("describe", "etcdserverpb.Watch"),
+        )
         self.assertIn("int64 mod_revision = 3;", self.grpcurl("describe", "mvccpb.KeyValue"))
         answer = json.loads(self.grpcurl("etcdserverpb.KV/Range", data='{"key":"YQ=="}'))
         self.assertEqual([pair["value"] for pair in answer["kvs"]], ["Yg=="])
@@ -83,8 +102,16 @@ class Traefik(ProgramCase):
         address, rule = f"127.0.0.1:{free_port()}", "traefik/http/routers/site/rule"
         self.etcdctl("put", "traefik/http/routers/site/service", "ping@internal")
         self.etcdctl("put", rule, "Path(`/first`)")
-        self.background("traefik", [conda.program("traefik"), f"--entrypoints.web.address={address}", "--ping.manualrouting",
-                                    "--global.checknewversion=false", f"--providers.etcd.endpoints={','.join(self.nodes.endpoints())}"])
+        self.background(
+            "traefik",
+            [
+                conda.program("traefik"),
+                f"--entrypoints.web.address={address}",
+                "--ping.manualrouting",
+                "--global.checknewversion=false",
+                f"--providers.etcd.endpoints={','.join(self.nodes.endpoints())}",
+            ],
+        )
 
         def wait_for_route(path):
             until(lambda: get(f"http://{address}/{path}") == (200, "OK"), SECONDS, f"Traefik serves /{path}")
@@ -101,6 +128,7 @@ class Traefik(ProgramCase):
 
 class CoreDns(ProgramCase):
     """Version 1.8.4 has etcd's Go client 3.5.0, whose :authority is no host name."""
+
     client = "coredns"
 
     def test_a_key_becomes_an_address(self):
@@ -118,8 +146,9 @@ class CoreDns(ProgramCase):
         def answer():
             with socket.socket(type=socket.SOCK_DGRAM) as resolver, contextlib.suppress(TimeoutError):
                 resolver.settimeout(1)
-                resolver.sendto(b"id\0\0\0\1\0\0\0\0\0\0" b"\3www\7example\0" b"\0\1\0\1", ("127.0.0.1", port))
+                resolver.sendto(b"id\0\0\0\1\0\0\0\0\0\0\3www\7example\0\0\1\0\1", ("127.0.0.1", port))
                 return resolver.recv(512)
+
         until(lambda: (answer() or b"").endswith(socket.inet_aton("192.0.2.7")), SECONDS, "CoreDNS knows www.example")
 
 
@@ -133,12 +162,24 @@ class Database:
         config = yaml.safe_load(code_blocks("docs/etcd.md", "yaml")[0])
         config["etcd3"]["hosts"] = ",".join(case.nodes.endpoints())
         config.update(
-            scope="shop", name=name, watchdog={"mode": "off"}, restapi={"listen": self.api, "connect_address": self.api},
-            bootstrap={"dcs": {"ttl": 30, "loop_wait": 2, "retry_timeout": 10}, "initdb": ["no-sync", {"auth": "trust"}]},
-            postgresql={"listen": address, "connect_address": address, "data_dir": f"{folder}/{name}", "bin_dir": str(self.programs),
-                        "pgpass": f"{folder}/{name}.pgpass",
-                        "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
-                        "parameters": {"unix_socket_directories": "", "dynamic_shared_memory_type": "mmap", "fsync": "off"}})
+            scope="shop",
+            name=name,
+            watchdog={"mode": "off"},
+            restapi={"listen": self.api, "connect_address": self.api},
+            bootstrap={
+                "dcs": {"ttl": 30, "loop_wait": 2, "retry_timeout": 10},
+                "initdb": ["no-sync", {"auth": "trust"}],
+            },
+            postgresql={
+                "listen": address,
+                "connect_address": address,
+                "data_dir": f"{folder}/{name}",
+                "bin_dir": str(self.programs),
+                "pgpass": f"{folder}/{name}.pgpass",
+                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+                "parameters": {"unix_socket_directories": "", "dynamic_shared_memory_type": "mmap", "fsync": "off"},
+            },
+        )
         self.config = folder / f"{name}.yml"
         self.config.write_text(yaml.safe_dump(config))
         host = ["unshare", "--pid", "--ipc", "--kill-child", "--mount-proc"]
@@ -156,10 +197,15 @@ class Database:
             until(lambda: self.sql("select pg_is_in_recovery()") == "f\n", SECONDS, f"{self.name} is promoted")
 
     def sql(self, statement):
-        return process.run([self.programs / "psql", "-XAt", "-h", "127.0.0.1", "-p", self.port, "-U", "postgres", "-c", statement], SECONDS)[1]
+        return process.run(
+            [self.programs / "psql", "-XAt", "-h", "127.0.0.1", "-p", self.port, "-U", "postgres", "-c", statement],
+            SECONDS,
+        )[1]
 
     def wait_for_orders(self, count):
-        until(lambda: self.sql("select count(*) from orders") == f"{count}\n", SECONDS, f"{self.name} has {count} orders")
+        until(
+            lambda: self.sql("select count(*) from orders") == f"{count}\n", SECONDS, f"{self.name} has {count} orders"
+        )
 
 
 class Patroni(ProgramCase):
@@ -167,7 +213,7 @@ class Patroni(ProgramCase):
 
     def leader_key(self):
         """Return the holder of Patroni's leader key, the revision at which the holder got it, and the holder's lease."""
-        pair, = json.loads(self.etcdctl("get", "/service/shop/leader", "-w", "json"))["kvs"]
+        (pair,) = json.loads(self.etcdctl("get", "/service/shop/leader", "-w", "json"))["kvs"]
         return pair["value"], pair["mod_revision"], pair["lease"]
 
     def wait_for_renewal(self, lease):
@@ -177,11 +223,14 @@ class Patroni(ProgramCase):
         def renewed():
             seen.append(json.loads(self.etcdctl("lease", "timetolive", f"{lease:x}", "-w", "json"))["ttl"])
             return seen[-1] > min(seen)
+
         until(renewed, SECONDS, lambda: f"a renewal; the lease had {seen} s left", pause=0.3)
 
     def test_two_databases_switch_over_and_fail_over_but_not_when_lockstep_loses_its_leader(self):
         privileges.require_namespaces()
-        folder = pathlib.Path(tempfile.mkdtemp(prefix="lockstep-patroni-"))  # the build folder may be closed to other users
+        folder = pathlib.Path(
+            tempfile.mkdtemp(prefix="lockstep-patroni-")
+        )  # the build folder may be closed to other users
         self.addCleanup(shutil.rmtree, folder)
         shutil.copytree(self.nodes.authority.folder, folder / "tls")
         first = Database(self, "first", folder)
@@ -204,8 +253,12 @@ class Patroni(ProgramCase):
         self.assertNotIn("demot", (self.nodes.directory / "first.log").read_text().lower())
 
         say("a switchover")
-        self.assertIn("Successfully switched over", self.succeed("patronictl", "-c", first.config, "switchover", "--leader", "first",
-                                                                 "--candidate", "second", "--force"))
+        self.assertIn(
+            "Successfully switched over",
+            self.succeed(
+                "patronictl", "-c", first.config, "switchover", "--leader", "first", "--candidate", "second", "--force"
+            ),
+        )
         second.wait_until_it_is("primary")
         first.wait_until_it_is("replica")
         second.sql("insert into orders values (2)")

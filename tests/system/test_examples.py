@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds copies of the examples with their own build files, and follows their READMEs on real nodes."""
+
 import pathlib
 import re
 import shutil
@@ -41,22 +42,26 @@ class ExampleCase(GuideCase):
 
     def setUp(self):
         super().setUp()
-        self.directory = shutil.copytree(settings.SOURCE / "examples" / self.example,
-                                         pathlib.Path(self.directory, self.example),
-                                         ignore=shutil.ignore_patterns("build"))
+        self.directory = shutil.copytree(
+            settings.SOURCE / "examples" / self.example,
+            pathlib.Path(self.directory, self.example),
+            ignore=shutil.ignore_patterns("build"),
+        )
         self.steps = self.with_own_ports(steps(f"examples/{self.example}/README.md"))
         self.endpoints = [f"127.0.0.1:{self.port + i}" for i in range(3)]
 
         warnings = "-Wall -Wextra -Wconversion -Wshadow -Werror"
-        self.environment.update(PKG_CONFIG_PATH=str(settings.BUILD / "meson-uninstalled"), no_proxy="*",
-                                CFLAGS=warnings, CXXFLAGS=warnings)
+        self.environment.update(
+            PKG_CONFIG_PATH=str(settings.BUILD / "meson-uninstalled"), no_proxy="*", CFLAGS=warnings, CXXFLAGS=warnings
+        )
 
     def exit_code(self, shown, out):
         return 1 if ": rejected: " in shown else 0
 
     def shell(self, command):
-        code, out, errors = process.run(["bash", "-ec", command], settings.timeout(400), self.environment,
-                                        self.directory)
+        code, out, errors = process.run(
+            ["bash", "-ec", command], settings.timeout(400), self.environment, self.directory
+        )
         self.assertEqual(code, 0, f"{command}\n{out}{errors}")
         return out
 
@@ -108,8 +113,9 @@ class OrderBook(ExampleCase):
             context.abort(grpc.StatusCode.UNAVAILABLE, "the reply was lost")
 
         methods = {"PlaceOrder": grpc.unary_unary_rpc_method_handler(lose_reply)}
-        proxy = grpc.server(futures.ThreadPoolExecutor(1),
-                            [grpc.method_handlers_generic_handler("orderbook.v1.OrderBook", methods)])
+        proxy = grpc.server(
+            futures.ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("orderbook.v1.OrderBook", methods)]
+        )
         proxy_endpoint = f"127.0.0.1:{proxy.add_insecure_port('127.0.0.1:0')}"
         proxy.start()
         self.addCleanup(proxy.stop, None)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Exit codes of the program in trouble: 3 not ready, 4 unreachable, 6 outcome unknown. The rest is in test_cli.py."""
+
 import json
 import os
 from concurrent import futures
@@ -33,8 +34,13 @@ class ExitCodes(Case):
         def at_once(*commands):
             """Each command waits for its whole timeout, which must outlast a stall of the host."""
             with futures.ThreadPoolExecutor(len(commands)) as pool:
-                return list(pool.map(lambda words: lockstep(*words.split(), "--to", leader.client_endpoint, "--timeout", "6s"),
-                                     commands))
+                return list(
+                    pool.map(
+                        lambda words: lockstep(*words.split(), "--to", leader.client_endpoint, "--timeout", "6s"),
+                        commands,
+                    )
+                )
+
         # The leader still appends, but no follower acknowledges. With a session the command is never sent, because
         # opening the session needs a commit.
         without, with_session = at_once("propose --no-session put a b", "propose put a b")
@@ -65,8 +71,10 @@ class ExitCodes(Case):
             node.prefix += privileges.with_mounts(f'mount --bind /etc/os-release "{file}"')
         node.start()
         self.assertEqual(node.wait_exit(), 1)
-        self.assertIn(f"{file} belongs to nobody, and this node runs as root\n  give it its files: chown -R root {node.data}",
-                      node.output.read_text())
+        self.assertIn(
+            f"{file} belongs to nobody, and this node runs as root\n  give it its files: chown -R root {node.data}",
+            node.output.read_text(),
+        )
 
     def test_a_refused_line_is_exit_5_as_a_refused_command_is(self):
         """A result in a stream gives the reason for a refusal, as the status of a unary call does."""
@@ -75,8 +83,11 @@ class ExitCodes(Case):
         long = "put a " + 2000 * "x"
         code, _, err = lockstep("propose", "--to", to, long)
         self.assertEqual(code, 5, err)
-        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", to], seconds=settings.timeout(20),
-                                     stdin=f"put b 1\n{long}\n".encode())
+        code, out, err = process.run(
+            [settings.PROGRAM, "propose", "-", "--to", to],
+            seconds=settings.timeout(20),
+            stdin=f"put b 1\n{long}\n".encode(),
+        )
         self.assertEqual((code, out), (5, "ok\n"), err)
         self.assertIn("line 2: the command is over the limit of 1024 bytes", err)
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real nodes with the fault filter on their links (lockstep-faults)."""
+
 import time
 
 from harness import settings

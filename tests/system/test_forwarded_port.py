@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The command line behind a forwarded port. test_clients.py has the same for the client packages."""
+
 import re
 
 from harness import process, settings
@@ -24,15 +25,20 @@ class BehindAForwardedPort(Case):
     def test_a_stream_is_forwarded_in_order(self):
         lines = "".join(f"append log {number}.\n" for number in range(300)) + "get log\n"
         seconds = settings.timeout(30)  # each command waits for the flushes of all commands before it
-        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", self.follower.client_endpoint, "--timeout", f"{seconds}s"],
-                                     seconds=seconds, stdin=lines.encode())
+        code, out, err = process.run(
+            [settings.PROGRAM, "propose", "-", "--to", self.follower.client_endpoint, "--timeout", f"{seconds}s"],
+            seconds=seconds,
+            stdin=lines.encode(),
+        )
         self.assertEqual(code, 0, err)
         self.assertEqual(out.splitlines()[-1], "".join(f"{number}." for number in range(300)))
 
     def test_status_shows_what_the_follower_knows(self):
         wanted = r"(?m)^n\d has led for .*\. Any 1 of the 3 nodes may fail"
         command = [settings.PROGRAM, "status", "--to", self.follower.client_endpoint]
-        found = until(lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.timeout(30), wanted)
+        found = until(
+            lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.timeout(30), wanted
+        )
         self.assertNotIn("does not answer", found.string)
 
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the answer, status and trailers of each call with grpcio. Also covers health, reflection and HTTP/1.1."""
+
 import http.client
 import threading
 import time
@@ -72,8 +73,9 @@ class Conformance(SharedCase):
         again = self.leader.client.propose(b"append grpc.s x", session=session, seq=1)
         self.assertEqual((again.code, again.position), (0, first.position))
         self.assertEqual(self.leader.client.query(b"get grpc.s").reply, b"x")
-        error = self.assert_fails(grpc.StatusCode.NOT_FOUND, self.leader.client.propose, b"put grpc.s y", session=1 << 62,
-                                  seq=2 ** 64 - 1)
+        error = self.assert_fails(
+            grpc.StatusCode.NOT_FOUND, self.leader.client.propose, b"put grpc.s y", session=1 << 62, seq=2**64 - 1
+        )
         self.assertIn("session", error.details())
 
     def test_a_command_of_the_largest_size_passes_and_one_byte_more_does_not(self):
@@ -104,12 +106,15 @@ class Conformance(SharedCase):
         for call in (self.follower.client.propose, self.follower.client.query):
             error = self.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, call, b"get grpc.a", forward=False)
             self.assertEqual(api.trailers(error).get("lockstep-leader"), self.leader.client_endpoint)
-        error = self.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, self.follower.client.propose, b"put a b",
-                                  forward=False)
+        error = self.assert_fails(
+            grpc.StatusCode.FAILED_PRECONDITION, self.follower.client.propose, b"put a b", forward=False
+        )
         self.assert_not_appended(error)
 
     def test_a_stream_at_a_follower_names_the_leader(self):
-        call = self.follower.client.lockstep.ProposeStream(iter([self.message(b"put grpc.stream x")]), timeout=api.CALL_SECONDS)
+        call = self.follower.client.lockstep.ProposeStream(
+            iter([self.message(b"put grpc.stream x")]), timeout=api.CALL_SECONDS
+        )
         error = self.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: list(call))
         self.assertEqual(api.trailers(error).get("lockstep-leader"), self.leader.client_endpoint)
         self.assert_not_appended(error)
@@ -122,8 +127,11 @@ class Conformance(SharedCase):
 
     def test_a_stream_answers_every_message_in_the_order_sent(self):
         messages = [[b"incr grpc.count 1"] * count for count in (1, 64, 0, 3, 500, 2)]
-        answers = list(self.leader.client.lockstep.ProposeStream(
-            iter([self.message(*m) for m in messages]), timeout=api.CALL_SECONDS))
+        answers = list(
+            self.leader.client.lockstep.ProposeStream(
+                iter([self.message(*m) for m in messages]), timeout=api.CALL_SECONDS
+            )
+        )
         self.assertEqual([len(a.results) for a in answers], [len(m) for m in messages])
         results = [r for a in answers for r in a.results]
         self.assertEqual({r.outcome for r in results}, {pb.OUTCOME_APPLIED})
@@ -137,15 +145,25 @@ class Conformance(SharedCase):
         """A refusal by the machine is a normal answer and does not end the stream."""
         large = b"put grpc.x " + b"x" * (1600 << 10)
         call = self.leader.client.lockstep.ProposeStream(
-            iter([self.message(b"put grpc.one x", b"del grpc.absent", large, b"put grpc.two x"),
-                  self.message(b"put grpc.three x")]), timeout=api.CALL_SECONDS)
+            iter(
+                [
+                    self.message(b"put grpc.one x", b"del grpc.absent", large, b"put grpc.two x"),
+                    self.message(b"put grpc.three x"),
+                ]
+            ),
+            timeout=api.CALL_SECONDS,
+        )
         answer = next(call)
-        self.assertEqual([r.outcome for r in answer.results],
-                         [pb.OUTCOME_APPLIED, pb.OUTCOME_APPLIED, pb.OUTCOME_NOT_APPENDED, pb.OUTCOME_NOT_APPENDED])
+        self.assertEqual(
+            [r.outcome for r in answer.results],
+            [pb.OUTCOME_APPLIED, pb.OUTCOME_APPLIED, pb.OUTCOME_NOT_APPENDED, pb.OUTCOME_NOT_APPENDED],
+        )
         self.assertNotEqual(answer.results[1].response.code, 0)
         self.assertTrue(answer.results[2].error)
-        error = self.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: [
-            self.assertEqual({r.outcome for r in a.results}, {pb.OUTCOME_NOT_APPENDED}) for a in call])
+        error = self.assert_fails(
+            grpc.StatusCode.INVALID_ARGUMENT,
+            lambda: [self.assertEqual({r.outcome for r in a.results}, {pb.OUTCOME_NOT_APPENDED}) for a in call],
+        )
         self.assert_not_appended(error)
         for key in (b"two", b"three"):
             self.assertEqual(self.leader.client.query(b"get grpc." + key).reply, b"no such key")
@@ -153,7 +171,8 @@ class Conformance(SharedCase):
     def test_a_stream_that_is_cancelled_leaves_the_node_alone(self):
         for _ in range(20):
             call = self.leader.client.lockstep.ProposeStream(
-                iter([self.message(*[b"incr grpc.cancelled 1"] * 200)] * 4), timeout=api.CALL_SECONDS)
+                iter([self.message(*[b"incr grpc.cancelled 1"] * 200)] * 4), timeout=api.CALL_SECONDS
+            )
             time.sleep(self.random.uniform(0, 0.01))
             call.cancel()
         self.assertEqual(self.leader.client.propose(b"put grpc.after x").code, 0)
@@ -161,7 +180,8 @@ class Conformance(SharedCase):
     def test_a_unary_call_that_is_cancelled_is_applied_once_or_never(self):
         for number in range(50):
             call = self.leader.client.lockstep.Propose.future(
-                pb.ProposeRequest(command=b"append grpc.once%d x" % number), timeout=api.CALL_SECONDS)
+                pb.ProposeRequest(command=b"append grpc.once%d x" % number), timeout=api.CALL_SECONDS
+            )
             time.sleep(self.random.uniform(0, 0.002))
             call.cancel()
         self.leader.client.propose(b"put grpc.after x")
@@ -182,8 +202,9 @@ class Conformance(SharedCase):
         """A follower waits until it has reached the index."""
         for number in range(20):
             index = self.leader.client.propose(b"put grpc.local %d" % number).index
-            answer = self.follower.client.query(b"get grpc.local", consistency=pb.CONSISTENCY_LOCAL, min_index=index,
-                                                forward=False)
+            answer = self.follower.client.query(
+                b"get grpc.local", consistency=pb.CONSISTENCY_LOCAL, min_index=index, forward=False
+            )
             self.assertEqual(answer.reply, b"%d" % number)
             self.assertGreaterEqual(answer.index, index)
 
@@ -211,7 +232,10 @@ class Conformance(SharedCase):
         for name, s in seen.items():
             self.assertEqual((s.cluster, s.name, s.machine, s.durability), ("system", name, "kv", pb.DURABILITY_FSYNC))
             self.assertEqual((s.leader, s.leader_client), (self.leader.name, self.leader.client_endpoint))
-            self.assertEqual({m.name: (m.client, m.voter) for m in s.members}, {n.name: (n.client_endpoint, True) for n in self.nodes.nodes})
+            self.assertEqual(
+                {m.name: (m.client, m.voter) for m in s.members},
+                {n.name: (n.client_endpoint, True) for n in self.nodes.nodes},
+            )
             self.assertTrue(s.machine_version)
 
     def test_leadership_goes_to_the_member_that_is_named(self):
@@ -228,7 +252,9 @@ class Conformance(SharedCase):
 
     def test_a_transfer_to_a_stranger_at_a_follower_or_to_itself_says_so(self):
         self.assert_fails(grpc.StatusCode.NOT_FOUND, self.leader.client.transfer, "nobody")
-        error = self.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, self.follower.client.transfer, self.follower.name)
+        error = self.assert_fails(
+            grpc.StatusCode.FAILED_PRECONDITION, self.follower.client.transfer, self.follower.name
+        )
         self.assertEqual(api.trailers(error).get("lockstep-leader"), self.leader.client_endpoint)
         self.assert_fails(grpc.StatusCode.ALREADY_EXISTS, self.leader.client.transfer, self.leader.name)
 
@@ -241,9 +267,13 @@ class Conformance(SharedCase):
 
     def test_a_compressed_message_is_unimplemented_and_identity_is_offered(self):
         client = self.channel()
-        error = self.assert_fails(grpc.StatusCode.UNIMPLEMENTED, client.lockstep.Propose,
-                                  pb.ProposeRequest(command=b"put grpc.gzip " + b"x" * 1000), timeout=api.CALL_SECONDS,
-                                  compression=grpc.Compression.Gzip)
+        error = self.assert_fails(
+            grpc.StatusCode.UNIMPLEMENTED,
+            client.lockstep.Propose,
+            pb.ProposeRequest(command=b"put grpc.gzip " + b"x" * 1000),
+            timeout=api.CALL_SECONDS,
+            compression=grpc.Compression.Gzip,
+        )
         self.assert_not_appended(error)
         self.assertEqual(client.propose(b"put grpc.after x").code, 0)
 
@@ -251,8 +281,12 @@ class Conformance(SharedCase):
         channel = self.channel().channel
         for data in (b"\xff", b"\x0a\xff\xff\xff\xff\x0f", b"\x0a\x05ab", b"\x0b" * 100):
             for method in ("Propose", "Query"):
-                self.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, channel.unary_unary(f"/lockstep.v1.Lockstep/{method}"), data,
-                                  timeout=api.CALL_SECONDS)
+                self.assert_fails(
+                    grpc.StatusCode.INVALID_ARGUMENT,
+                    channel.unary_unary(f"/lockstep.v1.Lockstep/{method}"),
+                    data,
+                    timeout=api.CALL_SECONDS,
+                )
 
     def test_fields_that_are_not_known_yet_are_ignored(self):
         raw = pb.ProposeRequest(command=b"put grpc.future x").SerializeToString() + b"\xfa\x01\x03abc\xf8\x01\x05"
@@ -260,8 +294,12 @@ class Conformance(SharedCase):
         self.assertEqual(pb.ProposeResponse.FromString(answer).code, 0)
 
     def test_many_calls_at_once_on_one_connection(self):
-        calls = [self.leader.client.lockstep.Propose.future(
-            pb.ProposeRequest(command=b"put grpc.many%d x" % n), timeout=api.CALL_SECONDS) for n in range(1000)]
+        calls = [
+            self.leader.client.lockstep.Propose.future(
+                pb.ProposeRequest(command=b"put grpc.many%d x" % n), timeout=api.CALL_SECONDS
+            )
+            for n in range(1000)
+        ]
         positions = [call.result().position for call in calls]
         self.assertEqual(len(set(positions)), 1000)
 
@@ -293,29 +331,44 @@ class Conformance(SharedCase):
                         seen[name].append(answer.status)
                 except grpc.RpcError:
                     pass
+
             threading.Thread(target=follow, daemon=True).start()
         until(lambda: all(seen.values()), settings.timeout(20), lambda: f"each watch begins with an answer: {seen}")
-        self.assertEqual({name: s[0] for name, s in seen.items()},
-                         {n.name: SERVING if n is self.leader else NOT_SERVING for n in self.nodes.nodes})
+        self.assertEqual(
+            {name: s[0] for name, s in seen.items()},
+            {n.name: SERVING if n is self.leader else NOT_SERVING for n in self.nodes.nodes},
+        )
         self.leader.client.transfer(self.follower.name)
-        until(lambda: seen[self.follower.name][-1] == SERVING and seen[self.leader.name][-1] == NOT_SERVING,
-              settings.timeout(20), lambda: f"the watches saw the transfer: {seen}")
+        until(
+            lambda: seen[self.follower.name][-1] == SERVING and seen[self.leader.name][-1] == NOT_SERVING,
+            settings.timeout(20),
+            lambda: f"the watches saw the transfer: {seen}",
+        )
         for call in calls:
             call.cancel()
 
     def test_a_health_watch_of_an_unknown_service_says_so_and_stays(self):
-        call = self.health(self.leader).Watch(health_pb2.HealthCheckRequest(service="nothing"), timeout=settings.timeout(60))
+        call = self.health(self.leader).Watch(
+            health_pb2.HealthCheckRequest(service="nothing"), timeout=settings.timeout(60)
+        )
         self.assertEqual(next(call).status, SERVICE_UNKNOWN)
-        self.check(self.leader, "")  # on the same connection, so an end of the watch would have arrived before this answer
+        self.check(
+            self.leader, ""
+        )  # on the same connection, so an end of the watch would have arrived before this answer
         self.assertTrue(call.cancel(), "the watch has ended")
 
     # ---- reflection ----
 
     def reflection(self, messages, stub):
         """A function that sends requests in one stream and returns the answers."""
+
         def ask(*requests):
-            return list(stub.ServerReflectionInfo(
-                iter([messages.ServerReflectionRequest(**r) for r in requests]), timeout=api.CALL_SECONDS))
+            return list(
+                stub.ServerReflectionInfo(
+                    iter([messages.ServerReflectionRequest(**r) for r in requests]), timeout=api.CALL_SECONDS
+                )
+            )
+
         return ask
 
     @staticmethod
@@ -330,18 +383,24 @@ class Conformance(SharedCase):
     def test_reflection_lists_services_and_gives_files_by_symbol_and_by_name(self):
         channel = self.leader.client.channel
         for messages, stub in (
-                (reflection_v1, reflection_v1_grpc.ServerReflectionStub(channel)),
-                (reflection_v1alpha, reflection_v1alpha_grpc.ServerReflectionStub(channel))):
+            (reflection_v1, reflection_v1_grpc.ServerReflectionStub(channel)),
+            (reflection_v1alpha, reflection_v1alpha_grpc.ServerReflectionStub(channel)),
+        ):
             ask = self.reflection(messages, stub)
-            answers = ask({"list_services": ""}, {"file_containing_symbol": "lockstep.v1.Lockstep"},
-                          {"file_by_filename": "lockstep/v1/lockstep.proto"}, {"file_containing_symbol": "no.Such"},
-                          {"file_containing_symbol": "lockstep.v1.ProposeRequest"},
-                          {"file_containing_symbol": "grpc.health.v1.Health"})
+            answers = ask(
+                {"list_services": ""},
+                {"file_containing_symbol": "lockstep.v1.Lockstep"},
+                {"file_by_filename": "lockstep/v1/lockstep.proto"},
+                {"file_containing_symbol": "no.Such"},
+                {"file_containing_symbol": "lockstep.v1.ProposeRequest"},
+                {"file_containing_symbol": "grpc.health.v1.Health"},
+            )
             self.assertEqual(len(answers), 6)
             listed = {s.name for s in answers[0].list_services_response.service}
             self.assertLessEqual({"lockstep.v1.Lockstep", "lockstep.v1.Admin", "grpc.health.v1.Health"}, listed)
-            self.assertTrue({"grpc.reflection.v1.ServerReflection",
-                             "grpc.reflection.v1alpha.ServerReflection"} & listed)
+            self.assertTrue(
+                {"grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"} & listed
+            )
             own = self.plain(pb.DESCRIPTOR.serialized_pb)
             for answer in (answers[1], answers[2], answers[4]):
                 self.assertIn(own, map(self.plain, answer.file_descriptor_response.file_descriptor_proto))
@@ -355,15 +414,28 @@ class Conformance(SharedCase):
         [answer] = ask({"file_containing_symbol": "lockstep.v1.Admin"})
 
         files = answer.file_descriptor_response.file_descriptor_proto
-        self.assertEqual([descriptor_pb2.FileDescriptorProto.FromString(file).name for file in files],
-                         ["lockstep/v1/admin.proto", "lockstep/v1/lockstep.proto"])
+        self.assertEqual(
+            [descriptor_pb2.FileDescriptorProto.FromString(file).name for file in files],
+            ["lockstep/v1/admin.proto", "lockstep/v1/lockstep.proto"],
+        )
 
     # ---- HTTP/1.1 ----
 
     def curl(self, node, path, *arguments):
-        code, out, err = process.run(["curl", "--silent", "--show-error", "--noproxy", "*",
-                                      "--write-out", "\n%{http_code} %{content_type}", *arguments,
-                                      f"http://{node.client_endpoint}{path}"], seconds=settings.timeout(30))
+        code, out, err = process.run(
+            [
+                "curl",
+                "--silent",
+                "--show-error",
+                "--noproxy",
+                "*",
+                "--write-out",
+                "\n%{http_code} %{content_type}",
+                *arguments,
+                f"http://{node.client_endpoint}{path}",
+            ],
+            seconds=settings.timeout(30),
+        )
         self.assertEqual(code, 0, err)
         body, _, line = out.rpartition("\n")
         status, _, kind = line.partition(" ")
@@ -406,10 +478,15 @@ class WithoutQuorum(Case):
         for node in cluster.followers(leader):
             node.pause()
         request = pb.ProposeRequest(command=b"put k " + b"x" * (500 << 10))
-        calls = [leader.client.lockstep.Propose.future(request, timeout=settings.timeout(60), metadata=api.NO_RETRY) for _ in range(30)]
+        calls = [
+            leader.client.lockstep.Propose.future(request, timeout=settings.timeout(60), metadata=api.NO_RETRY)
+            for _ in range(30)
+        ]
         errors = [call.exception() for call in calls]
-        self.assertEqual({(error.code().name, api.fate(error)) for error in errors},
-                         {("ABORTED", api.UNKNOWN), ("RESOURCE_EXHAUSTED", api.NOT_APPENDED)})
+        self.assertEqual(
+            {(error.code().name, api.fate(error)) for error in errors},
+            {("ABORTED", api.UNKNOWN), ("RESOURCE_EXHAUSTED", api.NOT_APPENDED)},
+        )
         for error in errors:
             if error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED:
                 self.assertRegex(api.trailers(error)["lockstep-retry-after-ms"], r"^[1-9][0-9]*$")
@@ -424,8 +501,10 @@ class WithoutQuorum(Case):
         self.assertEqual(leader.client.query(b"get k", consistency=pb.CONSISTENCY_LOCAL).reply, b"v")
         self.assertEqual([leader.get(path)[0] for path in ("/livez", "/readyz", "/metrics")], [200, 503, 200])
         health = health_pb2_grpc.HealthStub(leader.client.channel)
-        answers = {name: health.Check(health_pb2.HealthCheckRequest(service=name), timeout=api.CALL_SECONDS).status
-                   for name in ("", "lockstep.v1.Lockstep", "lockstep.leader")}
+        answers = {
+            name: health.Check(health_pb2.HealthCheckRequest(service=name), timeout=api.CALL_SECONDS).status
+            for name in ("", "lockstep.v1.Lockstep", "lockstep.leader")
+        }
         self.assertEqual(answers, {"": SERVING, "lockstep.v1.Lockstep": NOT_SERVING, "lockstep.leader": NOT_SERVING})
 
 

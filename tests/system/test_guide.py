@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands that the documents show in an empty folder, and compares their output with the text."""
+
 import os
 import pathlib
 import re
@@ -16,10 +17,13 @@ ID = re.compile(r"\d+-\d{13}-\d+")  # of a job
 VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+|failed \w+ ago")
 # So do the kit's seeds, and what an upgrade tells of nodes, their resources and the log.
 # On a slow host, a client sends its crashing command again, and that copy is skipped, too.
-VARYING_WITH_UPGRADES = re.compile(VARYING.pattern + r"|position \d+, and the same bytes up to position \d+| +\d+\.0(?=  )"
-                                   r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b")
+VARYING_WITH_UPGRADES = re.compile(
+    VARYING.pattern + r"|position \d+, and the same bytes up to position \d+| +\d+\.0(?=  )"
+    r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b"
+)
 PROGRESS = re.compile(  # of a command that takes over a second
-    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: \w+ etcd: [\d,]+ of [\d,]+ keys)\n", re.MULTILINE)
+    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: \w+ etcd: [\d,]+ of [\d,]+ keys)\n", re.MULTILINE
+)
 REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
 
 
@@ -35,7 +39,9 @@ def blurred(text):
     """Leave out what differs from run to run: numbers with their units, the node that leads, and the widths of columns."""
     varying = r"[0-9a-f]{16}|\([0-9a-f]{12}\)|[\d.]+-dev|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
     words = " ".join(re.sub(varying, "#", text.replace("\n* ", "\n")).split())
-    return re.sub(r" The machine can read the node's files, because Landlock [^.]*\.", "", words)  # depends on the host's kernel
+    return re.sub(
+        r" The machine can read the node's files, because Landlock [^.]*\.", "", words
+    )  # depends on the host's kernel
 
 
 def code_blocks(document, language):
@@ -47,14 +53,23 @@ class GuideCase(Case):
 
     def setUp(self):
         super().setUp()
-        self.environment = {"TREE": str(settings.SOURCE), "BUILD": str(settings.BUILD), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
-                            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s"}  # the leader outlasts a stall of the host
-        self.environment.update(ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s")
+        self.environment = {
+            "TREE": str(settings.SOURCE),
+            "BUILD": str(settings.BUILD),
+            "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
+            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s",
+        }  # the leader outlasts a stall of the host
+        self.environment.update(
+            ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s"
+        )
         self.local, self.port = None, ports.free_base()  # of the next cluster
 
     def with_own_ports(self, shown_steps):
         """Replace the default client ports by those of the next cluster."""
-        return [[re.sub(r"(?<=[: ])740([1-5])\b", lambda port: str(self.port + int(port[1]) - 1), text) for text in step] for step in shown_steps]
+        return [
+            [re.sub(r"(?<=[: ])740([1-5])\b", lambda port: str(self.port + int(port[1]) - 1), text) for text in step]
+            for step in shown_steps
+        ]
 
     def stop_local(self):
         if self.local is not None:
@@ -92,8 +107,13 @@ class GuideCase(Case):
                 code, out = 0, self.start_local(command)
             else:
                 typed = "".join(re.findall(r"^> (.*\n)", shown, re.MULTILINE)).encode()
-                code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.timeout(60), self.environment, self.directory,
-                                           stdin=typed)
+                code, out, _ = process.run(
+                    ["bash", "-c", f"{command} 2>&1"],
+                    settings.timeout(60),
+                    self.environment,
+                    self.directory,
+                    stdin=typed,
+                )
             say(f"$ {command}\n{out.rstrip()}")
             pattern = ".*".join(map(re.escape, self.varying.sub("#", shown.rstrip()).split("...")))
             self.assertRegex(self.varying.sub("#", PROGRESS.sub("", out).rstrip()), rf"(?s)\A{pattern}\Z")
@@ -115,15 +135,16 @@ class GettingStarted(GuideCase):
 
     def source(self, script):
         """Run shell commands, and keep their variables and their working directory."""
-        code, out, errors = process.run(["bash", "-ec", f"{script}\nenv -0"], environment=self.environment,
-                                        directory=self.directory)
+        code, out, errors = process.run(
+            ["bash", "-ec", f"{script}\nenv -0"], environment=self.environment, directory=self.directory
+        )
         self.assertEqual(code, 0, errors)
         self.environment = dict(pair.split("=", 1) for pair in out.split("\0") if pair)
         self.directory = self.environment["PWD"]
 
     def save(self, language, name):
         """Copy a program out of the guide. It must be the same as the example."""
-        shown, = code_blocks(self.document, language)
+        (shown,) = code_blocks(self.document, language)
         self.assertIn(shown, (settings.SOURCE / "examples/seats" / name).read_text())
         pathlib.Path(self.directory, name).write_text(shown)
 
@@ -170,17 +191,25 @@ class GettingStarted(GuideCase):
         self.port = first_port
         del self.environment["LOCKSTEP_RAFT_ELECTION_TIMEOUT"]  # a restarted cluster would first wait that long
         self.follow([local])
-        until(lambda: re.search(r"(?s)machine seats 2.*(up to date +same.*){5}", self.status()), settings.timeout(60),
-              self.status, pause=0.5)
+        until(
+            lambda: re.search(r"(?s)machine seats 2.*(up to date +same.*){5}", self.status()),
+            settings.timeout(60),
+            self.status,
+            pause=0.5,
+        )
         self.stop_local()
 
 
 class Guide(GuideCase):
     def wait_for_output(self, command, shown):
         """For an output that needs time to become true, such as the status of all members."""
+
         def output():
             return process.run(command.split(), settings.timeout(60), self.environment, self.directory)[1]
-        until(lambda: blurred(output()) == blurred(shown), settings.timeout(60), lambda: f"{shown}\n{output()}", pause=0.5)
+
+        until(
+            lambda: blurred(output()) == blurred(shown), settings.timeout(60), lambda: f"{shown}\n{output()}", pause=0.5
+        )
 
     def test_the_guides_show_what_a_cluster_of_kv_does(self):
         (local, shown), *first_steps = steps("docs/local.md")
@@ -209,7 +238,9 @@ class Guide(GuideCase):
         build, local, *requests = self.with_own_ports(steps("docs/http.md", "Entities"))
         readyz = ["curl", "-fs", "--fail-early", f"127.0.0.1:[{self.port}-{self.port + 2}]/readyz"]
         self.follow([build, local])
-        until(lambda: process.run(readyz)[0] == 0, settings.timeout(30), "all nodes are ready")  # curl does not repeat a request
+        until(
+            lambda: process.run(readyz)[0] == 0, settings.timeout(30), "all nodes are ready"
+        )  # curl does not repeat a request
         self.follow(requests)
         self.stop_local()
 
@@ -230,8 +261,22 @@ class Managed(GuideCase):
     def check_code(self, source):
         """Each block of C is a quotation from the source, or can be compiled after it."""
         own = "".join(block for block in code_blocks(self.document, "c") if block not in source)
-        code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function",
-                                       "-I", settings.SOURCE / "sdk/include", "-x", "c", "-"], stdin=(source + own).encode())
+        code, _, errors = process.run(
+            [
+                "cc",
+                "-fsyntax-only",
+                "-Wall",
+                "-Wextra",
+                "-Werror",
+                "-Wno-unused-function",
+                "-I",
+                settings.SOURCE / "sdk/include",
+                "-x",
+                "c",
+                "-",
+            ],
+            stdin=(source + own).encode(),
+        )
         self.assertEqual(code, 0, errors)
 
     def test_the_guide_shows_what_a_managed_machine_does(self):
@@ -257,19 +302,29 @@ class TypeScript(GuideCase):
     def run_code(self, folder):
         """Each block of TypeScript is the application, is a quotation from the template, or can be compiled after the machine."""
         blocks, machine = code_blocks(self.document, "ts"), (folder / "seats.ts").read_text()
-        app, = (block for block in blocks if "new Client" in block)
+        (app,) = (block for block in blocks if "new Client" in block)
         (folder / "app.ts").write_text(app)
-        (folder / "more.ts").write_text(machine + "".join(block for block in blocks if block not in app + machine + (folder / "seats.test.ts").read_text()))
-        code, out, errors = process.run(["node", "--import", "tsx", "app.ts"], settings.timeout(60), self.environment, folder)
+        (folder / "more.ts").write_text(
+            machine
+            + "".join(block for block in blocks if block not in app + machine + (folder / "seats.test.ts").read_text())
+        )
+        code, out, errors = process.run(
+            ["node", "--import", "tsx", "app.ts"], settings.timeout(60), self.environment, folder
+        )
         self.assertEqual((code, out.splitlines()), (0, re.findall(r"console\.log.*; // (.*)", app)), errors)
-        call, = re.findall(r"In Python, that is `(.*?)`", (settings.SOURCE / self.document).read_text())
-        code, out, errors = process.run([sys.executable, "-c", f"import json, lockstep\nwith lockstep.Client() as client: print({call}['id'])"], settings.timeout(60),
-                                        {**self.environment, "PYTHONPATH": str(settings.SOURCE / "clients/python")})
+        (call,) = re.findall(r"In Python, that is `(.*?)`", (settings.SOURCE / self.document).read_text())
+        code, out, errors = process.run(
+            [sys.executable, "-c", f"import json, lockstep\nwith lockstep.Client() as client: print({call}['id'])"],
+            settings.timeout(60),
+            {**self.environment, "PYTHONPATH": str(settings.SOURCE / "clients/python")},
+        )
         self.assertEqual((code, out), (0, "9\n"), errors)
 
     def test_the_guide_shows_what_a_machine_in_typescript_does(self):
         (new, _, *guide), folder = self.with_own_ports(steps(self.document)), pathlib.Path(self.directory)
-        tested, edited = (next(i for i, (command, _) in enumerate(guide) if word in command) for word in ("npm test", "seats-2.so"))
+        tested, edited = (
+            next(i for i, (command, _) in enumerate(guide) if word in command) for word in ("npm test", "seats-2.so")
+        )
         self.follow([new])
         node.npm_install(folder)
         self.follow(guide[:tested])
@@ -287,8 +342,12 @@ class FindingABug(GuideCase):
         return 1 if "the invariant is broken" in shown else 0
 
     def test_three_commands_lead_from_a_wrong_balance_to_its_line(self):
-        copy, build, local, (follow, _), load, query, key, (until_command, at_prompt), (gdb, in_gdb) = steps("docs/finding-a-bug.md")
-        self.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = "1GiB"  # a backup that lags on a slow host must get no gap
+        copy, build, local, (follow, _), load, query, key, (until_command, at_prompt), (gdb, in_gdb) = steps(
+            "docs/finding-a-bug.md"
+        )
+        self.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = (
+            "1GiB"  # a backup that lags on a slow host must get no gap
+        )
         self.follow([copy, build, local])
         output = pathlib.Path(self.directory, "follow.out")
         backup = process.start(follow.split(), output, self.environment, self.directory)
@@ -300,8 +359,12 @@ class FindingABug(GuideCase):
         self.stop_local()
         guilty = re.search(r"(\d+) .* ann to ann", self.follow([key]))[1]
         typed = "\n".join(re.findall(r"(?m)^\(gdb\) (.*)", in_gdb))
-        self.follow([(until_command.replace("200001", guilty), at_prompt),
-                     (f"{gdb} <<<'{typed}'", re.sub(r"(?m)^\(gdb\) .*\n", "(gdb) ", in_gdb).replace("(gdb) ...\n", "..."))])
+        self.follow(
+            [
+                (until_command.replace("200001", guilty), at_prompt),
+                (f"{gdb} <<<'{typed}'", re.sub(r"(?m)^\(gdb\) .*\n", "(gdb) ", in_gdb).replace("(gdb) ...\n", "...")),
+            ]
+        )
 
 
 class Plain(GuideCase):
@@ -319,7 +382,9 @@ class Service(GuideCase):
     left_out = ("grpcurl",)
 
     def exit_code(self, shown, out):
-        return 64 + 3 if "Code: InvalidArgument" in shown else super().exit_code(shown, out)  # grpcurl adds 64 to the status
+        return (
+            64 + 3 if "Code: InvalidArgument" in shown else super().exit_code(shown, out)
+        )  # grpcurl adds 64 to the status
 
     def test_the_guide_shows_what_a_service_does(self):
         guide = self.with_own_ports(step for step in steps(self.document) if not step[0].startswith(self.left_out))
@@ -330,13 +395,19 @@ class Service(GuideCase):
         curl = process.start(["bash", "-c", command], output)
         self.addCleanup(process.end, curl)
         until(output.read_text, settings.timeout(30), "the stream's first line")
-        self.follow(guide[stream + 1:stream + 2])
+        self.follow(guide[stream + 1 : stream + 2])
         until(lambda: output.read_text() == shown, settings.timeout(30), output.read_text)
-        self.follow(guide[stream + 2:])
+        self.follow(guide[stream + 2 :])
         curl.wait(settings.timeout(30))
         self.assertIn('"grpc_code":14', output.read_text())
-        self.follow([("sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; lockstep machine upgrade bank.so",
-                      "...warning: the machine lacks methods of its .proto file (Balance)...")])
+        self.follow(
+            [
+                (
+                    "sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; lockstep machine upgrade bank.so",
+                    "...warning: the machine lacks methods of its .proto file (Balance)...",
+                )
+            ]
+        )
         self.stop_local()
 
     def check_code(self):
@@ -345,13 +416,30 @@ class Service(GuideCase):
         sources = "".join(pathlib.Path(self.directory, name).read_text() for name in ("bank.c", "client.py"))
         for part in "...\n".join(quoted + code_blocks(self.document, "python")).split("...\n"):
             self.assertIn(part, sources)
-        code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function", "-I", settings.SOURCE / "sdk/include",
-                                       "-include", "lockstep/service.h", "-x", "c", "-"], stdin=plain.encode())
+        code, _, errors = process.run(
+            [
+                "cc",
+                "-fsyntax-only",
+                "-Wall",
+                "-Wextra",
+                "-Werror",
+                "-Wno-unused-function",
+                "-I",
+                settings.SOURCE / "sdk/include",
+                "-include",
+                "lockstep/service.h",
+                "-x",
+                "c",
+                "-",
+            ],
+            stdin=plain.encode(),
+        )
         self.assertEqual(code, 0, errors)
 
 
 class ServiceWithGrpcurl(Service):
     """For `./dev test long programs`."""
+
     left_out = ()
 
     def setUp(self):

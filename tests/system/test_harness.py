@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests of the harness: a failing load always ends and reports the cause, and the error for a deposed leader says how
 long the host stalled. A fault of a machine is noticed."""
+
 import asyncio
 import gc
 import os
@@ -21,6 +22,7 @@ MANY = 1000  # commands; far more events than the socket between gRPC's poller a
 
 class Broken(Load):
     """A load in which one worker fails while all other workers wait for answers."""
+
     trouble = AssertionError("a worker's trouble")
 
     async def _writer(self, worker):
@@ -54,6 +56,7 @@ class LoadEnds(Case):
             del load
             gc.collect()  # releases gRPC's last channel
             gone.set()
+
         threading.Thread(target=use, daemon=True).start()
         self.assertTrue(gone.wait(settings.timeout(60)), f"it is given up; said until now: {said}")
         return said[0]
@@ -87,7 +90,9 @@ class Offices(Case):
 
     def test_a_process_knows_how_long_it_was_paused(self):
         stillness = Stillness()
-        subprocess.run(["sh", "-c", f"kill -STOP {os.getpid()}; sleep 1; kill -CONT {os.getpid()}"], check=True, timeout=60)
+        subprocess.run(
+            ["sh", "-c", f"kill -STOP {os.getpid()}; sleep 1; kill -CONT {os.getpid()}"], check=True, timeout=60
+        )
         self.assertGreater(stillness.end(), 0.8)
 
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Trouble on a node's host: no descriptors left, a standard error that nobody reads, and peers of another cluster."""
+
 import contextlib
 import fcntl
 import os
@@ -30,7 +31,9 @@ class Hosts(Case):
     def test_a_client_that_has_had_an_answer_outlasts_refused_connections(self):  # C4
         node = self.cluster(nodes=1).start().leader()
         command = [settings.PROGRAM, "propose", "-", "--no-session", "--to", node.client_endpoint, "--timeout", "1h"]
-        with subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as client:
+        with subprocess.Popen(
+            process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1
+        ) as client:
             print("incr a 1", file=client.stdin)
             self.assertEqual(client.stdout.readline(), "1\n")
             node.terminate()
@@ -76,11 +79,18 @@ class Hosts(Case):
         stranger.start(flags)
         cluster.start()
         for node in nodes:
-            until(lambda: any(f"{ours}, the other node does not" in m.note for m in node.overview().nodes),
-                  settings.timeout(20), node.tail)
+            until(
+                lambda: any(f"{ours}, the other node does not" in m.note for m in node.overview().nodes),
+                settings.timeout(20),
+                node.tail,
+            )
             self.assertEqual(node.status_now().role, "starting")
             until(lambda: f"handshake refused: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail)
-        until(lambda: f"handshake refused: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(), settings.timeout(20), stranger.tail)
+        until(
+            lambda: f"handshake refused: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(),
+            settings.timeout(20),
+            stranger.tail,
+        )
         return cluster
 
 

@@ -3,6 +3,7 @@
 
 Each program of http_clients/ makes the same visit to each entity among its arguments: it opens the stream of events, sends a
 message of 100 KB in chunks, repeats the message with its key, tries PUT, and reads the entity. It prints a line for each answer."""
+
 import http.client
 import json
 import pathlib
@@ -18,21 +19,31 @@ from test_machine import build
 
 SOURCE = settings.SOURCE / "tests/system"
 SECONDS = settings.timeout(60)
-CLIENTS = {"node": ["node", "client.mjs"], "python": [sys.executable, "client.py"], "go": ["go", "run", "client.go"],
-           "java": ["java", "-XX:TieredStopAtLevel=1", "Client.java"]}
+CLIENTS = {
+    "node": ["node", "client.mjs"],
+    "python": [sys.executable, "client.py"],
+    "go": ["go", "run", "client.go"],
+    "java": ["java", "-XX:TieredStopAtLevel=1", "Client.java"],
+}
 # name: the arguments, and the file of settings
 PROXIES = {
-    "nginx": ("-e stderr -p . -c", """daemon off; master_process off; pid nginx.pid; events {{}}
+    "nginx": (
+        "-e stderr -p . -c",
+        """daemon off; master_process off; pid nginx.pid; events {{}}
         http {{
             access_log off;
             client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
             server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://{node}; }} }}
-        }}"""),
-    "haproxy": ("-db -f", """listen lockstep
+        }}""",
+    ),
+    "haproxy": (
+        "-db -f",
+        """listen lockstep
         mode http
         maxconn 100
         bind 127.0.0.1:{port}
-        server node {node}\n"""),
+        server node {node}\n""",
+    ),
 }
 
 
@@ -60,8 +71,12 @@ class Proxies(Case):
         addresses = self.begin(build(SOURCE / "openapi/board.c", f"{self.directory}/board.so"))
         for client, command in CLIENTS.items():
             entities = [f"http://{address}/v1/entities/note/{client}-{name}%2F1" for name, address in addresses.items()]
-            code, output, errors = process.run([*command, *entities], SECONDS, directory=SOURCE / "http_clients",
-                                               environment={"GOCACHE": str(settings.BUILD / "go-cache")})
+            code, output, errors = process.run(
+                [*command, *entities],
+                SECONDS,
+                directory=SOURCE / "http_clients",
+                environment={"GOCACHE": str(settings.BUILD / "go-cache")},
+            )
             self.assertEqual(code, 0, output + errors)
             lines = iter(output.splitlines())
             for name in addresses:
@@ -79,6 +94,7 @@ class Proxies(Case):
             self.addCleanup(connection.close)
             connection.request("POST", f"/test.v1.Counter/{method}", json.dumps(request))
             return connection.getresponse()
+
         addresses = self.begin(settings.BUILD / "tests/support/service_machine_1.so").values()
         streams = [post(address, "Follow", number=1) for address in addresses]
         for total, address in enumerate(addresses, 1):

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Entities by HTTP, with the machine openapi/board.c: a generated client, the statuses, and events across the loss of a node."""
+
 import http.client
 import json
 import pathlib
@@ -24,11 +25,18 @@ class Http(Case):
 
     def send(self, method, path, body=None, node=None, identity=None, **headers):
         endpoint = (node or self.node).client_endpoint
-        connection = (http.client.HTTPSConnection(endpoint, timeout=SECONDS, context=identity.ssl()) if identity
-                      else http.client.HTTPConnection(endpoint, timeout=SECONDS))
+        connection = (
+            http.client.HTTPSConnection(endpoint, timeout=SECONDS, context=identity.ssl())
+            if identity
+            else http.client.HTTPConnection(endpoint, timeout=SECONDS)
+        )
         self.addCleanup(connection.close)
-        connection.request(method, "/v1/" + path, json.dumps(body, separators=",:") if isinstance(body, dict) else body,
-                           {"Grpc-Timeout": f"{SECONDS}S", **{name.replace("_", "-"): value for name, value in headers.items()}})
+        connection.request(
+            method,
+            "/v1/" + path,
+            json.dumps(body, separators=",:") if isinstance(body, dict) else body,
+            {"Grpc-Timeout": f"{SECONDS}S", **{name.replace("_", "-"): value for name, value in headers.items()}},
+        )
         return connection
 
     def call(self, *arguments, **options):
@@ -60,7 +68,11 @@ class Http(Case):
     def await_vote(self, key, **options):
         """Send a request whose reply is deferred, and wait until the note has it."""
         waiting = self.send("POST", f"entities/note/{key}/await", {"ms": 3_600_000}, **options)
-        until(lambda: self.call("GET", f"entities/note/{key}")[1].get("record", {}).get("waiter"), SECONDS, "the reply is pending")
+        until(
+            lambda: self.call("GET", f"entities/note/{key}")[1].get("record", {}).get("waiter"),
+            SECONDS,
+            "the reply is pending",
+        )
         return waiting
 
 
@@ -76,10 +88,24 @@ class Generated(Http):
         shutil.copytree(SOURCE, folder, ignore=shutil.ignore_patterns("node_modules"))
         (folder / "node_modules").symlink_to(modules)
         (folder / "board.json").write_text(document)
-        self.output("node", modules / "openapi-typescript/bin/cli.js", "board.json", "-o", "board.d.ts", directory=folder)
-        self.output("node", modules / "typescript/bin/tsc", "--strict", "--skipDefaultLibCheck", "--module", "nodenext",
-                    "--target", "es2022", "client.ts", directory=folder)
-        self.assertEqual(self.output("node", "client.js", "http://" + self.node.client_endpoint, directory=folder), "ok\n")
+        self.output(
+            "node", modules / "openapi-typescript/bin/cli.js", "board.json", "-o", "board.d.ts", directory=folder
+        )
+        self.output(
+            "node",
+            modules / "typescript/bin/tsc",
+            "--strict",
+            "--skipDefaultLibCheck",
+            "--module",
+            "nodenext",
+            "--target",
+            "es2022",
+            "client.ts",
+            directory=folder,
+        )
+        self.assertEqual(
+            self.output("node", "client.js", "http://" + self.node.client_endpoint, directory=folder), "ok\n"
+        )
 
 
 class Paths(Http):
@@ -94,7 +120,13 @@ class Paths(Http):
         self.fails(400, None, "colour", "GET", "entities/note?colour=red")
         self.fails(400, 1001, "no phase", "GET", "entities/note?phase=closed")
         self.fails(403, 1013, "", "POST", "entities/note/../audit")
-        for path in "entities/nope", "entities/nope/1", "entities/nope/1/scale", "events/nope", "openapi.json?type=nope":
+        for path in (
+            "entities/nope",
+            "entities/nope/1",
+            "entities/nope/1/scale",
+            "events/nope",
+            "openapi.json?type=nope",
+        ):
             self.fails(404, 1014, "the types are note, jar", "GET", path)
         self.fails(404, 1014, "no message", "POST", "entities/note/../nope")
         self.fails(404, 1014, "no query", "GET", "entities/note/../vote")
@@ -116,7 +148,9 @@ class Paths(Http):
         self.assertEqual(self.call("POST", "entities/jar/1/fill", largest)[0], 200)
         self.assertEqual(self.call("GET", "entities/jar/1")[1]["record"], largest)
         self.fails(429, 1005, "limit", "POST", "entities/jar/2/fill")
-        self.assertEqual(self.send("POST", "entities/jar/1/fill", json.dumps(largest, indent=9)).getresponse().status, 200)
+        self.assertEqual(
+            self.send("POST", "entities/jar/1/fill", json.dumps(largest, indent=9)).getresponse().status, 200
+        )
         self.assertEqual(self.send("POST", "entities/jar/1/fill", " " * (5 << 20)).getresponse().status, 413)
         self.assertEqual(self.fails(400, 1001, "", "POST", "entities/jar/1/fill", {"bytes": [0] * 500_000}), "refused")
         self.output(settings.PROGRAM, "state", "quota", "1KiB", "--to", self.node.client_endpoint)
@@ -130,7 +164,9 @@ class Paths(Http):
         self.call("POST", "entities/note/1/note", {"owner": 1, "text": text})
         self.call("POST", "entities/note/1/review")
         [job] = self.answer(waiting)[1]["jobs"]
-        self.assertEqual(job, {"id": job["id"], "attempt": 1, "origin": "note/1", "message": "edit", "fields": {"text": text}})
+        self.assertEqual(
+            job, {"id": job["id"], "attempt": 1, "origin": "note/1", "message": "edit", "fields": {"text": text}}
+        )
         self.fails(400, None, "colour", "POST", f"jobs/reviews/{job['id']}/finish", {"colour": "red"})
         self.fails(404, None, "renew, finish or fail", "POST", f"jobs/reviews/{job['id']}/drop")
         answer = {"message": "edit", "fields": {"text": job["fields"]["text"] + "!"}}
@@ -143,10 +179,14 @@ class Paths(Http):
         self.node = self.nodes.start().ready()
         self.call("POST", "entities/note/1/note", {"owner": 1}, Idempotency_Key="hour")
         for fields, mark in ({"owner": 1, "score": 2}, None), ({"score": 2, "owner": 1}, "yes"):
-            response = self.send("POST", "entities/note/2/note", fields, Idempotency_Key="minute", Lockstep_Key_Minutes="1").getresponse()
+            response = self.send(
+                "POST", "entities/note/2/note", fields, Idempotency_Key="minute", Lockstep_Key_Minutes="1"
+            ).getresponse()
             self.assertEqual((response.status, response.getheader("lockstep-repeated")), (200, mark))
         log = self.output(settings.PROGRAM, "tail", "--from", "1", "--count", "2", "--to", self.node.client_endpoint)
-        self.assertEqual([int(key, 16) >> 62 & 1 for key in re.findall(r" key=(\w+)", log)], [0, 1])  # LOCKSTEP_KEY_IS_BRIEF
+        self.assertEqual(
+            [int(key, 16) >> 62 & 1 for key in re.findall(r" key=(\w+)", log)], [0, 1]
+        )  # LOCKSTEP_KEY_IS_BRIEF
 
     def test_a_client_reaches_only_its_types(self):  # F10
         self.begin(tls=True)
@@ -155,9 +195,18 @@ class Paths(Http):
         self.assertEqual(self.call("POST", "entities/jar/1/fill", identity=ann)[0], 200)
         for path in "entities/note", "openapi.json?type=note", "events/note", "events/note/1":
             self.assertEqual(self.send("GET", path, identity=ann).getresponse().status, 200, path)
-        for path in "entities/jar", "entities/jar/1", "openapi.json", "openapi.json?type=jar", "events/jar", "events/jar/1":
+        for path in (
+            "entities/jar",
+            "entities/jar/1",
+            "openapi.json",
+            "openapi.json?type=jar",
+            "events/jar",
+            "events/jar/1",
+        ):
             self.fails(403, None, 'lacks the permission "read', "GET", path, identity=ann)
-        self.assertEqual(self.fails(403, None, '"write:note"', "POST", "entities/note/1/erase", identity=ann), "not-appended")
+        self.assertEqual(
+            self.fails(403, None, '"write:note"', "POST", "entities/note/1/erase", identity=ann), "not-appended"
+        )
 
     def test_events_and_a_deferred_reply_outlive_the_leader(self):  # HE3, SV4
         self.begin(nodes=3, sections=STEADY)
@@ -166,27 +215,41 @@ class Paths(Http):
 
         def repeated(path, body, key):
             """As a caller does whose node is slow to find a leader."""
-            return until(lambda: (result := self.call("POST", path, body, Idempotency_Key=key))[0] not in (503, 504) and result,
-                         SECONDS, "a leader answers")
+            return until(
+                lambda: (result := self.call("POST", path, body, Idempotency_Key=key))[0] not in (503, 504) and result,
+                SECONDS,
+                "a leader answers",
+            )
 
         repeated("entities/note/1/note", {"owner": 1}, "first")
-        stream = until(lambda: (response := self.send("GET", "events/note/1", node=leader).getresponse()).status != 503 and response,
-                       SECONDS, "the stream begins")
+        stream = until(
+            lambda: (
+                (response := self.send("GET", "events/note/1", node=leader).getresponse()).status != 503 and response
+            ),
+            SECONDS,
+            "the stream begins",
+        )
         bookmark, state = self.next_event(stream)
         self.assertEqual((stream.getheader("Content-Type"), state["record"]["score"]), ("text/event-stream", 0))
         waiting = self.await_vote(1, Idempotency_Key="wait")
         leader.kill()
         for score in 1, 2:
-            self.assertEqual(repeated("entities/note/1/vote", {"points": 1}, f"vote {score}")[1]["answer"], {"score": score})
+            self.assertEqual(
+                repeated("entities/note/1/vote", {"points": 1}, f"vote {score}")[1]["answer"], {"score": score}
+            )
         result = self.answer(waiting)
         if result[0] == 504:  # the election took so long that the node gave up
             result = repeated("entities/note/1/await", {"ms": 3_600_000}, "wait")
         self.assertEqual(result, (200, {"phase": "open", "answer": {"score": 1}}))
 
         for node, score in (other, 0), (self.node, 1), (other, 2):  # each event from another node
+
             def resumed():
-                found, data = self.next_event(self.send("GET", "events/note/1", node=node, Last_Event_ID=bookmark).getresponse())
+                found, data = self.next_event(
+                    self.send("GET", "events/note/1", node=node, Last_Event_ID=bookmark).getresponse()
+                )
                 return data.get("status") != 503 and (found, data["record"]["score"])
+
             bookmark, found = until(resumed, SECONDS, "the stream goes on")
             self.assertEqual(found, score)
 

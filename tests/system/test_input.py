@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Bad input to `lockstep serve`: checks the message, the exit code, and that no file changes. tests/unit has the
 other mistakes: server/test_options.c, server/test_server.c, statemachine/test_plugin.c and storage/test_identity.c."""
+
 import pathlib
 import shutil
 import socket
@@ -11,7 +12,7 @@ from harness import peer, process, settings
 from harness.case import Case, main
 from harness.ports import free_port
 
-GOOD = '''cluster = "system"
+GOOD = """cluster = "system"
 machine = "kv"
 [node.n1]
 client = "127.0.0.1:{client}"
@@ -21,13 +22,15 @@ data = "n1"
 ring = "16MiB"
 [testing]
 map = "16GiB"
-'''
+"""
 
 
 def picture(directory):
     """Map every path under the directory to a hash of the content."""
-    return {str(p.relative_to(directory)): zlib.crc32(p.read_bytes()) if p.is_file() else None
-            for p in sorted(pathlib.Path(directory).rglob("*"))}
+    return {
+        str(p.relative_to(directory)): zlib.crc32(p.read_bytes()) if p.is_file() else None
+        for p in sorted(pathlib.Path(directory).rglob("*"))
+    }
 
 
 class BadConfiguration(Case):
@@ -40,8 +43,11 @@ class BadConfiguration(Case):
         if text is not None:
             self.file.write_bytes(text if isinstance(text, bytes) else text.encode())
         before = picture(self.directory)
-        code, out, err = process.run([settings.PROGRAM, "serve", "--config", file or self.file, *arguments],
-                                     seconds=settings.timeout(30), environment=environment)
+        code, out, err = process.run(
+            [settings.PROGRAM, "serve", "--config", file or self.file, *arguments],
+            seconds=settings.timeout(30),
+            environment=environment,
+        )
         self.assertEqual(code, exit_code, err)
         self.assertEqual(out, "")
         self.assertRegex(err, "(?s)" + pattern)
@@ -58,19 +64,19 @@ class BadConfiguration(Case):
 
     def test_errors_in_the_file_name_file_line_and_column(self):
         for old, new, place, pattern in (
-                ("cluster = ", "cluster ", "1", "="),
-                ('"system"', '"system', "1", "string|quote|newline"),
-                ("[limits]", "[limits", "7", "]"),
-                ('cluster = "system"', 'cluster = "a"\ncluster = "b"', "2:1", "cluster"),
-                ('machine = "kv"', 'machine = 5', "2:11", "machine.*string"),
-                ("ring = ", "rang = ", "8:1", 'rang.*"ring"'),
-                ('machine = "kv"', 'machine = "kv"\ncolour = "red"', "3:1", "colour"),
-                ("[limits]", '[raft]\nelection_timeout = "60"\n[limits]', "8:20", "election_timeout.*60"),
-                ('data = "n1"\n', 'data = 1\n', "6:8", "data.*string"),
+            ("cluster = ", "cluster ", "1", "="),
+            ('"system"', '"system', "1", "string|quote|newline"),
+            ("[limits]", "[limits", "7", "]"),
+            ('cluster = "system"', 'cluster = "a"\ncluster = "b"', "2:1", "cluster"),
+            ('machine = "kv"', "machine = 5", "2:11", "machine.*string"),
+            ("ring = ", "rang = ", "8:1", 'rang.*"ring"'),
+            ('machine = "kv"', 'machine = "kv"\ncolour = "red"', "3:1", "colour"),
+            ("[limits]", '[raft]\nelection_timeout = "60"\n[limits]', "8:20", "election_timeout.*60"),
+            ('data = "n1"\n', "data = 1\n", "6:8", "data.*string"),
         ):
             with self.subTest(new=new):
                 self.refuses(self.good(old, new), pattern, place=place)
-        self.refuses(b"cluster = \"\xff\"\n", "UTF-8", place="1")
+        self.refuses(b'cluster = "\xff"\n', "UTF-8", place="1")
 
     def test_what_is_missing_is_named(self):
         self.refuses(None, "No such file", file=pathlib.Path(self.directory) / "absent.toml", exit_code=1)
@@ -78,7 +84,9 @@ class BadConfiguration(Case):
 
     def test_environment_and_flags_beat_the_file_and_are_named_in_errors(self):
         self.refuses(self.good(), "LOCKSTEP_LIMITS_RING.*5", environment={"LOCKSTEP_LIMITS_RING": "5"})
-        self.refuses(self.good(), "--limits.ring.*7", "--limits.ring", "7", environment={"LOCKSTEP_LIMITS_RING": "32MiB"})
+        self.refuses(
+            self.good(), "--limits.ring.*7", "--limits.ring", "7", environment={"LOCKSTEP_LIMITS_RING": "32MiB"}
+        )
         self.refuses(self.good(), "--limits.rang", "--limits.rang", "7")
         self.refuses(self.good(), "n9.*n1", "--node", "n9")
 
@@ -152,9 +160,9 @@ class BadDirectories(Case):
         """Set the format number (bytes 8 to 11) in both copies, and correct the checksum (bytes 4 to 7). The checksum
         covers the rest of the record; bytes 12 to 15 hold the record's size."""
         data = (node.data / "identity").read_bytes()
-        copy = bytearray(data[:len(data) // 2])
+        copy = bytearray(data[: len(data) // 2])
         copy[8:12] = struct.pack("<I", number)
-        copy[4:8] = struct.pack("<I", peer.crc32c(copy[8:struct.unpack("<I", copy[12:16])[0]]))
+        copy[4:8] = struct.pack("<I", peer.crc32c(copy[8 : struct.unpack("<I", copy[12:16])[0]]))
         (node.data / "identity").write_bytes(copy + copy)
 
     def test_corrupt_files(self):
@@ -162,9 +170,9 @@ class BadDirectories(Case):
         node = self.make()
         identity = node.data / "identity"
         data = identity.read_bytes()
-        copy = data[:len(data) // 2]
+        copy = data[: len(data) // 2]
         for at in sorted(self.random.sample(range(struct.unpack("<I", copy[12:16])[0]), 2)):
-            identity.write_bytes(2 * (copy[:at] + bytes([copy[at] ^ 0x55]) + copy[at + 1:]))
+            identity.write_bytes(2 * (copy[:at] + bytes([copy[at] ^ 0x55]) + copy[at + 1 :]))
             self.refuses(node, 7, "identity.*corrupt")
         identity.write_bytes(data[:100])
         self.refuses(node, 7, "identity.*corrupt")

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Certificates of another issuer (TL7, K5), and files that differ between nodes (O10)."""
+
 import json
 import pathlib
 
@@ -25,11 +26,15 @@ class IssuerCase(Case):
         cluster.write_config()
         for member in cluster.nodes:
             self.issuer.issue(member.name, f"URI:spiffe://corp/{member.name}", "IP:127.0.0.1")
-            cluster.config.write_text(with_name(cluster.config.read_text(), member.name, f"URI:spiffe://corp/{member.name}"))
+            cluster.config.write_text(
+                with_name(cluster.config.read_text(), member.name, f"URI:spiffe://corp/{member.name}")
+            )
         return cluster
 
     def lockstep(self, identity, to, *words):
-        return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", "1h"], settings.timeout(60), identity.environment())
+        return process.run(
+            [settings.PROGRAM, *words, "--to", to, "--timeout", "1h"], settings.timeout(60), identity.environment()
+        )
 
     def wait_logged(self, member, words):
         until(lambda: words in member.output.read_text(), settings.timeout(30), member.tail)
@@ -38,12 +43,16 @@ class IssuerCase(Case):
 class Clients(IssuerCase):
     def check_all(self, identity, to, refusal=None, uris=""):
         environment = {**identity.environment(), "LOCKSTEP_NODE_URIS": uris}
-        code, _, errors = process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h", "--to", to], settings.timeout(60), environment)
+        code, _, errors = process.run(
+            [settings.PROGRAM, "propose", "put a 1", "--timeout", "1h", "--to", to], settings.timeout(60), environment
+        )
         self.assertEqual(code == 0, refusal is None, errors)
         self.assertRegex(errors, refusal or "^")
         for client in open_clients(self, [to], environment, timeout=3600):
             failure = client.start("propose", command="put a 1").exception(settings.timeout(60))
-            self.assertRegex(str(failure), f"^HandshakeFailed: .*({refusal})" if refusal else "^None$", client.driver.language)
+            self.assertRegex(
+                str(failure), f"^HandshakeFailed: .*({refusal})" if refusal else "^None$", client.driver.language
+            )
 
     def test_every_client_checks_the_host_or_the_uri_under_an_intermediate_ca(self):
         cluster = self.company(1).start()
@@ -71,8 +80,17 @@ class Nodes(IssuerCase):
         self.wait_logged(leader, "none of its names (DNS:n2.corp, CN:service) is listed")
         cluster.config.write_text(newcomer.config.read_text())
         self.wait_logged(leader, "permissions reloaded")
-        code, _, errors = self.lockstep(cluster.identity, leader.client_endpoint, "member", "add", "n2", "--client",
-                                        newcomer.client_endpoint, "--peer", newcomer.peer_endpoint)
+        code, _, errors = self.lockstep(
+            cluster.identity,
+            leader.client_endpoint,
+            "member",
+            "add",
+            "n2",
+            "--client",
+            newcomer.client_endpoint,
+            "--peer",
+            newcomer.peer_endpoint,
+        )
         self.assertEqual(code, 0, errors)
         leader.write(b"put a 1")
         self.assertEqual(newcomer.read(b"get a").reply, b"1")
@@ -90,14 +108,22 @@ class Nodes(IssuerCase):
             def said():
                 problems = json.loads(cluster["n1"].get("/status.json")[1]).get("problems", [])
                 return [problem["text"] for problem in problems if problem["code"].startswith(("settings", "reload"))]
-            until(lambda: len(texts := said()) == len(expected) and all(map(str.__contains__, texts, expected)),
-                  settings.timeout(60), lambda: f"{expected} in {said()}", pause=0.2)
+
+            until(
+                lambda: len(texts := said()) == len(expected) and all(map(str.__contains__, texts, expected)),
+                settings.timeout(60),
+                lambda: f"{expected} in {said()}",
+                pause=0.2,
+            )
+
         cluster.config.write_text(after)
         difference = "The nodes differ in [access] (n1, n2 vs. n3)."
         wait_problems(difference)
         late.write_text(after.replace("[access.app]", "[acess.app]"))
         wait_problems("n3 keeps its previous permissions", difference)
-        self.assertRegex(cluster["n3"].get("/metrics")[1], r'lockstep_problem\{code="reload_failed",level="warn",subject="n3"\} 1')
+        self.assertRegex(
+            cluster["n3"].get("/metrics")[1], r'lockstep_problem\{code="reload_failed",level="warn",subject="n3"\} 1'
+        )
         late.write_text(after)
         wait_problems()
 

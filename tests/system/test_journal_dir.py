@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """storage.journal_dir: each node's journal is in a separate folder on another disk. A missing or foreign folder is
 named and refused, and nothing is changed. A node that has lost its journal must be replaced."""
+
 import shutil
 import zlib
 
@@ -11,8 +12,9 @@ from harness.cluster import free_port, until
 
 class JournalDir(Case):
     def make(self, nodes=3):
-        cluster = self.cluster(nodes=nodes, ring=8 << 20,
-                               sections={"storage": {"journal_dir": f"{self.directory}/journals"}})
+        cluster = self.cluster(
+            nodes=nodes, ring=8 << 20, sections={"storage": {"journal_dir": f"{self.directory}/journals"}}
+        )
         self.journals = cluster.directory / "journals"
         self.journals.mkdir()
         cluster.start().leader().write(b"put key value")
@@ -25,9 +27,12 @@ class JournalDir(Case):
 
     def contents(self, node):
         """Hash the files in the node's data and journal folders, except the lock files."""
-        return {str(path): zlib.crc32(path.read_bytes()) if path.is_file() else None
-                for folder in (node.data, self.journals / node.name) for path in sorted(folder.rglob("*"))
-                if not path.name.endswith("lock")}
+        return {
+            str(path): zlib.crc32(path.read_bytes()) if path.is_file() else None
+            for folder in (node.data, self.journals / node.name)
+            for path in sorted(folder.rglob("*"))
+            if not path.name.endswith("lock")
+        }
 
     def refused(self, node, code, *words):
         before = self.contents(node)
@@ -76,8 +81,9 @@ class JournalDir(Case):
         for endpoint in (one.client_endpoint, one.peer_endpoint):
             text = text.replace(endpoint, f"127.0.0.1:{free_port()}")
         config.write_text(text)
-        code, _, errors = process.run([settings.PROGRAM, "serve", "--config", config, "--node", one.name],
-                                      seconds=settings.timeout(30))
+        code, _, errors = process.run(
+            [settings.PROGRAM, "serve", "--config", config, "--node", one.name], seconds=settings.timeout(30)
+        )
         self.assertEqual(code, 1, errors)
         self.assertIn("is in use by another process, which runs in a copy of this directory", errors)
         self.values(cluster)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calls by HTTP/1.1, as curl and Python's http.client see them. The service is that of tests/support/service_machine.c."""
+
 import functools
 import http.client
 import json
@@ -21,7 +22,11 @@ class Json(Case):
         self.connection = self.connect()
 
     def connect(self, identity=None):
-        kind = functools.partial(http.client.HTTPSConnection, context=identity.ssl()) if identity else http.client.HTTPConnection
+        kind = (
+            functools.partial(http.client.HTTPSConnection, context=identity.ssl())
+            if identity
+            else http.client.HTTPConnection
+        )
         connection = kind(self.node.client_endpoint, timeout=settings.timeout(30))
         self.addCleanup(connection.close)
         return connection
@@ -46,8 +51,9 @@ class Json(Case):
         return response.getheader("lockstep-outcome")
 
     def curl(self, path, *flags):
-        _, output, errors = process.run(["curl", "-sS", "--noproxy", "*", *flags, self.node.client_endpoint + path],
-                                        settings.timeout(30))
+        _, output, errors = process.run(
+            ["curl", "-sS", "--noproxy", "*", *flags, self.node.client_endpoint + path], settings.timeout(30)
+        )
         return output + errors
 
     def test_a_follower_serves_every_kind_of_method_until_an_upgrade_and_a_stop(self):  # SV13
@@ -65,8 +71,17 @@ class Json(Case):
         large = self.follow(number=1, text="large")
         self.assertEqual([len(json.loads(large.readline())["result"]["text"]) for _ in range(3)], [2 << 20] * 3)
 
-        code, _, errors = process.run([settings.PROGRAM, "machine", "upgrade", SUPPORT / "service_machine_2.so",
-                                       "--to", self.leader.client_endpoint], seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            [
+                settings.PROGRAM,
+                "machine",
+                "upgrade",
+                SUPPORT / "service_machine_2.so",
+                "--to",
+                self.leader.client_endpoint,
+            ],
+            seconds=settings.timeout(60),
+        )
         self.assertEqual(code, 0, errors)
         error = json.loads(totals.read())["error"]
         self.assertEqual((error["grpc_code"], error["http_code"]), (14, 503))
@@ -94,8 +109,13 @@ class Json(Case):
         self.assertEqual(self.fails(400, 3, "no parameters", "/add?number=1"), "not-appended")
         self.assertEqual(self.fails(503, 14, "no member", "/add", **{"Lockstep-Cluster-Id": "0" * 16}), "not-appended")
         lines = [json.loads(line) for line in self.follow(text="refuse")]
-        self.assertEqual(lines, [{"result": {}},
-                                 {"error": {"grpc_code": 5, "http_code": 404, "message": "nö", "http_status": "Not Found"}}])
+        self.assertEqual(
+            lines,
+            [
+                {"result": {}},
+                {"error": {"grpc_code": 5, "http_code": 404, "message": "nö", "http_status": "Not Found"}},
+            ],
+        )
         huge = self.ask("/add", b" " * (20 << 20), connection=self.connect())
         self.assertEqual((huge.status, huge.read()), (413, b"the body is too long\nthe limit is 4.0 MiB\n"))
         self.assertEqual(self.call("/total"), (200, {}))
@@ -135,14 +155,18 @@ class Json(Case):
 
     def test_curl_reaches_a_machine_without_a_service(self):
         self.begin(machine="kv")
-        self.assertEqual(self.ask("/v1/propose", "put greeting hello").read(), self.node.write(b"put greeting hello").reply)
+        self.assertEqual(
+            self.ask("/v1/propose", "put greeting hello").read(), self.node.write(b"put greeting hello").reply
+        )
         self.assertEqual(self.curl("/v1/query", "-d", "get greeting"), "hello")
         for value in "once", "twice":
             self.curl("/v1/propose", "-H", "Idempotency-Key: 7f3a", "-d", f"put key {value}")
             self.assertEqual(self.curl("/v1/query", "-d", "get key"), "once")
         refused, expected = self.ask("/v1/propose", "nonsense"), self.node.write(b"nonsense")
-        self.assertEqual((refused.status, int(refused.getheader("lockstep-code")), refused.read()),
-                         (409, expected.code, expected.reply))
+        self.assertEqual(
+            (refused.status, int(refused.getheader("lockstep-code")), refused.read()),
+            (409, expected.code, expected.reply),
+        )
         self.fails(400, 3, "no parameters", "/v1/query?kind=6", "get greeting")
         self.fails(405, 12, "use POST", "/v1/query", method="GET")
         self.nodes.stop()

@@ -3,6 +3,7 @@
 
 How long until a command that was sent after the kill is acknowledged is measured and printed, not asserted.
 """
+
 import statistics
 import time
 
@@ -29,8 +30,10 @@ class Kills:
                     say(f"round {number + 1}/{ROUNDS}: {role} killed, writable again after {seconds * 1e3:.0f} ms")
             load.wait_reads(20)
         for role, seconds in times.items():
-            say(f"{self.nodes} nodes, {role} killed {len(seconds)} times: writable again after median "
-                f"{statistics.median(seconds) * 1e3:.0f} ms, max {max(seconds) * 1e3:.0f} ms")
+            say(
+                f"{self.nodes} nodes, {role} killed {len(seconds)} times: writable again after median "
+                f"{statistics.median(seconds) * 1e3:.0f} ms, max {max(seconds) * 1e3:.0f} ms"
+            )
         say(f"at most {load.in_flight_max} in flight")
         self.judge(cluster, load)
 
@@ -46,8 +49,11 @@ class Kills:
         load.wait_acknowledged(200)
         victim.start()
         goal = cluster.leader().status_now().commit_index
-        until(lambda: (s := victim.status()) is not None and s.applied_index >= goal, settings.timeout(30),
-              lambda: f"{victim.name} has caught up with index {goal}: {victim.status()}\n{cluster.tails()}")
+        until(
+            lambda: (s := victim.status()) is not None and s.applied_index >= goal,
+            settings.timeout(30),
+            lambda: f"{victim.name} has caught up with index {goal}: {victim.status()}\n{cluster.tails()}",
+        )
         cluster.wait_paths(lambda leader, name: "tcp" if settings.SHARED_MEMORY == "off" else self.path)
         return seconds
 
@@ -62,6 +68,7 @@ class KillsOfFive(Kills, Case):
 
 class KillLoop:
     """Kills random sets of nodes at random moments, also during a start. A small journal forces laps and relocations."""
+
     nodes = 1
 
     def test_what_was_acknowledged_outlives_a_loop_of_kills(self):
@@ -84,6 +91,7 @@ class KillLoop:
 
 class OneInALoop(KillLoop, Case):
     """A single node has no peer that could restore lost data."""
+
     nodes = 1
 
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The author's kit: `machine new`, `run`, `check` and `test`. The machines mistaken_*.c make the mistake that the
 variable MACHINE_MISTAKE names."""
+
 import json
 import pathlib
 import re
@@ -18,8 +19,13 @@ MANAGED_LINES = LINES + "+ {1..2}s\n"
 class KitCase(Case):
     def machine(self, words, code=0, lines="", mistake=""):
         """Run `lockstep machine WORDS`, and return its output followed by its errors."""
-        found, out, err = process.run([settings.PROGRAM, "machine", *shlex.split(words)], settings.timeout(60),
-                                      {"MACHINE_MISTAKE": mistake}, self.directory, stdin=lines.encode())
+        found, out, err = process.run(
+            [settings.PROGRAM, "machine", *shlex.split(words)],
+            settings.timeout(60),
+            {"MACHINE_MISTAKE": mistake},
+            self.directory,
+            stdin=lines.encode(),
+        )
         self.assertEqual(found, code, f"{words}\n{out}{err}")
         return out + err
 
@@ -33,8 +39,9 @@ class KitCase(Case):
     def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None, lines=LINES):
         """The machines call getenv(), so their symbols are skipped. A diagnosis is only probable, so seeds vary only at full length."""
         seed = seed or (self.seed() if settings.FULL else 1)
-        return json.loads(self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json",
-                                       code, lines, mistake))
+        return json.loads(
+            self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json", code, lines, mistake)
+        )
 
     def finds(self, words, mistake, probe, sentence, lines_max, rounds=500, **options):
         with self.subTest(words=words, mistake=mistake):
@@ -60,22 +67,36 @@ class Commands(KitCase):
 
     def test_run_shows_replies_events_jobs_and_timers(self):
         self.build("entities")
-        out = self.machine("run entities.so", lines="# a comment\n? .list\npoll/1 start\n+ 1h\npoll/1 vote weight=4\n"
-                           ".work thanks\n.work other\n+ 1h\npoll/1 start\npoll/2 start\n++ 3h\n")
-        for part in ["> ? .list\nnone\n", "  * a job waits in the queue thanks\n",
-                     "open weight=7\n  * poll/1  open  sum=7  timer in 30m", "of voter/1: vote weight=1\nok\n",
-                     "no job waits\n> + 1h\ntick at 90m\n  * poll/1  closed  sum=7\n> poll/1 start\nrefused (code 1000)",
-                     "tick at 5h\n  * poll/2  closed"]:
+        out = self.machine(
+            "run entities.so",
+            lines="# a comment\n? .list\npoll/1 start\n+ 1h\npoll/1 vote weight=4\n"
+            ".work thanks\n.work other\n+ 1h\npoll/1 start\npoll/2 start\n++ 3h\n",
+        )
+        for part in [
+            "> ? .list\nnone\n",
+            "  * a job waits in the queue thanks\n",
+            "open weight=7\n  * poll/1  open  sum=7  timer in 30m",
+            "of voter/1: vote weight=1\nok\n",
+            "no job waits\n> + 1h\ntick at 90m\n  * poll/1  closed  sum=7\n> poll/1 start\nrefused (code 1000)",
+            "tick at 5h\n  * poll/2  closed",
+        ]:
             self.assertIn(part, out)
 
     def test_run_delivers_waiting_messages_and_shows_the_work_that_is_left(self):
         self.build("entities")
-        out = self.machine("run entities.so", lines="! .limits turns=1\npoll/1 start\n? poll/1\n! .configure thanks attempts=1\n"
-                           ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n"
-                           "! .limits quota=1\npoll/2 start\n! .limits quota=1000\n? .usage\n")
-        for part in ["> ? poll/1\npoll/1  open  sum=3", "of voter/1: vote weight=1  failed; the worker did not answer\n",
-                     "> ? .queues\nthanks jobs=1 waiting=1 failed=1",
-                     "> poll/2 start\nrefused (code 1007)", '"failed_jobs":1']:
+        out = self.machine(
+            "run entities.so",
+            lines="! .limits turns=1\npoll/1 start\n? poll/1\n! .configure thanks attempts=1\n"
+            ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n"
+            "! .limits quota=1\npoll/2 start\n! .limits quota=1000\n? .usage\n",
+        )
+        for part in [
+            "> ? poll/1\npoll/1  open  sum=3",
+            "of voter/1: vote weight=1  failed; the worker did not answer\n",
+            "> ? .queues\nthanks jobs=1 waiting=1 failed=1",
+            "> poll/2 start\nrefused (code 1007)",
+            '"failed_jobs":1',
+        ]:
             self.assertIn(part, out)
         self.assertIn("begin the line with !", self.machine("run entities.so", 2, ".limits quota=1\n"))
         out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
@@ -83,12 +104,30 @@ class Commands(KitCase):
 
     def test_run_shows_the_map_and_the_mistakes_of_a_managed_machine(self):
         self.build("managed")
-        out = self.machine("run managed.so", 0, "? .list\nadd 5\nmark\n? .list ma\n? .timers\n! .limits quota=9\nadd 10\n? .usage\n")
-        for part in ["> ? .list\nnone\n", "> ? .list ma\nmark 5\n>", "due 3  timer in 1s\n", "> add 10\nrefused (code 1007)", '"quota":9,"keys":2}']:
+        out = self.machine(
+            "run managed.so", 0, "? .list\nadd 5\nmark\n? .list ma\n? .timers\n! .limits quota=9\nadd 10\n? .usage\n"
+        )
+        for part in [
+            "> ? .list\nnone\n",
+            "> ? .list ma\nmark 5\n>",
+            "due 3  timer in 1s\n",
+            "> add 10\nrefused (code 1007)",
+            '"quota":9,"keys":2}',
+        ]:
             self.assertIn(part, out)
-        out = self.machine("run managed.so", 0, "mark\nadd 5\nmark\n? .jobs audits\n.work audits % 00 ff\n! .configure audits attempts=1\n"
-                                                ".fail audits no luck\n.work audits late\n")
-        for part in ["  * a job waits in the queue audits\n", "-0: 5  waiting\n", "  * audits/0  \\x00\\xff\n", "that was the last attempt\n  * audits/5  no luck\n", "no job waits"]:
+        out = self.machine(
+            "run managed.so",
+            0,
+            "mark\nadd 5\nmark\n? .jobs audits\n.work audits % 00 ff\n! .configure audits attempts=1\n"
+            ".fail audits no luck\n.work audits late\n",
+        )
+        for part in [
+            "  * a job waits in the queue audits\n",
+            "-0: 5  waiting\n",
+            "  * audits/0  \\x00\\xff\n",
+            "that was the last attempt\n  * audits/5  no luck\n",
+            "no job waits",
+        ]:
             self.assertIn(part, out)
         out = self.machine("run managed.so", 1, "mark\n+ 1h\n? .dead-letters\n", "timer refusal")
         self.assertIn("line 2: on_timer() is refused with code 7: not now", out)
@@ -97,8 +136,10 @@ class Commands(KitCase):
 
     def test_expectations_match_the_printed_lines_in_their_order(self):
         self.build("entities")
-        right = ("poll/1 start\n= open\n=  * poll/1 open sum=3 ...\npoll/1 start\n# a comment\n= open\n"
-                 "+ 2h\n= * poll/1 closed sum=3\npoll/1 start\n= refused (code 1000): ...\n")
+        right = (
+            "poll/1 start\n= open\n=  * poll/1 open sum=3 ...\npoll/1 start\n# a comment\n= open\n"
+            "+ 2h\n= * poll/1 closed sum=3\npoll/1 start\n= refused (code 1000): ...\n"
+        )
         self.assertRegex(self.machine("run entities.so", 0, right), "\n5 of 5 expectations held\n$")
         self.run_machine_test("entities.so - --rounds 2", 0, lines=right)
         wrong = "+ 1s\n= ...\npoll/1 start\n= ope\n= op*\n= * poll/1 open sum=3 ...\n= open\n? .list\n= poll/1 ...\n"
@@ -106,9 +147,16 @@ class Commands(KitCase):
         self.assertEqual(re.findall(r"FAILED  line (\d)", out), ["2", "4", "5", "7"])
         self.assertIn("FAILED  line 4\n    expected  ope\n    found     open\n", out)
         self.assertIn("2 of 6 expectations held", out)
-        self.assertEqual([json.loads(line) for line in self.machine("run kv -o json", 1, "put a 1\n? get a\n= 2\n").splitlines()[2:]],
-                         [{"line": 3, "kind": "expectation", "holds": False, "expected": "2", "found": "1\n", "why": None},
-                          {"kind": "summary", "expectations": 1, "held": 0}])
+        self.assertEqual(
+            [
+                json.loads(line)
+                for line in self.machine("run kv -o json", 1, "put a 1\n? get a\n= 2\n").splitlines()[2:]
+            ],
+            [
+                {"line": 3, "kind": "expectation", "holds": False, "expected": "2", "found": "1\n", "why": None},
+                {"kind": "summary", "expectations": 1, "held": 0},
+            ],
+        )
         self.assertIn("line 1: the expectation has no line before it", self.machine("run kv", 2, "= ok\n"))
         self.assertIn("line 2: the expectation has no text", self.machine("run kv", 2, "put a 1\n=\n"))
 
@@ -125,14 +173,20 @@ class Commands(KitCase):
         self.assertIn("name of a client", self.machine("run machine.so", 2, "@ ? mark\n"))
         self.build("entities")
         job = "1-1735689600000-53"
-        out = self.machine("run entities.so", lines=f"poll/1 start\n@ann .take thanks\n@bob .done {job}\n@ann .done {job}\n")
+        out = self.machine(
+            "run entities.so", lines=f"poll/1 start\n@ann .take thanks\n@bob .done {job}\n@ann .done {job}\n"
+        )
         self.assertIn(f"> @bob .done {job}\nrefused (code 1004)", out)
         self.assertIn(f"> @ann .done {job}\nok", out)
 
     def test_an_outage_ends_no_lease(self):
         self.build("entities")
-        lines = "poll/1 start\npoll/1 vote weight=4\n.take thanks\n++ 10m\n+ 29s\n? .jobs thanks\n+ 1s\n? .jobs thanks\n"
-        self.assertRegex(self.machine("run entities.so", lines=lines), "(?s)  taken\n.*tick at 630s.*the worker did not answer")
+        lines = (
+            "poll/1 start\npoll/1 vote weight=4\n.take thanks\n++ 10m\n+ 29s\n? .jobs thanks\n+ 1s\n? .jobs thanks\n"
+        )
+        self.assertRegex(
+            self.machine("run entities.so", lines=lines), "(?s)  taken\n.*tick at 630s.*the worker did not answer"
+        )
 
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
@@ -145,22 +199,35 @@ class Commands(KitCase):
 
     def test_run_takes_bytes_and_keeps_the_machines_output_out_of_json(self):
         self.build("machine")
-        *objects, last = self.machine("run machine.so -o json", 0, "% 616464 20 37\nmark\n? % 00\n", "print").splitlines()
-        self.assertEqual([(o["kind"], o["reply"]) for o in map(json.loads, objects)],
-                         [("command", ""), ("command", ""), ("query", "7")])
+        *objects, last = self.machine(
+            "run machine.so -o json", 0, "% 616464 20 37\nmark\n? % 00\n", "print"
+        ).splitlines()
+        self.assertEqual(
+            [(o["kind"], o["reply"]) for o in map(json.loads, objects)],
+            [("command", ""), ("command", ""), ("query", "7")],
+        )
         self.assertEqual(last, "marked")
 
     def test_a_query_may_stay_unanswered_as_in_a_node(self):
         self.build("machine")
-        self.assertIn("> ? mark\nthe machine does not answer this query\n> recall\n0\n",
-                      self.machine("run machine.so", 0, "? mark\nrecall\n", "refuses"))
+        self.assertIn(
+            "> ? mark\nthe machine does not answer this query\n> recall\n0\n",
+            self.machine("run machine.so", 0, "? mark\nrecall\n", "refuses"),
+        )
 
     def test_check_names_symbols_and_survives_corrupt_sections(self):
         self.build("machine")
         diagnostics = json.loads(self.machine("check machine.so -o json", 1))["diagnostics"]
-        self.assertEqual({r["name"]: (r["level"], *sorted(r["symbols"].split(", "))) for r in diagnostics},
-                         {"clock": ("error", "clock_gettime", "nanosleep"), "random": ("error", "rand"),
-                          "host": ("error", "getenv"), "output": ("warning", "puts"), "statics": ("warning", "static_mark")})
+        self.assertEqual(
+            {r["name"]: (r["level"], *sorted(r["symbols"].split(", "))) for r in diagnostics},
+            {
+                "clock": ("error", "clock_gettime", "nanosleep"),
+                "random": ("error", "rand"),
+                "host": ("error", "getenv"),
+                "output": ("warning", "puts"),
+                "statics": ("warning", "static_mark"),
+            },
+        )
         content = bytearray(self.file("machine.so").read_bytes())
         for section in range(struct.unpack_from("<Q", content, 40)[0], len(content), 64):
             struct.pack_into("<QQ", content, section + 24, len(content) - 3, 2**64 - 1)  # offset and size
@@ -181,7 +248,9 @@ class Commands(KitCase):
         self.build("entities")
         counts = self.run_machine_test("entities.so --rounds 4 --length 200", 0, seed=1)["limits"]
         self.assertNotIn(0, counts.values(), counts)
-        self.assertEqual(counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters")))
+        self.assertEqual(
+            counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters"))
+        )
 
     def test_generated_answers_give_no_warning(self):
         self.file("order.c").write_text((settings.SOURCE / "examples" / "shop" / "order.c").read_text())
@@ -198,24 +267,34 @@ class Commands(KitCase):
     def test_the_lines_of_a_failure_can_be_run(self):
         self.build("machine")
         lines = self.machine("test machine.so -", 1, LINES, "crash").split("\n\n")[1]
-        self.assertIn("line 2: apply() ended with signal 6 (Aborted)", self.machine("run machine.so", 1, lines, "crash"))
+        self.assertIn(
+            "line 2: apply() ended with signal 6 (Aborted)", self.machine("run machine.so", 1, lines, "crash")
+        )
 
     def test_wrong_input_is_explained(self):
         self.build("machine")
         self.file("taken.txt").touch()
         for words, lines, sentence in [
-                ("new Big", "", "use 1 to 31"), ("new taken", "", "taken.txt: File exists"),
-                ("new both --plain --entities", "", "exclude each other"), ("new 2go --service", "", "begin the name with a letter"),
-                ("new both --service --entities", "", "exclude each other"),
-                ("new both --typescript --cpp", "", "--typescript alone"),
-                ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
-                ("run machine.so", "% 6\n", "line 1: after %"),
-                ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: after +"),
-                ("test machine.so -", "", "has no commands"), ("test machine.so - --skip all", LINES, "choose from"),
-                ("test machine.so - --from kv", LINES, "no version of `mistaken`")]:
+            ("new Big", "", "use 1 to 31"),
+            ("new taken", "", "taken.txt: File exists"),
+            ("new both --plain --entities", "", "exclude each other"),
+            ("new 2go --service", "", "begin the name with a letter"),
+            ("new both --service --entities", "", "exclude each other"),
+            ("new both --typescript --cpp", "", "--typescript alone"),
+            ("run machine.c", "", "machine build"),
+            ("check none.so", "", "No such file"),
+            ("run machine.so", "% 6\n", "line 1: after %"),
+            ("test machine.so", "", "name a file"),
+            ("test machine.so -", "\n+ soon\n", "line 2: after +"),
+            ("test machine.so -", "", "has no commands"),
+            ("test machine.so - --skip all", LINES, "choose from"),
+            ("test machine.so - --from kv", LINES, "no version of `mistaken`"),
+        ]:
             self.assertIn(sentence, self.machine(words, 2, lines))
         self.assertFalse(self.file("taken.c").exists())
-        self.assertIn("loading the machine ended with signal 6", self.machine("check machine.so", 2, mistake="constructor"))
+        self.assertIn(
+            "loading the machine ended with signal 6", self.machine("check machine.so", 2, mistake="constructor")
+        )
 
 
 class Mistakes(KitCase):
@@ -230,39 +309,59 @@ class Mistakes(KitCase):
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
         self.build("machine")
         self.finds("machine.so - --call-timeout 4s", "hang", "crashes", "apply() hangs", 4)
-        for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit status 3", 2),
-                    ("fatal", "crashes", "a fault with code 9: broken", 2), ("code", "crashes", "REJECT without a code", 2),
-                    ("twice", "crashes", "a command twice", 2), ("early", "crashes", "returned before", 1),
-                    ("address", "processes", "address", 3), ("clock", "processes", "an event differs", 2),
-                    ("rand", "processes", "rand()", 3), ("unwritten", "processes", "has not written", 3),
-                    ("unterminated", "processes", "no final 0", 1), ("query", "queries", "must only read", 1),
-                    ("hidden query", "queries", "the reply differs", 2), ("batch", "batches", "where a batch ends", 2),
-                    ("lossy", "snapshots", "loses a part", 3), ("one read", "snapshots", "in a loop", 1),
-                    ("static", "snapshots", "static variable", 3), ("unfrozen", "snapshots", "does not freeze", 2),
-                    ("positive", "crashes", "apply() returned 1", 1), ("null reply", "crashes", "its reply is NULL", 2),
-                    ("overflow", "crashes", "signal 11", 1), ("peek", "batches", "the state differs", 2),
-                    ("high mark", "invariant", "the invariant is broken: the mark is 1 above the total", 2),
-                    ("invariant crash", "invariant", "invariant() ended with signal 6", 2),
-                    ("invariant writes", "invariant", "must only read", 1),
-                    ("writes more", "snapshots", "must read exactly", 1), ("no snapshot", "snapshots", "returned an error", 1)]:
+        for row in [
+            ("open", "crashes", "open() returned -3", 0),
+            ("exit", "crashes", "exit status 3", 2),
+            ("fatal", "crashes", "a fault with code 9: broken", 2),
+            ("code", "crashes", "REJECT without a code", 2),
+            ("twice", "crashes", "a command twice", 2),
+            ("early", "crashes", "returned before", 1),
+            ("address", "processes", "address", 3),
+            ("clock", "processes", "an event differs", 2),
+            ("rand", "processes", "rand()", 3),
+            ("unwritten", "processes", "has not written", 3),
+            ("unterminated", "processes", "no final 0", 1),
+            ("query", "queries", "must only read", 1),
+            ("hidden query", "queries", "the reply differs", 2),
+            ("batch", "batches", "where a batch ends", 2),
+            ("lossy", "snapshots", "loses a part", 3),
+            ("one read", "snapshots", "in a loop", 1),
+            ("static", "snapshots", "static variable", 3),
+            ("unfrozen", "snapshots", "does not freeze", 2),
+            ("positive", "crashes", "apply() returned 1", 1),
+            ("null reply", "crashes", "its reply is NULL", 2),
+            ("overflow", "crashes", "signal 11", 1),
+            ("peek", "batches", "the state differs", 2),
+            ("high mark", "invariant", "the invariant is broken: the mark is 1 above the total", 2),
+            ("invariant crash", "invariant", "invariant() ended with signal 6", 2),
+            ("invariant writes", "invariant", "must only read", 1),
+            ("writes more", "snapshots", "must read exactly", 1),
+            ("no snapshot", "snapshots", "returned an error", 1),
+        ]:
             self.finds("machine.so -", *row)
 
     def test_each_mistake_of_a_managed_machine_is_found_and_named(self):
         self.build("managed")
-        for row in [("get", "pointers", "apply() writes into the bytes that it has read from the map, at the key total", 2),
-                    ("next key", "pointers", "at the key mark", 1), ("query next", "pointers", "() writes into", 2),
-                    ("query put", "queries", "query() calls lockstep_put()", 1),
-                    ("query emit", "queries", "query() calls lockstep_emit()", 1),
-                    ("query timer", "queries", "query() calls lockstep_timer_cancel()", 1),
-                    ("code", "crashes", "apply() has a fault: it returned 1000", 1),
-                    ("query code", "queries", "query() returns -1", 1),
-                    ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
-                    ("timer refusal", "timers", "on_timer() is refused with code 7: not now", 2),
-                    ("timer endless", "timers", "after 500 ticks", 3),
-                    ("clock", "processes", "a clock", 1), ("rand", "processes", "rand()", 1),
-                    ("padded value", "processes", "a key or a value differs", 1), ("padded key", "processes", "padding", 1),
-                    ("scratch", "processes", "has not written", 1), ("unterminated", "processes", "no final 0", 3),
-                    ("static", "snapshots", "outside the map", 3)]:
+        for row in [
+            ("get", "pointers", "apply() writes into the bytes that it has read from the map, at the key total", 2),
+            ("next key", "pointers", "at the key mark", 1),
+            ("query next", "pointers", "() writes into", 2),
+            ("query put", "queries", "query() calls lockstep_put()", 1),
+            ("query emit", "queries", "query() calls lockstep_emit()", 1),
+            ("query timer", "queries", "query() calls lockstep_timer_cancel()", 1),
+            ("code", "crashes", "apply() has a fault: it returned 1000", 1),
+            ("query code", "queries", "query() returns -1", 1),
+            ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
+            ("timer refusal", "timers", "on_timer() is refused with code 7: not now", 2),
+            ("timer endless", "timers", "after 500 ticks", 3),
+            ("clock", "processes", "a clock", 1),
+            ("rand", "processes", "rand()", 1),
+            ("padded value", "processes", "a key or a value differs", 1),
+            ("padded key", "processes", "padding", 1),
+            ("scratch", "processes", "has not written", 1),
+            ("unterminated", "processes", "no final 0", 3),
+            ("static", "snapshots", "outside the map", 3),
+        ]:
             self.finds("managed.so -", *row, lines=MANAGED_LINES, rounds=20)
         failure = self.run_machine_test("managed.so -", 1, "kept", lines=MANAGED_LINES)["failure"]
         self.assertIn("pointer from an earlier call", failure["advice"])
@@ -283,26 +382,38 @@ class Mistakes(KitCase):
 
     def test_each_mistake_of_a_conversion_is_found_and_named(self):
         self.build("managed", "old", "-DSPOILS_CONVERT=1")
-        self.build("managed", "new", "-DSPOILS_CONVERT=1 -DVERSION=\"2\"")
-        for row in [("refusal", "upgrade", "convert() refuses the state of version 1: too old", 1),
-                    ("get", "upgrade", "convert() writes into", 1), ("clock", "upgrade", "must get the same map", 1),
-                    ("padded value", "upgrade", "a key or a value differs", 1),
-                    ("new key", "answers", "in convert()", 4)]:  # one line places the snapshot
+        self.build("managed", "new", '-DSPOILS_CONVERT=1 -DVERSION="2"')
+        for row in [
+            ("refusal", "upgrade", "convert() refuses the state of version 1: too old", 1),
+            ("get", "upgrade", "convert() writes into", 1),
+            ("clock", "upgrade", "must get the same map", 1),
+            ("padded value", "upgrade", "a key or a value differs", 1),
+            ("new key", "answers", "in convert()", 4),
+        ]:  # one line places the snapshot
             self.finds("new.so - --from old.so", *row, rounds=20, skip="symbols,processes,snapshots")
         upgrade = "test new.so - --from old.so --rounds 1 --skip symbols"
         self.assertNotIn("warning", self.machine(upgrade, 0, MANAGED_LINES + ".work audits done\n"))
         self.assertIn("warning: on_answer() never ran", self.machine(upgrade, 0, MANAGED_LINES))
-        self.assertIn("convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES))
+        self.assertIn(
+            "convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES)
+        )
 
     def test_a_failed_upgrade_is_marked_and_its_cause_is_named(self):
-        self.build_tiny("old", 'lockstep_put(state, command, command); return 0;')
-        crash = 'if (lockstep_get(state, command, NULL)) __builtin_trap(); return 0;'
+        self.build_tiny("old", "lockstep_put(state, command, command); return 0;")
+        crash = "if (lockstep_get(state, command, NULL)) __builtin_trap(); return 0;"
         nothing = "static int convert(struct lockstep_state *state, const char *from) { %s return 0; }"
         for version, table, more, cause in [
-                ("1", ".convert = convert", nothing % "", "both files have the same version text, so convert() does not run"),
-                ("2", "", "", "the new version has no convert()"), ("2", ".convert = convert", nothing % "", "convert() has changed nothing"),
-                ("2", ".convert = convert", nothing % 'lockstep_put(state, lockstep_text("b"), lockstep_text(""));', None),
-                ("2", ".convert = convert", nothing % 'return lockstep_reject(state, 1, "no");', None)]:
+            (
+                "1",
+                ".convert = convert",
+                nothing % "",
+                "both files have the same version text, so convert() does not run",
+            ),
+            ("2", "", "", "the new version has no convert()"),
+            ("2", ".convert = convert", nothing % "", "convert() has changed nothing"),
+            ("2", ".convert = convert", nothing % 'lockstep_put(state, lockstep_text("b"), lockstep_text(""));', None),
+            ("2", ".convert = convert", nothing % 'return lockstep_reject(state, 1, "no");', None),
+        ]:
             self.build_tiny("new", crash, version, table, more)
             out = self.machine("test new.so - --from old.so --rounds 4 --length 2 --seed 1", 1, "a\na\n")
             self.assertIn("\n\n    a    <- the upgrade follows this line\n", out)
@@ -310,13 +421,18 @@ class Mistakes(KitCase):
             self.assertEqual(re.findall(r"Likely cause: (.*)\.", out), [cause] if cause else [])
 
     def test_the_invariant_of_a_managed_machine_is_checked_after_commands_and_after_an_upgrade(self):
-        invariant = '''static int invariant(struct lockstep_state *state)
+        invariant = """static int invariant(struct lockstep_state *state)
             { return lockstep_get(state, lockstep_text("b"), NULL) ? lockstep_reject(state, 1, "b is stored") : 0; }
             static int convert(struct lockstep_state *state, const char *from)
-            { lockstep_put(state, lockstep_text("b"), lockstep_text("")); return 0; }'''
+            { lockstep_put(state, lockstep_text("b"), lockstep_text("")); return 0; }"""
         for version in "12":
-            self.build_tiny(f"v{version}", "lockstep_put(state, command, command); return 0;", version,
-                            ".invariant = invariant, .convert = convert", invariant)
+            self.build_tiny(
+                f"v{version}",
+                "lockstep_put(state, command, command); return 0;",
+                version,
+                ".invariant = invariant, .convert = convert",
+                invariant,
+            )
         self.finds("v1.so -", "", "invariant", "the invariant is broken: b is stored", 1, lines="a\nb\nc\n")
         self.run_machine_test("v1.so - --rounds 1", 0, skip="invariant", lines="a\nb\nc\n")
         self.finds("v2.so - --from v1.so", "", "upgrade", "b is stored", 3, rounds=2, lines="a\na\na\n")
@@ -324,17 +440,26 @@ class Mistakes(KitCase):
     def test_lines_without_effect_give_warnings(self):
         self.build_tiny("tiny", "return 0;")
         self.assertNotIn("warning", self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n"))
-        self.assertRegex(self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n? a\n+ 1s\n"),
-                         "warning: the machine answered no query.*\nwarning: no timer fired")
+        self.assertRegex(
+            self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n? a\n+ 1s\n"),
+            "warning: the machine answered no query.*\nwarning: no timer fired",
+        )
 
     def test_a_warning_that_means_a_bug_fails_the_build(self):
         for body, table, more, warning in [
-                ("return 0;", ".init = init", "static void init(struct lockstep_state *state) {}", "pointer-types"),
-                ("if (command.count > 0) return 0;", "", "", "return-type"), ("return unknown();", "", "", "implicit-function"),
-                ('return "refused";', "", "", "int-conversion"), ('return lockstep_printf(state, "%s", command);', "", "", "format")]:
+            ("return 0;", ".init = init", "static void init(struct lockstep_state *state) {}", "pointer-types"),
+            ("if (command.count > 0) return 0;", "", "", "return-type"),
+            ("return unknown();", "", "", "implicit-function"),
+            ('return "refused";', "", "", "int-conversion"),
+            ('return lockstep_printf(state, "%s", command);', "", "", "format"),
+        ]:
             self.assertRegex(self.build_tiny("tiny", body, "1", table, more, code=1), rf"error: .*\[-W.*{warning}")
-        self.build_tiny("tiny", 'char s[2], *t = (const char *)s; snprintf(t, 2, "%s", state->command->position ? "abc" : "def"); '
-                        'return lockstep_printf(state, "");', more="#include <stdio.h>")
+        self.build_tiny(
+            "tiny",
+            'char s[2], *t = (const char *)s; snprintf(t, 2, "%s", state->command->position ? "abc" : "def"); '
+            'return lockstep_printf(state, "");',
+            more="#include <stdio.h>",
+        )
 
     def test_symbols_fail_a_test_that_found_nothing_else(self):
         self.build("machine")
@@ -344,9 +469,14 @@ class Mistakes(KitCase):
 class EntityMistakes(KitCase):
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")
-        for row in [("timer", "crashes", "apply() ended with signal 6", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
-                    ("static", "snapshots", "static variable", 4), ("address", "addresses", "there is no type pol;", 1),
-                    ("cycle", "cycles", "voter/3", 1), ("hasty", "limits", "signal 6", 8)]:
+        for row in [
+            ("timer", "crashes", "apply() ended with signal 6", 8),
+            ("fault", "faults", "poll has a fault: too heavy", 2),
+            ("static", "snapshots", "static variable", 4),
+            ("address", "addresses", "there is no type pol;", 1),
+            ("cycle", "cycles", "voter/3", 1),
+            ("hasty", "limits", "signal 6", 8),
+        ]:
             self.finds("entities.so", *row)
         self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
 
@@ -357,16 +487,23 @@ class EntityMistakes(KitCase):
     def test_only_delays_show_that_a_timer_relies_on_a_message_to_another_partition_key(self):
         self.build("entities")
         self.finds("entities.so", "prompt", "delays", "is still delayed, a handler of poll has a fault: no votes", 3)
-        self.finds("entities.so", "hasty", "delays", "is still delayed, apply() ended with signal 6", 3, skip="symbols,limits")
+        self.finds(
+            "entities.so", "hasty", "delays", "is still delayed, apply() ended with signal 6", 3, skip="symbols,limits"
+        )
         words, far, near = "entities.so - --rounds 8", "poll/7 start\n+ 2h\n", "poll/1 start\n+ 2h\n"
         first, again = (self.run_machine_test(words, 1, "prompt", seed=1, lines=far) for _ in range(2))
         self.assertEqual(first, again)
-        self.assertRegex(first["failure"]["text"], "^while `(start` from poll/7 to voter/[12]|vote` from voter/[12] to poll/7) is still")
+        self.assertRegex(
+            first["failure"]["text"],
+            "^while `(start` from poll/7 to voter/[12]|vote` from voter/[12] to poll/7) is still",
+        )
         self.run_machine_test(words, 0, "prompt", lines=near)  # voter/1 answers at once
         for probe in "delays", "faults":
             self.run_machine_test(words, 0, "prompt", skip=f"symbols,{probe}", lines=far)
-        self.assertRegex(self.machine(f"test {words} --length 10 --skip symbols --seed 1", 0, far),
-                         "warning: only with delayed messages: dead letter .* vote")
+        self.assertRegex(
+            self.machine(f"test {words} --length 10 --skip symbols --seed 1", 0, far),
+            "warning: only with delayed messages: dead letter .* vote",
+        )
 
     def test_versions_are_compared(self):
         self.build("entities")
@@ -374,7 +511,11 @@ class EntityMistakes(KitCase):
             self.build("entities", name, flags)
         others = "symbols,processes,snapshots,order"
         self.file("lines").write_text("poll/1 start\n" + 9 * "poll/1 vote weight=1\n")
-        for name, sentence in [("narrow", "cannot go on"), ("renamed", "cannot go on"), ("changed", "behave differently")]:
+        for name, sentence in [
+            ("narrow", "cannot go on"),
+            ("renamed", "cannot go on"),
+            ("changed", "behave differently"),
+        ]:
             failure = self.run_machine_test(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
             self.assertIn(sentence, failure["advice"], failure)
         self.run_machine_test("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
@@ -403,24 +544,44 @@ class Invariants(KitCase):
     def test_delays_show_that_a_lot_is_sold_while_a_better_bid_is_under_way(self):
         self.build_auction("RACE", flags="")
         failure = self.run_machine_test("auction.so - --length 4", 1, seed=1, lines=self.LINES)["failure"]
-        self.assertEqual((failure["probe"], len(failure["lines"]), failure["lines"][-1]), ("delays", 3, "+ 1h"), failure)
-        self.assertRegex(failure["text"], r"^while `bid` from (buyer/.) to lot/1 is still delayed, "
-                                          r"the invariant is broken: lot/1 is sold below the bid of \1$")
+        self.assertEqual(
+            (failure["probe"], len(failure["lines"]), failure["lines"][-1]), ("delays", 3, "+ 1h"), failure
+        )
+        self.assertRegex(
+            failure["text"],
+            r"^while `bid` from (buyer/.) to lot/1 is still delayed, "
+            r"the invariant is broken: lot/1 is sold below the bid of \1$",
+        )
         self.run_machine_test("auction.so - --length 4 --rounds 4", 0, skip="invariant", lines=self.LINES)
 
     def test_waiting_and_delayed_messages_are_not_quiet_and_their_probes_reach_quiet_moments(self):
-        for mistake, moment in ("SUM_IS_ALWAYS_CHECKED", "is still delayed"), ("LATE_BID_IS_LOST", "arrives after a delay"):
+        for mistake, moment in (
+            ("SUM_IS_ALWAYS_CHECKED", "is still delayed"),
+            ("LATE_BID_IS_LOST", "arrives after a delay"),
+        ):
             self.build_auction(mistake)
             options = {"rounds": 1, "lines": "buyer/2 bid lot=1 cents=5\n"}
             self.finds("auction.so -", "", "limits", "the invariant is broken: the money adds up to -5", 1, **options)
-            self.finds("auction.so -", "", "delays", f"`bid` from buyer/2 to lot/1 {moment}, the invariant is broken: the money", 1,
-                       skip="limits", **options)
+            self.finds(
+                "auction.so -",
+                "",
+                "delays",
+                f"`bid` from buyer/2 to lot/1 {moment}, the invariant is broken: the money",
+                1,
+                skip="limits",
+                **options,
+            )
 
     def test_a_mistake_in_the_invariant_is_named(self):
         for mistake, build, sentence in [
-                ("WRONG_TYPE", (), "the invariant of lot has a wrong argument: there is no type `lots`"),
-                ("WRONG_RECORD", (), "the record of lot is a struct lot, which does not have 8 bytes"),
-                ("NULL_POINTER", ("auction.cpp", ""), "the invariant itself has a fault: a NULL pointer, in auction_invariant\n")]:
+            ("WRONG_TYPE", (), "the invariant of lot has a wrong argument: there is no type `lots`"),
+            ("WRONG_RECORD", (), "the record of lot is a struct lot, which does not have 8 bytes"),
+            (
+                "NULL_POINTER",
+                ("auction.cpp", ""),
+                "the invariant itself has a fault: a NULL pointer, in auction_invariant\n",
+            ),
+        ]:
             self.build_auction(mistake, *build)
             self.assertIn(sentence, self.machine("run auction.so", 1, self.LINES))
 
@@ -446,23 +607,31 @@ class Starters(KitCase):
         return self.machine(run, lines=lines)
 
     def test_a_new_managed_machine_builds_passes_and_runs(self):
-        self.assertEqual(self.follow("hall", "hold 7 for ada\nhold 7 for bob\n? list\n+ 10s\n? list\n"),
-                         "> hold 7 for ada\nada has seat 7 for ten seconds\n  * seat/7  held\n"
-                         "> hold 7 for bob\nrefused (code 2): the seat is taken\n> ? list\n1 held\nseat/7 ada\n"
-                         "> + 10s\ntick at 10s\n  * seat/7  free\n> ? list\n0 held\n")
+        self.assertEqual(
+            self.follow("hall", "hold 7 for ada\nhold 7 for bob\n? list\n+ 10s\n? list\n"),
+            "> hold 7 for ada\nada has seat 7 for ten seconds\n  * seat/7  held\n"
+            "> hold 7 for bob\nrefused (code 2): the seat is taken\n> ? list\n1 held\nseat/7 ada\n"
+            "> + 10s\ntick at 10s\n  * seat/7  free\n> ? list\n0 held\n",
+        )
 
     def test_new_entities_build_pass_and_run(self):
-        self.assertIn("tick at 10s\n  * tally/1  closed  total=5", self.follow("tally --entities", "tally/1 add amount=5\n+ 10s\n"))
+        self.assertIn(
+            "tick at 10s\n  * tally/1  closed  total=5",
+            self.follow("tally --entities", "tally/1 add amount=5\n+ 10s\n"),
+        )
 
     def test_a_new_plain_machine_builds_passes_and_runs(self):
-        self.assertEqual(self.follow("sum --plain", "add 5\n+ 10s\n? get\n"),
-                         "> add 5\n5\n> + 10s\ntick at 10s\n  * reset\n> ? get\n0\n")
+        self.assertEqual(
+            self.follow("sum --plain", "add 5\n+ 10s\n? get\n"),
+            "> add 5\n5\n> + 10s\ntick at 10s\n  * reset\n> ? get\n0\n",
+        )
 
     def follow_service(self, flags, script):
         """Build a new service with its Makefile's command, test it, and check a script's expectations."""
         self.machine(f"new my_shop --service {flags} {self.language_flag}")
-        code, build, errors = process.run(["make", "--dry-run", "--silent", "LOCKSTEP=lockstep"],
-                                          directory=self.directory)
+        code, build, errors = process.run(
+            ["make", "--dry-run", "--silent", "LOCKSTEP=lockstep"], directory=self.directory
+        )
         self.assertEqual(code, 0, errors)
 
         self.machine(build.removeprefix("lockstep machine ") + " '--flags=-O0 -g0 -Wextra -Werror'")
@@ -472,7 +641,9 @@ class Starters(KitCase):
         self.machine("run my_shop.so", 0, textwrap.dedent(script))
 
     def test_a_new_managed_service_builds_passes_and_runs(self):
-        self.follow_service("", """
+        self.follow_service(
+            "",
+            """
             Deposit {"name":"ann","cents":5}
             = * account/ann
             Deposit {"name":"ann","cents":"9223372036854775807"}
@@ -484,10 +655,13 @@ class Starters(KitCase):
             Follow {"name":"ann"}
             = {"name":"ann","cents":5}
             = ... "account/ann"
-            """)
+            """,
+        )
 
     def test_a_new_plain_service_builds_passes_and_runs(self):
-        self.follow_service("--plain", """
+        self.follow_service(
+            "--plain",
+            """
             Add {"amount":5}
             Add {"amount":2}
             = {"total":7}
@@ -499,11 +673,13 @@ class Starters(KitCase):
             = refused ...
             Get {}
             = {"total":7}
-            """)
+            """,
+        )
 
 
 class CppStarters(Starters):
     """Each C++ template behaves like its counterpart in C."""
+
     language_flag = "--cpp"
     service_diagnostics = ["library"]  # libprotobuf
 
@@ -511,8 +687,19 @@ class CppStarters(Starters):
         self.machine("new sum --plain")
 
         # -fpermissive allows C's conversions from void *, but not designators that are out of order.
-        code, _, errors = process.run(["g++", "-std=c++20", "-fpermissive", "-fsyntax-only", "-x", "c++",
-                                       "-I", settings.SOURCE / "sdk/include", self.file("sum.c")])
+        code, _, errors = process.run(
+            [
+                "g++",
+                "-std=c++20",
+                "-fpermissive",
+                "-fsyntax-only",
+                "-x",
+                "c++",
+                "-I",
+                settings.SOURCE / "sdk/include",
+                self.file("sum.c"),
+            ]
+        )
         self.assertEqual(code, 0, errors)
 
 
@@ -532,86 +719,176 @@ class Services(KitCase):
         return self.machine("build my_shop.c my_shop.proto --flags=-O0", code)
 
     def test_the_build_says_that_http_rules_are_ignored(self):  # SV20
-        self.file("rules.proto").write_text("""syntax = "proto3"; package google.api; import "google/protobuf/descriptor.proto";
+        self.file(
+            "rules.proto"
+        ).write_text("""syntax = "proto3"; package google.api; import "google/protobuf/descriptor.proto";
             message HttpRule { string get = 2; } extend google.protobuf.MethodOptions { HttpRule http = 72295728; }""")
-        self.assertIn("google.api.http rules are ignored", self.build_changed(
-            ("proto", "\nservice ", '\nimport "rules.proto"; service '),
-            ("proto", "returns (AccountBalance);", 'returns (AccountBalance) { option (google.api.http).get = "/v1/a"; }')))
+        self.assertIn(
+            "google.api.http rules are ignored",
+            self.build_changed(
+                ("proto", "\nservice ", '\nimport "rules.proto"; service '),
+                (
+                    "proto",
+                    "returns (AccountBalance);",
+                    'returns (AccountBalance) { option (google.api.http).get = "/v1/a"; }',
+                ),
+            ),
+        )
 
     def test_a_new_service_builds_passes_and_runs(self):
         self.assertIn("also name my_shop.proto", self.machine("build my_shop.c", 2))
-        self.assertNotIn("warning", self.build_changed() + self.machine("test my_shop.so my_shop.txt --rounds 2 --seed 1"))
-        self.assertIn("warning: no call of Follow succeeded", self.machine("test my_shop.so - --rounds 1", 0, self.DEPOSIT))
+        self.assertNotIn(
+            "warning", self.build_changed() + self.machine("test my_shop.so my_shop.txt --rounds 2 --seed 1")
+        )
+        self.assertIn(
+            "warning: no call of Follow succeeded", self.machine("test my_shop.so - --rounds 1", 0, self.DEPOSIT)
+        )
         self.assertIn("does not call a service", self.machine("test my_shop.so my_shop.txt --simulate 1", 2))
-        lines = self.DEPOSIT + 'Deposit % 0a 05\n? MyShop/Balance{"name":"ann"}\n/my_shop.v1.MyShop/Follow {"name":"bob"}\n? .list\n'
-        self.assertEqual(re.sub(r"(?m)^> .*\n", "", self.machine("run my_shop.so", 0, lines)),
-                         '{"name":"ann","cents":"5"}\n  * account/ann\nrefused (INVALID_ARGUMENT): the request is malformed\n{"name":"ann","cents":"5"}\n'
-                         '{"name":"bob"}\nthe stream would wait for an event with the prefix "account/bob"\naccount/ann 5\n')
-        self.assertEqual(json.loads(self.machine("run my_shop.so -o json", 0, self.DEPOSIT))["responses"], [{"name": "ann", "cents": "5"}])
-        for line, sentence in [("posit {}", "there is no method 'posit'"), ("? Deposit", "leave out the ?"), ("? list", "no method 'list'"),
-                               ('Deposit {"cents":"x"}', "the JSON is no my_shop.v1.DepositRequest: (cents)")]:
+        lines = (
+            self.DEPOSIT
+            + 'Deposit % 0a 05\n? MyShop/Balance{"name":"ann"}\n/my_shop.v1.MyShop/Follow {"name":"bob"}\n? .list\n'
+        )
+        self.assertEqual(
+            re.sub(r"(?m)^> .*\n", "", self.machine("run my_shop.so", 0, lines)),
+            '{"name":"ann","cents":"5"}\n  * account/ann\nrefused (INVALID_ARGUMENT): the request is malformed\n{"name":"ann","cents":"5"}\n'
+            '{"name":"bob"}\nthe stream would wait for an event with the prefix "account/bob"\naccount/ann 5\n',
+        )
+        self.assertEqual(
+            json.loads(self.machine("run my_shop.so -o json", 0, self.DEPOSIT))["responses"],
+            [{"name": "ann", "cents": "5"}],
+        )
+        for line, sentence in [
+            ("posit {}", "there is no method 'posit'"),
+            ("? Deposit", "leave out the ?"),
+            ("? list", "no method 'list'"),
+            ('Deposit {"cents":"x"}', "the JSON is no my_shop.v1.DepositRequest: (cents)"),
+        ]:
             self.assertIn(sentence, self.machine("run my_shop.so", 2, line))
 
     def test_an_expected_response_is_compared_by_its_meaning(self):
         self.build_changed()
-        cases = [('{ "cents": 5, "name": "ann" }', True), ('{"cents": 5, ...}', True), ('{"name":"a...', True),
-                 ('{"cents": 5}', False), ('{"cents": 0, ...}', False), ('{"cent": 5, ...}', False)]
+        cases = [
+            ('{ "cents": 5, "name": "ann" }', True),
+            ('{"cents": 5, ...}', True),
+            ('{"name":"a...', True),
+            ('{"cents": 5}', False),
+            ('{"cents": 0, ...}', False),
+            ('{"cent": 5, ...}', False),
+        ]
         lines = self.DEPOSIT + "".join(f'Balance {{"name":"ann"}}\n= {text}\n' for text, _ in cases)
-        results = [o for o in map(json.loads, self.machine("run my_shop.so -o json", 1, lines).splitlines()) if "holds" in o]
+        results = [
+            o for o in map(json.loads, self.machine("run my_shop.so -o json", 1, lines).splitlines()) if "holds" in o
+        ]
         self.assertEqual([(o["expected"], o["holds"]) for o in results], cases)
         self.assertIn("the JSON is no my_shop.v1.AccountBalance", results[-1]["why"])
 
     def test_each_mistake_of_a_handler_is_found_and_named(self):
         mistake = '#define IS(name) (strcmp(getenv("MACHINE_MISTAKE"), name) == 0)\n'
-        self.build_changed(("c", "/* --- messages", mistake + "/* --- messages"),
-                           ("c", "if (request == NULL)", 'if (IS("code")) return 17;\nif (IS("text")) return lockstep_printf(state, "done");\n'
-                            'if (request == NULL && !IS("unchecked"))'),
-                           ("c", "account.name = name;", 'account.name = name;\nif (IS("address")) account.cents = (intptr_t)&value;\n'
-                            'if (IS("put")) lockstep_put(state, lockstep_text("a"), lockstep_text(""));'))
-        for row in [("unchecked", "crashes", "Deposit() ended with signal 11", 1), ("code", "responses", "Deposit refuses with the code 17", 1),
-                    ("text", "responses", "no valid my_shop.v1.AccountBalance", 1), ("put", "queries", "() calls lockstep_put()", 2),
-                    ("address", "processes", "the response differs", 1)]:
+        self.build_changed(
+            ("c", "/* --- messages", mistake + "/* --- messages"),
+            (
+                "c",
+                "if (request == NULL)",
+                'if (IS("code")) return 17;\nif (IS("text")) return lockstep_printf(state, "done");\n'
+                'if (request == NULL && !IS("unchecked"))',
+            ),
+            (
+                "c",
+                "account.name = name;",
+                'account.name = name;\nif (IS("address")) account.cents = (intptr_t)&value;\n'
+                'if (IS("put")) lockstep_put(state, lockstep_text("a"), lockstep_text(""));',
+            ),
+        )
+        for row in [
+            ("unchecked", "crashes", "Deposit() ended with signal 11", 1),
+            ("code", "responses", "Deposit refuses with the code 17", 1),
+            ("text", "responses", "no valid my_shop.v1.AccountBalance", 1),
+            ("put", "queries", "() calls lockstep_put()", 2),
+            ("address", "processes", "the response differs", 1),
+        ]:
             self.finds("my_shop.so my_shop.txt", *row)
-        self.assertIn("line 1: the response of Deposit is wrong", self.machine("run my_shop.so", 1, self.DEPOSIT, "text"))
+        self.assertIn(
+            "line 1: the response of Deposit is wrong", self.machine("run my_shop.so", 1, self.DEPOSIT, "text")
+        )
 
     def test_check_finds_a_forgotten_method(self):
-        self.build_changed(("proto", "service MyShop {", "service MyShop { rpc Close(AccountRequest) returns (AccountBalance);"))
+        self.build_changed(
+            ("proto", "service MyShop {", "service MyShop { rpc Close(AccountRequest) returns (AccountBalance);")
+        )
         report = json.loads(self.machine("check my_shop.so -o json"))
         self.assertEqual({found["name"]: found["symbols"] for found in report["diagnostics"]}, {"unserved": "Close"})
-        self.assertEqual([(method["kind"], method["streams_responses"]) for method in report["methods"]],
-                         [("command", False), ("query", False), ("query", True)])
+        self.assertEqual(
+            [(method["kind"], method["streams_responses"]) for method in report["methods"]],
+            [("command", False), ("query", False), ("query", True)],
+        )
         self.assertIn("MyShop/Folow is not in the descriptors", self.build_changed(("c", "/Follow", "/Folow"), code=2))
 
     def test_a_mistake_in_the_proto_file_gets_advice(self):
-        self.assertIn('import "google/protobuf/', self.build_changed(("proto", "int64 cents", "google.protobuf.Timestamp cents"), code=2))
+        self.assertIn(
+            'import "google/protobuf/',
+            self.build_changed(("proto", "int64 cents", "google.protobuf.Timestamp cents"), code=2),
+        )
 
-    def test_a_proto_file_may_have_optional_fields_maps_and_any_method_name_and_its_header_may_be_included_indirectly(self):
+    def test_a_proto_file_may_have_optional_fields_maps_and_any_method_name_and_its_header_may_be_included_indirectly(
+        self,
+    ):
         self.file("messages.h").write_text('#include "my_shop.pb-c.h"\n')
-        self.build_changed(("c", '"my_shop.pb-c.h"', '"messages.h"'), ("c", "request->cents < 1", "request->_cents_case == 0"),
-                           ("proto", "int64 cents = 2;", "optional int64 cents = 2; map<string, string> notes = 3; bool linux = 4; bool base = 5;"),
-                           ("proto", "service MyShop {", "service MyShop { rpc Return(AccountRequest) returns (AccountBalance);"))
-        self.machine("run my_shop.so", 0, 'Deposit {"name":"a","cents":0,"notes":{"b":"c"}}\n= {"name":"a"}\nDeposit {"name":"a"}\n= refused...\n')
+        self.build_changed(
+            ("c", '"my_shop.pb-c.h"', '"messages.h"'),
+            ("c", "request->cents < 1", "request->_cents_case == 0"),
+            (
+                "proto",
+                "int64 cents = 2;",
+                "optional int64 cents = 2; map<string, string> notes = 3; bool linux = 4; bool base = 5;",
+            ),
+            ("proto", "service MyShop {", "service MyShop { rpc Return(AccountRequest) returns (AccountBalance);"),
+        )
+        self.machine(
+            "run my_shop.so",
+            0,
+            'Deposit {"name":"a","cents":0,"notes":{"b":"c"}}\n= {"name":"a"}\nDeposit {"name":"a"}\n= refused...\n',
+        )
 
     def test_files_keep_the_folders_of_their_package_and_may_import_from_other_folders(self):
-        for name, text in (("api/shop/v1/item", 'package shop.v1;\nimport "money.proto"; message Item { Money price = 1; }'),
-                           ("api/shop/v1/cart", 'package shop.v1;\nimport "shop/v1/item.proto"; message Cart { Item item = 1; }'),
-                           ("vendor/money", "message Money {}"), ("more/tax/rate", "message Rate {}"), ("more/bill", 'import "tax/rate.proto";')):
+        for name, text in (
+            ("api/shop/v1/item", 'package shop.v1;\nimport "money.proto"; message Item { Money price = 1; }'),
+            ("api/shop/v1/cart", 'package shop.v1;\nimport "shop/v1/item.proto"; message Cart { Item item = 1; }'),
+            ("vendor/money", "message Money {}"),
+            ("more/tax/rate", "message Rate {}"),
+            ("more/bill", 'import "tax/rate.proto";'),
+        ):
             self.file(name).parent.mkdir(parents=True, exist_ok=True)
             self.file(f"{name}.proto").write_text(f'syntax = "proto3";\n{text}')
         self.file("cart.c").write_text('#include "shop/v1/cart.pb-c.h"\n#include "my_shop.c"\n')
-        self.machine("build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto more/tax/rate.proto more/bill.proto my_shop.proto '--flags=-O0 -I vendor'")
+        self.machine(
+            "build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto more/tax/rate.proto more/bill.proto my_shop.proto '--flags=-O0 -I vendor'"
+        )
 
     def test_the_template_decodes_zeros_and_large_requests_but_not_with_endless_memory(self):
-        self.build_changed(("proto", "int64 cents = 2;", "int64 cents = 2; bytes note = 3; List list = 4; message List { repeated int64 items = 1; }"))
-        merged = "Deposit % 0a0161 1001" + " 22020801" * 20000  # protobuf-c copies the whole list for each of these fields
-        out = self.machine("run my_shop.so -o json", 0, 'Deposit {"name":"ann\\u0000x","cents":5}\n'
-                           f'Deposit {{"name":"ann","cents":5,"note":"{"A" * 1_500_000}"}}\n{merged}\n')
+        self.build_changed(
+            (
+                "proto",
+                "int64 cents = 2;",
+                "int64 cents = 2; bytes note = 3; List list = 4; message List { repeated int64 items = 1; }",
+            )
+        )
+        merged = (
+            "Deposit % 0a0161 1001" + " 22020801" * 20000
+        )  # protobuf-c copies the whole list for each of these fields
+        out = self.machine(
+            "run my_shop.so -o json",
+            0,
+            'Deposit {"name":"ann\\u0000x","cents":5}\n'
+            f'Deposit {{"name":"ann","cents":5,"note":"{"A" * 1_500_000}"}}\n{merged}\n',
+        )
         for result, words in zip(out.splitlines(), ("name must have", '"cents":"5"', "is malformed"), strict=True):
             self.assertIn(words, result)
 
     def test_a_machine_in_cxx_uses_protobufs_library_and_can_be_upgraded(self):  # SV15
-        self.file("note.proto").write_text('syntax = "proto3"; import "google/protobuf/empty.proto"; message Note { optional string text = 1; }'
-                                           "service Notes { rpc Read(google.protobuf.Empty) returns (Note); }")
+        self.file("note.proto").write_text(
+            'syntax = "proto3"; import "google/protobuf/empty.proto"; message Note { optional string text = 1; }'
+            "service Notes { rpc Read(google.protobuf.Empty) returns (Note); }"
+        )
         self.file("note.cpp").write_text("""#include <lockstep/service.h>
             #include "note.pb.h"
             static int note_read(lockstep_state *state, lockstep_bytes) {
@@ -628,7 +905,9 @@ class Services(KitCase):
             LOCKSTEP_MANAGED("note", "1", .service = &service);""")
         self.machine("build note.cpp note.proto '--flags=-O0 -g0'")
         warning = "warning: the machine needs a shared library, which is outside the file's version (libprotobuf.so"
-        self.assertEqual([found["name"] for found in json.loads(self.machine("check note.so -o json"))["diagnostics"]], ["library"])
+        self.assertEqual(
+            [found["name"] for found in json.loads(self.machine("check note.so -o json"))["diagnostics"]], ["library"]
+        )
         self.machine("test note.so - --rounds 1", 0, 'Read\n= {"text":""}\n')
         self.file("next.so").write_bytes(self.file("note.so").read_bytes() + b"\n")
         node = self.cluster(nodes=1, machine=str(self.file("note.so"))).start().ready()
@@ -640,15 +919,23 @@ class Services(KitCase):
 
     def test_a_query_that_writes_is_told_to_become_a_command(self):
         self.build_changed(("c", "LOCKSTEP_METHOD_COMMAND", "LOCKSTEP_METHOD_QUERY"))
-        self.assertIn("give this method the kind LOCKSTEP_METHOD_COMMAND", self.machine("run my_shop.so", 1, self.DEPOSIT))
+        self.assertIn(
+            "give this method the kind LOCKSTEP_METHOD_COMMAND", self.machine("run my_shop.so", 1, self.DEPOSIT)
+        )
 
     def test_a_plain_machine_with_every_kind_of_method(self):
         file = settings.BUILD / "tests" / "support" / "service_machine_1.so"
-        out = self.machine(f"run {file}", 0, 'AddEach {"number":2}\nFollow {"number":1}\nNode\nhello\nGet {"text":"large","number":1200000}\n')
+        out = self.machine(
+            f"run {file}",
+            0,
+            'AddEach {"number":2}\nFollow {"number":1}\nNode\nhello\nGet {"text":"large","number":1200000}\n',
+        )
         self.assertIn('{"number":"1"}\nthe stream would go on at once\n> Node\n{}\n> hello\nrefused (code 1)', out)
         self.assertIn(f'{{"text":"{"0123456789" * 120000}","number":"2"}}', out)
         self.run_machine_test(f"{file} - --rounds 1 --from {file}", 0, lines='Add {"number":{1..9}}\nGet\nTalk\n')
-        self.finds(f"{file} -", "", "responses", "Get fails: the machine sent two responses", 1, lines='Get {"text":"twice"}\n')
+        self.finds(
+            f"{file} -", "", "responses", "Get fails: the machine sent two responses", 1, lines='Get {"text":"twice"}\n'
+        )
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The chart dist/chart and the image of `./dev package`. `./dev test long kubernetes` runs this file.
 The class Pods runs them on a real Kubernetes, with the commands and the values of docs/kubernetes.md."""
+
 import json
 import pathlib
 import re
@@ -33,7 +34,11 @@ class Rendered(Case):
     def render(self, values):
         code, out, errors = process.run([conda.program("helm"), "template", "demo", CHART, "--set", values])
         self.assertEqual(code, 0, errors)
-        return {(document["kind"], document["metadata"]["name"]): document for document in yaml.safe_load_all(out) if document}
+        return {
+            (document["kind"], document["metadata"]["name"]): document
+            for document in yaml.safe_load_all(out)
+            if document
+        }
 
     def test_a_node_accepts_its_file_with_the_certificate_that_cert_manager_would_make(self):
         objects, folder = self.render("certificates.mode=cert-manager"), pathlib.Path(self.directory)
@@ -46,7 +51,11 @@ class Rendered(Case):
         for name, file in (("ca.crt", made.ca), ("tls.crt", made.certificate), ("tls.key", made.key)):
             text = text.replace(f"/etc/lockstep-tls/{name}", str(file))
         (folder / "lockstep.toml").write_text(text)
-        out = process.run([settings.PROGRAM, "config", "check", "--node", "demo-1"], environment={"STATE_DIRECTORY": f"{folder}/data"}, directory=folder)
+        out = process.run(
+            [settings.PROGRAM, "config", "check", "--node", "demo-1"],
+            environment={"STATE_DIRECTORY": f"{folder}/data"},
+            directory=folder,
+        )
         self.assertRegex(out[1] + out[2], r"certificates +(ok|warning)")
 
     def test_nodes_are_spread_over_zones(self):
@@ -59,7 +68,9 @@ class Rendered(Case):
         for shard in ("demo", "demo-s2"):
             monitor = objects["PodMonitor", shard]["spec"]
             self.assertEqual(monitor["selector"], objects["StatefulSet", shard]["spec"]["selector"])
-            self.assertEqual(monitor["podMetricsEndpoints"][0]["relabelings"][0]["replacement"], f"lockstep-default-{shard}")
+            self.assertEqual(
+                monitor["podMetricsEndpoints"][0]["relabelings"][0]["replacement"], f"lockstep-default-{shard}"
+            )
         rules = pathlib.Path(self.directory, "rules.yml")
         rules.write_text(json.dumps(objects["PrometheusRule", "demo"]["spec"]))
         promtool("check", "rules", rules)
@@ -71,8 +82,15 @@ class Counter:
     def __init__(self, kubernetes):
         command = ["kubectl", "exec", "--stdin", "shop", "--", "lockstep", "propose", "-", "--timeout", "10m"]
         self.answers, self.is_wanted = [], True
-        self.popen = subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                                      text=True, bufsize=1, env=process.clean_environment(kubernetes.environment))
+        self.popen = subprocess.Popen(
+            process.dies_with_us(command),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            bufsize=1,
+            env=process.clean_environment(kubernetes.environment),
+        )
         self.thread = threading.Thread(target=self._count, daemon=True)
         self.thread.start()
 
@@ -87,7 +105,12 @@ class Counter:
     def wait(self, more=20):
         """Returns the newest value, after checking that no increment is lost or doubled."""
         goal = len(self.answers) + more
-        until(lambda: len(self.answers) >= goal or not self.is_wanted, settings.timeout(120), "the counter goes on", pause=0.1)
+        until(
+            lambda: len(self.answers) >= goal or not self.is_wanted,
+            settings.timeout(120),
+            "the counter goes on",
+            pause=0.1,
+        )
         values = [value for _, value in self.answers]
         assert self.is_wanted and values == list(range(values[0], values[0] + len(values))), values[-5:]
         return values[-1]
@@ -111,7 +134,9 @@ class Pods(Case):
         (self.folder / "chart").symlink_to(CHART)
         self.kubernetes = self.enterContext(Kubernetes(self.folder))
         self.run_ = self.kubernetes.run
-        entities = image_derive(IMAGE, self.folder / "entities.tar", "entities:1", {"runners.so": runners(self.directory).read_bytes()})
+        entities = image_derive(
+            IMAGE, self.folder / "entities.tar", "entities:1", {"runners.so": runners(self.directory).read_bytes()}
+        )
         # Today's build may be a development build, which mixes with the next release only in tests.
         environment = ["PATH=/usr/bin:/bin", "STATE_DIRECTORY=/var/lib/lockstep/node", "LOCKSTEP_MIX_BUILDS=1"]
         today = image_derive(IMAGE, self.folder / "today.tar", TAG, {}, Env=environment)
@@ -122,7 +147,18 @@ class Pods(Case):
     def tell_of_failure(self):
         if self.failed():
             say(self.run_("kubectl", "get", "pods,pvc,jobs", "--output", "wide"))
-            say(self.run_("kubectl", "logs", "--selector", "app.kubernetes.io/name=lockstep", "--prefix", "--tail", "25", check=False))
+            say(
+                self.run_(
+                    "kubectl",
+                    "logs",
+                    "--selector",
+                    "app.kubernetes.io/name=lockstep",
+                    "--prefix",
+                    "--tail",
+                    "25",
+                    check=False,
+                )
+            )
 
     def follow(self, heading, number=0, guide="kubernetes.md"):
         for line in guide_blocks(guide, heading, "sh")[number].splitlines():
@@ -135,8 +171,12 @@ class Pods(Case):
         def is_healthy():
             status = json.loads(self.lockstep("status", "-o", "json") or "{}")
             pods = json.loads(self.run_("kubectl", "get", "statefulset/demo", "--output", "json"))["status"]
-            return (status.get("problems") == [] and status["cluster"]["voters"] == nodes and
-                    [pods.get(key) for key in ("replicas", "readyReplicas", "updatedReplicas")] == [nodes] * 3)
+            return (
+                status.get("problems") == []
+                and status["cluster"]["voters"] == nodes
+                and [pods.get(key) for key in ("replicas", "readyReplicas", "updatedReplicas")] == [nodes] * 3
+            )
+
         until(is_healthy, settings.timeout(240), lambda: self.lockstep("status"), pause=1)
 
     def wait_problem(self, code):
@@ -156,8 +196,14 @@ class Pods(Case):
         self.kubernetes.apply(client)
         self.run_("kubectl", "wait", "--for", "condition=Ready", "pod/shop", "--timeout", "2m")
         self.start_counter()
-        for step in (self.first_start_with_tls, self.deleted_pod, self.lost_volume, self.rollout_with_a_pod_that_is_not_ready,
-                     self.from_three_to_five, self.from_five_to_three_and_a_drain):
+        for step in (
+            self.first_start_with_tls,
+            self.deleted_pod,
+            self.lost_volume,
+            self.rollout_with_a_pod_that_is_not_ready,
+            self.from_three_to_five,
+            self.from_five_to_three_and_a_drain,
+        ):
             self.while_counting(step)
         self.loss_of_all_volumes_and_a_restore()
         self.while_counting(self.next_release_forward_back_and_forward)
@@ -169,12 +215,16 @@ class Pods(Case):
         began = time.monotonic()
         step()
         count = self.counter.wait()
-        say(f"{step.__name__.replace('_', ' '):40} longest pause {self.counter.longest_pause(began):5.2f} s "
-            f"in {time.monotonic() - began:3.0f} s; count {count}")
+        say(
+            f"{step.__name__.replace('_', ' '):40} longest pause {self.counter.longest_pause(began):5.2f} s "
+            f"in {time.monotonic() - began:3.0f} s; count {count}"
+        )
 
     def first_start_with_tls(self):
         self.wait_healthy()
-        self.assertIsNone(self.run_("kubectl", "exec", "demo-0", "--", "lockstep", "status", check=False))  # has no certificate
+        self.assertIsNone(
+            self.run_("kubectl", "exec", "demo-0", "--", "lockstep", "status", check=False)
+        )  # has no certificate
 
     def leader(self):
         return json.loads(self.lockstep("status", "-o", "json"))["cluster"]["leader"]
@@ -211,14 +261,27 @@ class Pods(Case):
         self.follow("Scaling", 1)
         self.wait_healthy()
         host = self.run_("kubectl", "get", "pod", self.leader(), "--output", "jsonpath={.spec.nodeName}")
-        self.run_("kubectl", "drain", host, "--pod-selector", "app.kubernetes.io/name=lockstep", "--delete-emptydir-data")
+        self.run_(
+            "kubectl", "drain", host, "--pod-selector", "app.kubernetes.io/name=lockstep", "--delete-emptydir-data"
+        )
         self.wait_healthy()
         self.run_("kubectl", "uncordon", host)
 
     def loss_of_all_volumes_and_a_restore(self):
         saved = self.counter.wait()
         position = json.loads(self.lockstep("propose", "put a b", "-o", "json"))["position"]
-        verify = ("kubectl", "exec", "deploy/demo-backup", "--", "lockstep", "backup", "verify", "/backup/follow", "--until", str(position))
+        verify = (
+            "kubectl",
+            "exec",
+            "deploy/demo-backup",
+            "--",
+            "lockstep",
+            "backup",
+            "verify",
+            "/backup/follow",
+            "--until",
+            str(position),
+        )
         until(lambda: self.run_(*verify, check=False), settings.timeout(60), "the backup has the count", pause=0.5)
         self.lose_volumes("demo-0", "demo-1", "demo-2")
         self.counter.close()
@@ -227,8 +290,11 @@ class Pods(Case):
 
         def waits():
             """The problem is not_admitted if the last old pod has still contacted the new one."""
-            metrics = self.run_("kubectl", "get", "--raw", "/api/v1/namespaces/default/pods/demo-0:7601/proxy/metrics", check=False)
+            metrics = self.run_(
+                "kubectl", "get", "--raw", "/api/v1/namespaces/default/pods/demo-0:7601/proxy/metrics", check=False
+            )
             return re.search(r'code="not_(bootstrapped|admitted)"', metrics or "")
+
         until(waits, settings.timeout(120), "demo-0 waits", pause=1)
         time.sleep(10)
         self.assertTrue(waits())
@@ -237,13 +303,16 @@ class Pods(Case):
         self.start_counter()
         began, first = self.counter.answers[0]
         self.assertTrue(saved < first <= last + 2, (saved, first, last))  # the last increment may have had no answer
-        say(f"{'loss of all volumes, and a restore':40} longest pause {began - ended:5.0f} s; count {last}, restored {first - 1}")
+        say(
+            f"{'loss of all volumes, and a restore':40} longest pause {began - ended:5.0f} s; count {last}, restored {first - 1}"
+        )
         self.counter.wait()
 
     def next_release_forward_back_and_forward(self):
         def cluster():
             status = json.loads(self.lockstep("status", "-o", "json"))
             return {node["version"] for node in status["nodes"]}, status["cluster"]["format_level"]
+
         values, (versions, level) = json.loads((self.folder / "values.yaml").read_text()), cluster()
         for image in ("lockstep:next", TAG, "lockstep:next"):
             (self.folder / "values.yaml").write_text(json.dumps({**values, "image": image}))
@@ -262,30 +331,84 @@ class Pods(Case):
     def shards(self):
         """With TLS, and then without."""
         for release, mode in (("sealed", "own"), ("plain", "none")):
-            values = {**SMALL, "image": "entities:1", "machine": "/runners.so", "nodes": 1, "shards": 2, "certificates": {"mode": mode},
-                      "backup": {"enabled": mode == "own"}}
-            self.run_("helm", "install", release, "chart", "--values", "-", "--wait", "--wait-for-jobs", stdin=json.dumps(values))
+            values = {
+                **SMALL,
+                "image": "entities:1",
+                "machine": "/runners.so",
+                "nodes": 1,
+                "shards": 2,
+                "certificates": {"mode": mode},
+                "backup": {"enabled": mode == "own"},
+            }
+            self.run_(
+                "helm",
+                "install",
+                release,
+                "chart",
+                "--values",
+                "-",
+                "--wait",
+                "--wait-for-jobs",
+                stdin=json.dumps(values),
+            )
             for key in range(10):
                 self.assertTrue(self.lockstep("ask", f"runner/{key}", "pass", "to=2", release=release))
-            until(lambda: '"batons":10' in self.lockstep("show", "runner/2", "-o", "json", release=release), settings.timeout(60), "all batons")
+            until(
+                lambda: '"batons":10' in self.lockstep("show", "runner/2", "-o", "json", release=release),
+                settings.timeout(60),
+                "all batons",
+            )
             self.assertEqual(self.lockstep("shard", "list", release=release).count(" 512 "), 2)
             if mode == "own":
                 self.restore_shards(release, values)
 
     def restore_shards(self, release, values):
         def upgrade(**changes):
-            self.run_("helm", "upgrade", release, "chart", "--values", "-", "--wait", "--wait-for-jobs", stdin=json.dumps({**values, **changes}))
+            self.run_(
+                "helm",
+                "upgrade",
+                release,
+                "chart",
+                "--values",
+                "-",
+                "--wait",
+                "--wait-for-jobs",
+                stdin=json.dumps({**values, **changes}),
+            )
 
         def last_point_ns():
-            listing = ("kubectl", "exec", f"deploy/{release}-backup", "--", "lockstep", "backup", "verify", "--list", "/backup/follow", "-o", "json")
+            listing = (
+                "kubectl",
+                "exec",
+                f"deploy/{release}-backup",
+                "--",
+                "lockstep",
+                "backup",
+                "verify",
+                "--list",
+                "/backup/follow",
+                "-o",
+                "json",
+            )
             return int(json.loads(self.run_(*listing, check=False) or "{}").get("last_point_ns", 0))
+
         now_ns = time.time_ns()
-        until(lambda: self.lockstep("ask", "runner/0", "pass", "to=3", release=release) and last_point_ns() > now_ns, settings.timeout(120), "a point", pause=1)
+        until(
+            lambda: self.lockstep("ask", "runner/0", "pass", "to=3", release=release) and last_point_ns() > now_ns,
+            settings.timeout(120),
+            "a point",
+            pause=1,
+        )
         upgrade(stopped=True)
         self.run_("kubectl", "delete", "pvc", "--selector", f"app.kubernetes.io/instance={release}")
         upgrade(restore={"enabled": True})
         upgrade()
-        until(lambda: "consistent, and all" in self.lockstep("shard", "rejoin", release=release), settings.timeout(120), "a rejoin", pause=1)
+        until(
+            lambda: "consistent, and all" in self.lockstep("shard", "rejoin", release=release),
+            settings.timeout(120),
+            "a rejoin",
+            pause=1,
+        )
         self.assertIn('"batons":10', self.lockstep("show", "runner/2", "-o", "json", release=release))
 
 

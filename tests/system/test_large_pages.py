@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kernels with 16 and 64 KiB pages, as many arm64 hosts have. large_pages.c simulates them."""
+
 import mmap
 
 from harness import settings

@@ -2,6 +2,7 @@
 """Durability "os" acknowledges without a flush. Killed processes lose nothing, but a host that goes
 down without a clean stop loses the node, and an operator replaces it. A
 reboot is simulated by a new boot id in a private mount namespace."""
+
 import json
 import shutil
 
@@ -27,8 +28,11 @@ class LevelOs(Case):
 
     def files(self, node):
         """List the node's data directory, except the files that every start writes."""
-        return sorted((p.name, p.stat().st_mtime_ns, p.stat().st_size) for p in node.data.iterdir()
-                      if p.name not in ("lock", "data.mdb-lock", "plugins"))
+        return sorted(
+            (p.name, p.stat().st_mtime_ns, p.stat().st_size)
+            for p in node.data.iterdir()
+            if p.name not in ("lock", "data.mdb-lock", "plugins")
+        )
 
     def test_killed_processes_lose_nothing_and_after_a_clean_stop_the_host_may_go_down(self):
         cluster = self.make()
@@ -59,7 +63,9 @@ class LevelOs(Case):
         before = self.files(node)
         node.start()
         self.assertEqual(node.wait_exit(), 1)
-        self.assertIn(f'bootstrapped with durability "{self.level}", the configuration says "fsync"', node.output.read_text())
+        self.assertIn(
+            f'bootstrapped with durability "{self.level}", the configuration says "fsync"', node.output.read_text()
+        )
         self.assertEqual(self.files(node), before)
 
     def test_a_host_that_went_down_is_a_wiped_node_and_is_replaced(self):
@@ -88,7 +94,9 @@ class LevelOs(Case):
         """Zero the newest frames, as if the host went down before they were flushed."""
         with open(node.data / "journal", "r+b") as journal:
             pages = enumerate(iter(lambda: journal.read(4096), b""))
-            frames = sorted((int.from_bytes(page[40:48], "little"), 4096 * i) for i, page in pages if page[:4] == b"LSFM")
+            frames = sorted(
+                (int.from_bytes(page[40:48], "little"), 4096 * i) for i, page in pages if page[:4] == b"LSFM"
+            )
             for _, offset in frames[-count:]:
                 journal.seek(offset)
                 journal.write(bytes(4096))
@@ -133,8 +141,9 @@ class LevelOs(Case):
         for node in others:
             shutil.rmtree(node.data)
             node.start()
-            code, out, errors = cluster.member("add", node.name, "--client", node.client_endpoint, "--peer",
-                                               node.peer_endpoint)
+            code, out, errors = cluster.member(
+                "add", node.name, "--client", node.client_endpoint, "--peer", node.peer_endpoint
+            )
             self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         cluster.wait_equal(60)
 

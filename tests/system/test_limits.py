@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A rolling restart raises the limits. R10: a command too large for any one ring is refused, and nothing stops."""
+
 import re
 
 import grpc
@@ -42,8 +43,12 @@ class Limits(Case):
             cluster.hand_over(first)
             reason = self.refusal(first)
             self.assertNotEqual(reason, "", "a command was accepted that a member's ring cannot hold")
-            return (reason and re.search("limit of 2097056 bytes: .*n[23] has 8MiB, this node 16MiB", reason)
-                    and re.search("n[23] has 8MiB", str(first.warnings())))
+            return (
+                reason
+                and re.search("limit of 2097056 bytes: .*n[23] has 8MiB, this node 16MiB", reason)
+                and re.search("n[23] has 8MiB", str(first.warnings()))
+            )
+
         for node in cluster.nodes:
             self.assertEqual(node.terminate(), 0)
             node.start()
@@ -51,7 +56,11 @@ class Limits(Case):
             if node is not cluster.nodes[-1]:
                 until(first_names_the_smaller_ring, settings.timeout(30), cluster.tails)
                 self.assertEqual(first.write(b"put small x").code, 0)
-        until(lambda: self.refusal(cluster.leader()) == "", settings.timeout(30), "the leader finds that all members have space")
+        until(
+            lambda: self.refusal(cluster.leader()) == "",
+            settings.timeout(30),
+            "the leader finds that all members have space",
+        )
         cluster.wait_equal()
         until(lambda: not any(node.warnings() for node in cluster.nodes), settings.timeout(30), cluster.tails)
 

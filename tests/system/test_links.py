@@ -2,6 +2,7 @@
 """Network partitions under real TCP connections, made with namespaces and DROP rules. Clients can always reach every node,
 so an isolated leader gets reads and commands while the other nodes have a new leader. tests/unit/scenario and tests/model/sim try
 the other shapes of partitions."""
+
 import time
 
 from harness import network, settings
@@ -39,7 +40,11 @@ class Links(Case):
         links = network.Network(["n1", "n2", "n3"])
         self.addCleanup(links.close)
         cluster = self.cluster(network=links).start()
-        partitions = {"to and from": links.partition_both, "to": lambda leader, other: links.partition(other, leader), "from": links.partition}
+        partitions = {
+            "to and from": links.partition_both,
+            "to": lambda leader, other: links.partition(other, leader),
+            "from": links.partition,
+        }
         with self.load(cluster) as load:
             for direction in list(partitions) * ROUNDS:
                 leader = cluster.settled(60)
@@ -56,10 +61,12 @@ class Links(Case):
                 links.heal()
             load.wait_acknowledged(100)
         cluster.wait_equal(60)
+
         # As in containers, a node's local socket is visible only in its own network namespace.
         # Two followers may connect again later than they have caught up.
         def paths():
             return {path for node in cluster.nodes for path in node.paths().values()}
+
         until(lambda: paths() == {"tcp"}, settings.timeout(60), lambda: f"only TCP, but not {paths()}")
         self.judge(cluster, load)
 

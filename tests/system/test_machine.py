@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The lifecycle of a machine, with real processes. The author of examples/bank/bank.c ships a second version;
 faulty.c breaks in every way that docs/upgrades-and-faults.md names."""
+
 import contextlib
 import hashlib
 import json
@@ -51,11 +52,16 @@ def metric(node, name):
 
 def is_bad(node, code):
     """Whether the node or the whole cluster has this problem, at the level bad."""
-    return any(metric(node, f'problem{{code="{code}",level="bad",subject="{subject}"}}') == 1 for subject in (node.name, "cluster"))
+    return any(
+        metric(node, f'problem{{code="{code}",level="bad",subject="{subject}"}}') == 1
+        for subject in (node.name, "cluster")
+    )
 
 
 def entities_of(node, kind):
-    return sum(int(line.split()[1]) for line in metric_lines(node) if line.startswith(f'lockstep_app_entities{{type="{kind}",'))
+    return sum(
+        int(line.split()[1]) for line in metric_lines(node) if line.startswith(f'lockstep_app_entities{{type="{kind}",')
+    )
 
 
 def machines_of(node):
@@ -107,17 +113,29 @@ class MachineCase(Case):
 
     def lockstep(self, *words, code=0, to=None, **options):
         """Run a command and check its exit code. Returns standard output, then standard error."""
-        ended, out, errors = process.run_through_stalls(self.command(*words, to=to), seconds=settings.timeout(140), **options)
+        ended, out, errors = process.run_through_stalls(
+            self.command(*words, to=to), seconds=settings.timeout(140), **options
+        )
         self.assertEqual(ended, code, out + errors)
         return out + without_retries(errors)
 
     def json(self, *words, **options):
         """The last object that the command prints."""
-        return [json.loads(line) for line in self.lockstep(*words, "-o", "json", **options).splitlines() if line[0] == "{"][-1]
+        return [
+            json.loads(line) for line in self.lockstep(*words, "-o", "json", **options).splitlines() if line[0] == "{"
+        ][-1]
 
     def background(self, command, **options):
-        popen = self.enterContext(subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE,
-                                                   stdout=subprocess.PIPE, text=True, env=process.clean_environment(), **options))
+        popen = self.enterContext(
+            subprocess.Popen(
+                process.dies_with_us(command),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+                env=process.clean_environment(),
+                **options,
+            )
+        )
         self.addCleanup(process.end, popen)
         return popen
 
@@ -166,12 +184,15 @@ class MachineCase(Case):
 class SharedFaulty(MachineCase):
     """The tests of a class share a cluster of faulty.c. The leader is steady, because a new leader would leave a skip to
     the operator (X5)."""
+
     size, durability, sections = 3, "fsync", {}
 
     @classmethod
     def setUpClass(cls):
         settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
-        directory = cls.enterClassContext(tempfile.TemporaryDirectory(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY))
+        directory = cls.enterClassContext(
+            tempfile.TemporaryDirectory(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY)
+        )
         cls.nodes = Cluster(directory, nodes=cls.size, machine="./faulty.so", sections=cls.sections)
         cls.addClassCleanup(cls.nodes.close)
         start_faulty(cls.nodes, cls.durability, steady=True)
@@ -202,7 +223,9 @@ class Crash(SharedFaulty):
     def test_a_repetition_is_skipped_again_and_the_same_bytes_are_quarantined(self):  # X7
         stub = self.leader.client.lockstep
         session = stub.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
-        errors = [self.failure(n.client.propose, b"null again", session=session, seq=1) for n in (self.leader, self.follower)]
+        errors = [
+            self.failure(n.client.propose, b"null again", session=session, seq=1) for n in (self.leader, self.follower)
+        ]
         position = trailers(errors[0])["lockstep-position"]
         for error in errors:
             self.assertEqual((error.code(), error.details()), (grpc.StatusCode.ABORTED, errors[0].details()))
@@ -212,8 +235,15 @@ class Crash(SharedFaulty):
         self.assertEqual(trailers(quarantined), {"lockstep-outcome": "not-appended", "lockstep-cause": "machine"})
         self.leader.client.propose(b"add", session=session, seq=3)
 
-        out = self.lockstep("propose", "-", "--no-session", "--timeout", "60s", code=5,
-                            stdin=b"add\nnull again\nreturn\nnull in a stream\nadd\n")
+        out = self.lockstep(
+            "propose",
+            "-",
+            "--no-session",
+            "--timeout",
+            "60s",
+            code=5,
+            stdin=b"add\nnull again\nreturn\nnull in a stream\nadd\n",
+        )
         self.assertRegex(out, f"^ok\n.*same bytes.*\n.*skipped.*returned -1\n.*skipped.*{SEGV}.*\nok\n")
 
     def test_a_query_that_crashes_the_machine_fails_alone(self):  # X8
@@ -243,10 +273,17 @@ class BadRelease(SharedFaulty):
         self.lockstep("machine", "upgrade", build(FAULTY, f"{self.directory}/bad.so", '-DVERSION="bad"'))
         for number in range(3):
             self.lockstep("propose", f"order {number}", "--timeout", "60s", code=5)
-        problems = self.wait(lambda: [p for p in json.loads(process.run(self.command("status", "-o", "json"))[1])["problems"]
-                                      if p["code"] == "bad_release"])
+        problems = self.wait(
+            lambda: [
+                p
+                for p in json.loads(process.run(self.command("status", "-o", "json"))[1])["problems"]
+                if p["code"] == "bad_release"
+            ]
+        )
         self.assertIn("faulty bad is a bad release", problems[0]["text"])
-        ended, out, errors = process.run([settings.PROGRAM, *problems[0]["command"].split()[1:]], seconds=settings.timeout(60))
+        ended, out, errors = process.run(
+            [settings.PROGRAM, *problems[0]["command"].split()[1:]], seconds=settings.timeout(60)
+        )
         self.assertEqual(ended, 0, out + errors)
         self.lockstep("propose", "order 0")
         self.assertIn("has no such version", self.lockstep("machine", "upgrade", "0" * 12, code=5))
@@ -254,11 +291,14 @@ class BadRelease(SharedFaulty):
 
 class FaultyCommands(SharedFaulty):
     """The kinds of fault differ only in how one node notices them."""
+
     size, durability, sections = 1, "os", {"runner": {"memory": "64MiB"}}
 
     def wait_snapshots(self):
         """Wait for the snapshots that follow the newest machine change."""
-        self.wait(lambda: all(n.metric("snapshot_index") >= n.overview().cluster.configuration for n in self.nodes.nodes))
+        self.wait(
+            lambda: all(n.metric("snapshot_index") >= n.overview().cluster.configuration for n in self.nodes.nodes)
+        )
 
     def test_a_full_memory_leaves_space_for_a_snapshot(self):  # X3
         self.leader.write(b"fill")
@@ -308,14 +348,21 @@ class FaultyCommands(SharedFaulty):
         self.assertIn("the machine does not answer this query", self.lockstep("query", "minus", code=5))
 
     def test_every_kind_of_fault_costs_one_error(self):
-        for command, reason in (("null at memory", SEGV), ("exit", "ended with exit status 0"), ("return", "returned -1"),
-                                ("long reply", "gave a reply longer"), ("malloc 4 GiB", SEGV)):
+        for command, reason in (
+            ("null at memory", SEGV),
+            ("exit", "ended with exit status 0"),
+            ("return", "returned -1"),
+            ("long reply", "gave a reply longer"),
+            ("malloc 4 GiB", SEGV),
+        ):
             self.check_costs_one_error(command, reason)
         self.check_costs_one_error("overflow", SEGV)  # a write after the payload
 
     def test_an_endless_loop_costs_one_error(self):
         """The short limit has a node to itself, because a stalled host would trip it in the other tests."""
-        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections={"runner": {"call_timeout": "1s"}}))
+        self.nodes = start_faulty(
+            self.cluster(nodes=1, machine="./faulty.so", sections={"runner": {"call_timeout": "1s"}})
+        )
         self.check_costs_one_error("loop", "did not return")
 
     def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
@@ -349,6 +396,7 @@ class FaultyCommands(SharedFaulty):
                 index = node.status_now().last_index
                 yield pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=command) for command in commands])
                 self.wait(lambda index=index: node.status_now().last_index > index)
+
         with switched_on("copy", node):
             answers = node.client.lockstep.ProposeStream(requests(), timeout=settings.timeout(60))
             return [result for answer in answers for result in answer.results]
@@ -366,8 +414,9 @@ class FaultyCommands(SharedFaulty):
         self.assertEqual(self.count(), 17)
 
     def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):  # X3, X8
-        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so",
-                                               sections={**self.sections, "storage": {"snapshot_age": "1s"}}))
+        self.nodes = start_faulty(
+            self.cluster(nodes=1, machine="./faulty.so", sections={**self.sections, "storage": {"snapshot_age": "1s"}})
+        )
         node = self.nodes.settled()
         with switched_on("copy", node):
             node.write(b"grow 56")  # with its copy: more than 1.5 times the limit, and less than twice
@@ -429,7 +478,9 @@ class OneReplica(SharedFaulty):
         for call, warning in (("hash", "twice in hash()"), ("snapshot", "twice in a snapshot call")):
             with switched_on(call, self.follower):
                 self.wait(lambda: self.leader.write(b"add") and warning in str(self.follower.warnings()))
-                self.assertEqual(int(self.follower.read(b"count", consistency=pb.CONSISTENCY_FOLLOWER).reply), self.count())
+                self.assertEqual(
+                    int(self.follower.read(b"count", consistency=pb.CONSISTENCY_FOLLOWER).reply), self.count()
+                )
         self.restart(self.follower)
 
     def test_a_crash_of_the_writer_is_not_blamed_on_the_command_beside_it(self):  # X8
@@ -465,7 +516,7 @@ class OneReplica(SharedFaulty):
             self.restart(node)
             for count in (1, 2, 3):
                 self.wait(lambda: crashes.exists() and crashes.stat().st_size == count)
-                machine, = machines_of(node)
+                (machine,) = machines_of(node)
                 node.kill()
                 self.wait(lambda: not process.is_alive(machine))
                 node.start()
@@ -506,8 +557,9 @@ class Backups(MachineCase):
         self.assertEqual(process.run([settings.PROGRAM, "backup", "create", self.node.data, "--to", self.backup])[0], 0)
 
     def verify(self, *words, code=0):
-        ended, out, errors = process.run([settings.PROGRAM, "backup", "verify", self.backup, *words], settings.timeout(60),
-                                         self.node.environment)
+        ended, out, errors = process.run(
+            [settings.PROGRAM, "backup", "verify", self.backup, *words], settings.timeout(60), self.node.environment
+        )
         self.assertEqual(ended, code, out + errors)
         return out + without_retries(errors)
 
@@ -517,7 +569,9 @@ class Backups(MachineCase):
         self.wait(lambda: self.node.write(b"add") and self.node.metric("snapshot_index") >= index)
         count = self.count()
         self.back_up()
-        self.assertRegex(self.verify("--restore"), rf"has the hash\(\) that the snapshot names\n.*{20 << 20:016x}{count:016x}")
+        self.assertRegex(
+            self.verify("--restore"), rf"has the hash\(\) that the snapshot names\n.*{20 << 20:016x}{count:016x}"
+        )
         for switch, reason in (("restore", f"restore() {SEGV}"), ("restore-wrongly", "has another hash()")):
             with switched_on(switch, self.node):
                 self.assertIn("--restore tries that", self.verify())
@@ -551,10 +605,13 @@ class Backups(MachineCase):
             self.wait(lambda: (status := self.node.status()) and status.commit_index >= index)
             self.back_up()
         restored = json.loads(self.verify("--restore", "-o", "json"))["restored"]
-        self.assertEqual((restored["skipped"], restored["versions"], restored["state_hash"]),
-                         (1, 3, f"{20 << 20:016x}{count:016x}"))
+        self.assertEqual(
+            (restored["skipped"], restored["versions"], restored["state_hash"]), (1, 3, f"{20 << 20:016x}{count:016x}")
+        )
         with switched_on("fragile", self.node):
-            self.assertRegex(self.verify("--restore", code=7), rf"version 1 of the machine fails after command \d+: apply.. {SEGV}")
+            self.assertRegex(
+                self.verify("--restore", code=7), rf"version 1 of the machine fails after command \d+: apply.. {SEGV}"
+            )
 
 
 class BankCase(MachineCase):
@@ -584,8 +641,13 @@ class Versions(BankCase):
     def test_a_refused_transfer_stays_refused_under_a_version_that_allows_it(self):  # U1, U3, U6
         self.start_bank()
         self.assertIn("is the machine kv", self.lockstep("machine", "upgrade", settings.BUILD / "kv.so", code=5))
-        canary = self.background(self.command("machine", "try", self.second, "--follow", to=self.nodes.leader().client_endpoint))
-        self.assertIn('"transfer alice bob 500": bank 1 refuses it (4: lack of funds), bank 2 answers "-500"', canary.stdout.readline())
+        canary = self.background(
+            self.command("machine", "try", self.second, "--follow", to=self.nodes.leader().client_endpoint)
+        )
+        self.assertIn(
+            '"transfer alice bob 500": bank 1 refuses it (4: lack of funds), bank 2 answers "-500"',
+            canary.stdout.readline(),
+        )
         self.lockstep("propose", "transfer alice bob 7", code=5)
         self.assertIn('bank 2 answers "-507"', canary.stdout.readline())
         for _ in range(2):  # as timeout(1) does
@@ -611,7 +673,9 @@ class Versions(BankCase):
         self.lockstep("machine", "upgrade", self.first)
         self.check_replicas("1", b"30")
         versions = self.json("machine", "versions")
-        self.assertEqual([versions[key]["sha256"] for key in ("active", "previous")], [sha256(self.first), sha256(self.second)])
+        self.assertEqual(
+            [versions[key]["sha256"] for key in ("active", "previous")], [sha256(self.first), sha256(self.second)]
+        )
         self.assertEqual(versions["stored"], sorted(versions["stored"]))
         self.assertRegex(self.lockstep("machine", "versions"), f"active .*{sha256(self.first)[:12]}")
 
@@ -623,18 +687,25 @@ class Versions(BankCase):
         (leader.data / "plugins").chmod(0o700)
         self.lockstep("machine", "upgrade", self.second)
         follower = self.nodes.followers(leader)[0]
-        self.wait(lambda: re.search(f"{sha256(self.second)} .* from the directory of {leader.name}", follower.output.read_text()))
+        self.wait(
+            lambda: re.search(
+                f"{sha256(self.second)} .* from the directory of {leader.name}", follower.output.read_text()
+            )
+        )
 
     def test_local_keeps_its_version_until_the_rebuilt_file_is_activated(self):  # U1
         port = ports.free_base()
         to, hint = f"127.0.0.1:{port}", "lockstep machine upgrade --configured"
         for is_rebuilt in (False, True):
-            local = self.background([settings.PROGRAM, "local", "--dir", f"{self.directory}/local", "--port", port,
-                                     "--machine", self.first])
+            local = self.background(
+                [settings.PROGRAM, "local", "--dir", f"{self.directory}/local", "--port", port, "--machine", self.first]
+            )
             line = next(line for line in local.stdout if "active version" in line or "writable" in line)
             self.assertIn(f"bank.so is not the active version, bank 1 is; '{hint}'" if is_rebuilt else "writable", line)
             if is_rebuilt:
-                self.wait(lambda: f"\n$ {hint}\n" in (out := self.lockstep("status", to=to)) and "working normally" in out)
+                self.wait(
+                    lambda: f"\n$ {hint}\n" in (out := self.lockstep("status", to=to)) and "working normally" in out
+                )
                 self.assertEqual(self.json("machine", "versions", to=to)["active"]["version"], "1")
                 self.assertRegex(self.lockstep(*hint.split()[1:], to=to), "bank 2 .* active from position")
                 self.assertEqual(self.json("query", "balance bob", to=to)["reply"], "0")
@@ -657,8 +728,10 @@ class Versions(BankCase):
         self.start_bank(nodes=1)
         source = pathlib.Path(self.directory, "clock.c")
         source.write_text(f'#include "{BANK}"\n#include <time.h>\nlong now(void) {{ return time(NULL); }}\n')
-        code, _, errors = process.run(self.command("machine", "upgrade", build(source, f"{self.directory}/clock.so")),
-                                      seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            self.command("machine", "upgrade", build(source, f"{self.directory}/clock.so")),
+            seconds=settings.timeout(60),
+        )
         self.assertEqual(code, 0, errors)
         self.assertIn("warning: the machine uses a clock (time)", errors)
         for words in ([], ["--configured", self.second]):
@@ -679,8 +752,16 @@ class Versions(BankCase):
 
 class Metrics(MachineCase):
     def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
-        first, second = (build(settings.SOURCE / "tests/model/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}",
-                               "-I", settings.SOURCE) for n in (1, 2))
+        first, second = (
+            build(
+                settings.SOURCE / "tests/model/sim/machines/accounts.c",
+                f"{self.directory}/{n}.so",
+                f"-DVERSION={n}",
+                "-I",
+                settings.SOURCE,
+            )
+            for n in (1, 2)
+        )
         self.nodes = self.cluster(machine=str(first)).start()
         follower = self.nodes.followers(self.nodes.settled())[0]
         self.lockstep("propose", 'account/1 pay {"type":"account","to":2,"cents":13}')  # the deposit is a fault
@@ -756,7 +837,10 @@ class OtherComputers(BankCase):
         self.addCleanup(links.close)
         self.nodes = self.cluster(nodes=2, machine=str(self.first), network=links)
         self.nodes.secure(clients="accept")
-        operator, builder = (self.nodes.grant(name, ["monitor", permission]) for name, permission in (("ops", "operate"), ("ci", "deploy")))
+        operator, builder = (
+            self.nodes.grant(name, ["monitor", permission])
+            for name, permission in (("ops", "operate"), ("ci", "deploy"))
+        )
         leader = self.nodes.start_steady()
         follower = self.nodes.followers(leader)[0]
         self.refuse_a_transfer()
@@ -767,10 +851,19 @@ class OtherComputers(BankCase):
         self.lockstep("machine", "upgrade", self.second, *builder.flags(), to=leader.client_endpoint)
         self.check_replicas("2", b"0")
         stored = f"stored the file {sha256(self.second)} with {self.second.stat().st_size} bytes, from "
-        self.wait(lambda: stored + "client ci at" in leader.output.read_text() and stored + leader.name in follower.output.read_text())
+        self.wait(
+            lambda: (
+                stored + "client ci at" in leader.output.read_text()
+                and stored + leader.name in follower.output.read_text()
+            )
+        )
         audited = lambda pattern: self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
-        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},"dry_run":false,"of_shard":false}}')
-        self.lockstep("machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint)
+        audited(
+            f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},"dry_run":false,"of_shard":false}}'
+        )
+        self.lockstep(
+            "machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint
+        )
         audited(f'"address":"user .*UPGRADE.*{sha256(self.first)}')
 
 

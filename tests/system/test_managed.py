@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Managed machines as an operator meets them: the quota, `lockstep state`, the figures, and the mistakes of careless.c."""
+
 import base64
 import http.client
 import json
@@ -24,12 +25,19 @@ class ManagedCase(MachineCase):
 
     def see(self, *codes):
         """Wait until every node shows exactly these problems."""
+
         def shown():
-            return [sorted(p["code"] + " " + p["level"] for p in json.loads(node.get("/status.json")[1])["problems"]) for node in self.nodes.nodes]
+            return [
+                sorted(p["code"] + " " + p["level"] for p in json.loads(node.get("/status.json")[1])["problems"])
+                for node in self.nodes.nodes
+            ]
+
         self.wait(lambda: shown() == [sorted(codes)] * len(self.nodes.nodes))
 
     def see_metrics(self, **values):
-        self.wait(lambda: all(metric(node, name) == value for node in self.nodes.nodes for name, value in values.items()))
+        self.wait(
+            lambda: all(metric(node, name) == value for node in self.nodes.nodes for name, value in values.items())
+        )
 
 
 class Quota(ManagedCase):
@@ -73,6 +81,7 @@ class Listing(ManagedCase):
         def listed(*words):
             pairs = map(json.loads, self.lockstep("state", "list", *words, "-o", "json").splitlines())
             return [base64.b64decode(pair["key_base64"]) for pair in pairs]
+
         self.assertEqual(listed(), keys)
         self.assertEqual(listed("--limit", 700), keys[:700])
         self.assertEqual(listed(quoted(keys[900][:500])[1:-1].decode()), [keys[900]])
@@ -85,10 +94,17 @@ class Listing(ManagedCase):
 
     def test_unprintable_bytes_are_escaped_and_long_values_are_shortened(self):
         node = self.start()
-        for key, value in {b"a": b"", "a/é".encode(): b"x" * 2048, b"b c": b'\x1b[2J\n"\\', b"b\x00\xff": b"\xc2\x9b"}.items():
+        for key, value in {
+            b"a": b"",
+            "a/é".encode(): b"x" * 2048,
+            b"b c": b'\x1b[2J\n"\\',
+            b"b\x00\xff": b"\xc2\x9b",
+        }.items():
             node.write(b"put %s %s" % (quoted(key), quoted(value)))
-        self.assertEqual(self.lockstep("state", "list").splitlines(),
-                         ['a ""', f"a/é {'x' * 256} ... (2.00 KiB in all)", r'"b\x00\xff" "\xc2\x9b"', r'"b c" "\x1b[2J\n\"\\"'])
+        self.assertEqual(
+            self.lockstep("state", "list").splitlines(),
+            ['a ""', f"a/é {'x' * 256} ... (2.00 KiB in all)", r'"b\x00\xff" "\xc2\x9b"', r'"b c" "\x1b[2J\n\"\\"'],
+        )
         self.assertEqual(self.json("state", "list", "a/"), {"key": "a/é", "value": "x" * 256, "value_bytes": 2048})
         self.assertIn(r'"value": "\u009b"', self.lockstep("state", "list", r"b\x00", "-o", "json"))
         self.assertEqual(self.lockstep("state", "list", r"b\n"), "no key has this prefix\n")
@@ -104,11 +120,19 @@ class Listing(ManagedCase):
 
     def test_listing_needs_the_permissions_read_and_operate(self):  # MS8
         self.nodes = self.cluster(nodes=1, tls=True)
-        clients = {name: self.nodes.grant(name, permissions) for name, permissions in
-                   {"user": ["read", "write"], "mover": ["operate"], "operator": ["read", "operate"]}.items()}
+        clients = {
+            name: self.nodes.grant(name, permissions)
+            for name, permissions in {
+                "user": ["read", "write"],
+                "mover": ["operate"],
+                "operator": ["read", "operate"],
+            }.items()
+        }
         self.nodes.start().settled().write(b"put a secret")
         for name, lacks in (("user", "operate"), ("mover", "read")):
-            self.assertIn(f'lacks the permission "{lacks}"', self.lockstep("state", "list", *clients[name].flags(), code=5))
+            self.assertIn(
+                f'lacks the permission "{lacks}"', self.lockstep("state", "list", *clients[name].flags(), code=5)
+            )
         self.assertEqual(self.lockstep("state", "list", *clients["operator"].flags()), "a secret\n")
 
 
@@ -122,11 +146,20 @@ class Mistakes(ManagedCase):
     def test_a_forgotten_version_text_is_refused_but_a_bug_fix_and_its_rollback_pass(self):  # MS7
         from_1 = '-DCONVERTS=!strcmp(from,"1")'
         self.start_careless(from_1, "-DNDEBUG", "-s").write(b"a")
-        self.assertIn("Change the text in the new file", self.lockstep("machine", "upgrade", self.careless("forgotten", from_1), code=5))
-        for file in (self.careless("always", "-DCONVERTS=1"), f"{self.directory}/careless.so", self.careless("never", "-DCONVERTS=0")):
+        self.assertIn(
+            "Change the text in the new file",
+            self.lockstep("machine", "upgrade", self.careless("forgotten", from_1), code=5),
+        )
+        for file in (
+            self.careless("always", "-DCONVERTS=1"),
+            f"{self.directory}/careless.so",
+            self.careless("never", "-DCONVERTS=0"),
+        ):
             self.assertEqual(self.json("machine", "upgrade", file)["map"], "same_version")
         self.assertEqual(self.lockstep("state", "list"), "a value\n")
-        self.assertEqual(self.json("machine", "upgrade", self.careless("second", from_1, '-DVERSION="2"'))["map"], "converted")
+        self.assertEqual(
+            self.json("machine", "upgrade", self.careless("second", from_1, '-DVERSION="2"'))["map"], "converted"
+        )
         self.assertEqual(self.lockstep("state", "list"), "a value\nconverted 1\n")
 
     def test_a_crash_in_report_costs_only_the_figures(self):  # X8
@@ -142,9 +175,17 @@ class Mistakes(ManagedCase):
         self.start_careless().write(b"never")
         without = self.careless("without", "-DHAS_TIMERS=0")
         self.assertIn("the new file has no .on_timer", self.lockstep("machine", "upgrade", without, code=5))
-        self.assertIn("sets a timer, but LOCKSTEP_MANAGED has no .on_timer", process.run([settings.PROGRAM, "machine", "test", without, "-"], stdin=b"never\n")[1])
-        self.assertRegex(process.run([settings.PROGRAM, "machine", "test", f"{self.directory}/careless.so", "-", "--rounds", 1], stdin=b"job\n")[1],
-                         r"no timer fired.*\nwarning: on_answer\(\) never ran")
+        self.assertIn(
+            "sets a timer, but LOCKSTEP_MANAGED has no .on_timer",
+            process.run([settings.PROGRAM, "machine", "test", without, "-"], stdin=b"never\n")[1],
+        )
+        self.assertRegex(
+            process.run(
+                [settings.PROGRAM, "machine", "test", f"{self.directory}/careless.so", "-", "--rounds", 1],
+                stdin=b"job\n",
+            )[1],
+            r"no timer fired.*\nwarning: on_answer\(\) never ran",
+        )
 
     def test_another_version_text_without_convert_is_asked_about_only_at_a_terminal(self):  # MS7
         self.start_careless()
@@ -153,8 +194,15 @@ class Mistakes(ManagedCase):
         self.addCleanup(os.close, ours)
         self.addCleanup(os.close, theirs)
         os.write(ours, b"no\n")
-        asked = subprocess.run(self.command("machine", "upgrade", second), stdin=theirs, stdout=theirs, stderr=subprocess.PIPE,
-                               text=True, env=process.clean_environment(), timeout=settings.timeout(60))
+        asked = subprocess.run(
+            self.command("machine", "upgrade", second),
+            stdin=theirs,
+            stdout=theirs,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=process.clean_environment(),
+            timeout=settings.timeout(60),
+        )
         self.assertRegex(asked.stderr, r"version 2 has no convert\(\).*\n.*nothing was changed")
         for action in ("try", "upgrade"):
             self.assertEqual(self.json("machine", action, second)["map"], "no_convert")
@@ -163,10 +211,14 @@ class Mistakes(ManagedCase):
         node = self.start_careless()
         self.nodes.machine_may_fail = True
         self.assertRegex(self.lockstep("propose", "deny", code=5), r"refused with code 1\n")
-        self.assertIn("apply() reported a fault with code -1", self.lockstep("propose", "fail", "--timeout", "60s", code=5))
+        self.assertIn(
+            "apply() reported a fault with code -1", self.lockstep("propose", "fail", "--timeout", "60s", code=5)
+        )
         node.write(b"bomb")
         self.wait(lambda: self.lockstep("state", "list", "later") == "later fired\n")  # MS13
-        self.assertIn("dead letter 1: timer bomb \"its bytes\": this timer broke the machine", self.lockstep("dead-letters"))
+        self.assertIn(
+            'dead letter 1: timer bomb "its bytes": this timer broke the machine', self.lockstep("dead-letters")
+        )
         self.assertIn(": a timer's tick reported a fault", self.lockstep("machine", "skip", "--list"))
         self.assertIn("a timer's tick reported a fault with code -1, saying: it returned -1", node.tail(200))
 
@@ -174,9 +226,21 @@ class Mistakes(ManagedCase):
         node = self.start_careless()
         node.write(b"timer")
         self.see("dead_letters warn")
-        self.assertEqual({name: value for name, value in self.json("dead-letters").items() if value},
-                         {"dead_letter": "1", "count": 1, "kind": "timer", "code": 1, "why": "not repaired", "timer": "timer", "data": "its bytes"})
-        self.assertEqual([line for line in metric_lines(node) if line.startswith("lockstep_app_")], ["lockstep_app_jobs 1"])
+        self.assertEqual(
+            {name: value for name, value in self.json("dead-letters").items() if value},
+            {
+                "dead_letter": "1",
+                "count": 1,
+                "kind": "timer",
+                "code": 1,
+                "why": "not repaired",
+                "timer": "timer",
+                "data": "its bytes",
+            },
+        )
+        self.assertEqual(
+            [line for line in metric_lines(node) if line.startswith("lockstep_app_")], ["lockstep_app_jobs 1"]
+        )
         self.see_metrics(dead_letters=1, jobs=0)
         self.assertIn("not repaired", self.lockstep("dead-letters", "--again", 1, code=5))
         node.write(b"repaired")
@@ -190,15 +254,20 @@ class Mistakes(ManagedCase):
         self.assertRegex(self.lockstep("jobs", "chores"), r'job 1-\d+-0: "job \\x00\\xff\\n"')
         self.lockstep("work", "chores", "--count", 1, "--exec", "tr j J")
         self.assertIn('"Job \\x00\\xff\\n"', self.lockstep("state", "list", "job"))
-        for program, why in ("printf boom", "was skipped"), ("head -c 70000 /dev/zero", "an answer may have 65536 bytes"):
+        for program, why in (
+            ("printf boom", "was skipped"),
+            ("head -c 70000 /dev/zero", "an answer may have 65536 bytes"),
+        ):
             node.write(b"job")
-            self.assertRegex(self.lockstep("work", "chores", "--count", 1, "--exec", program), "a dead letter: .*" + why)
+            self.assertRegex(
+                self.lockstep("work", "chores", "--count", 1, "--exec", program), "a dead letter: .*" + why
+            )
         self.assertIn("cannot take this answer", self.lockstep("dead-letters", "--again", 2, code=5))
         node.write(b"job by curl")
         connection = http.client.HTTPConnection(node.client_endpoint, timeout=settings.timeout(30))
         self.addCleanup(connection.close)
         connection.request("POST", "/v1/jobs/chores/take")
-        job, = json.load(connection.getresponse())["jobs"]
+        (job,) = json.load(connection.getresponse())["jobs"]
         self.assertEqual(job["data"], "job by curl")
         connection.request("POST", f"/v1/jobs/chores/{job['id']}/finish", '{"data": "done"}')
         self.assertEqual(connection.getresponse().status, 200)

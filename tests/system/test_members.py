@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Members are added, removed and replaced by the command line under load. No acknowledged command may be lost."""
+
 import json
 import re
 import shutil
@@ -36,9 +37,11 @@ class Members(Case):
 
     def wait_voters(self, cluster):
         """Wait until the leader's members are exactly the cluster's nodes, and all are voters. Returns the members."""
+
         def members():
             seen = cluster.leader().overview().nodes
             return sorted((m.name, m.member) for m in seen) == sorted((n.name, "voter") for n in cluster.nodes) and seen
+
         return until(members, settings.timeout(30), lambda: f"every node is a voter\n{cluster.tails()}")
 
     def load_on(self, cluster, *more):
@@ -103,14 +106,29 @@ class Replace(Members):
     def test_a_new_member_that_lacks_the_machines_file_is_not_said_to_catch_up(self):
         cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "4KiB"}}).start()
         leader, late = cluster.leader(), self.newcomer(cluster, "n2")
-        until(lambda: leader.write(b"put a " + bytes(2000).hex().encode()) and re.search(r"snapshot_seconds_count [3-9]", leader.get("/metrics")[1]),
-              settings.timeout(30), "the log is compacted")
+        until(
+            lambda: (
+                leader.write(b"put a " + bytes(2000).hex().encode())
+                and re.search(r"snapshot_seconds_count [3-9]", leader.get("/metrics")[1])
+            ),
+            settings.timeout(30),
+            "the log is compacted",
+        )
         other_build = cluster.directory / "other.so"
         other_build.write_bytes((settings.BUILD / "kv.so").read_bytes() + b"other")
         late.prefix = privileges.with_mounts(f"mount -t tmpfs none {leader.data}")  # as on another host
         late.start(["--machine", other_build])
         late.status_now()
-        command = [settings.PROGRAM, "member", "add", "n2", "--client", late.client_endpoint, "--peer", late.peer_endpoint]
+        command = [
+            settings.PROGRAM,
+            "member",
+            "add",
+            "n2",
+            "--client",
+            late.client_endpoint,
+            "--peer",
+            late.peer_endpoint,
+        ]
         progress = cluster.directory / "progress"
         endpoints = f"{late.client_endpoint},{leader.client_endpoint}"  # the first knows no leader
         self.addCleanup(process.end, process.start([*command, "--to", endpoints], progress))
@@ -133,8 +151,12 @@ class Move(Members):
 
         def suggests(who):
             return command in who.output.read_text() and any(command in warning for warning in who.warnings())
-        until(lambda: suggests(node) and command in node.readyz()[1] and suggests(cluster.leader()), settings.timeout(30),
-              cluster.tails)
+
+        until(
+            lambda: suggests(node) and command in node.readyz()[1] and suggests(cluster.leader()),
+            settings.timeout(30),
+            cluster.tails,
+        )
         cluster.change(*command.split()[2:])
 
     def test_members_move_to_other_ports_under_load(self):
@@ -158,7 +180,9 @@ class Move(Members):
         node = self.newcomer(cluster, "n4")
         node.start()
         node.status_now()
-        out = cluster.change("add", "n4", "--client", node.client_endpoint, "--peer", node.peer_endpoint, "--priority", "3")
+        out = cluster.change(
+            "add", "n4", "--client", node.client_endpoint, "--peer", node.peer_endpoint, "--priority", "3"
+        )
         self.assertIn("is a voter now", out)
         cluster.nodes.append(node)
         node.kill()
@@ -172,6 +196,7 @@ class Move(Members):
         def at_the_old_address():  # The leader tries until just before the timeout, so a stall makes its answer too late.
             result = cluster.member("replace", "n4", timeout=5)
             return result[0] != 6 and result
+
         code, _, errors = until(at_the_old_address, settings.timeout(60), cluster.tails)
         self.assertEqual(code, 3)
         self.assertIn("if it is elsewhere, give --client and --peer", errors)
@@ -193,8 +218,10 @@ class KillInTheMiddle(Members):
         fourth.start()
         with self.load_on(cluster, fourth) as load:
             for number in range(ROUNDS):
-                for words in (("add", "n4", "--client", fourth.client_endpoint, "--peer", fourth.peer_endpoint),
-                              ("remove", "n4")):
+                for words in (
+                    ("add", "n4", "--client", fourth.client_endpoint, "--peer", fourth.peer_endpoint),
+                    ("remove", "n4"),
+                ):
                     fourth.status_now()
                     load.wait_acknowledged(200)
                     leader = cluster.leader()
@@ -238,8 +265,11 @@ class Refusals(Members):
 
         foreign = self.cluster(directory=self.directory + "/foreign", nodes=1, name="other").start()
         foreign.leader()
-        refused(5, ("add", "n7", "--client", foreign["n1"].client_endpoint, "--peer", foreign["n1"].peer_endpoint),
-                'belongs to cluster "system", the other node does not')
+        refused(
+            5,
+            ("add", "n7", "--client", foreign["n1"].client_endpoint, "--peer", foreign["n1"].peer_endpoint),
+            'belongs to cluster "system", the other node does not',
+        )
         foreign.stop()
 
         dead.kill()

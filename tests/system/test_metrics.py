@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The values of /metrics, and the alert rules and the dashboard of dist/ in a real Prometheus."""
+
 import json
 import os
 import pathlib
@@ -17,13 +18,19 @@ from test_entities import pumps
 
 
 def metrics(node):
-    return {name.removeprefix("lockstep_"): float(value)
-            for name, value in re.findall(r"^(\w+_.*) (\S+)$", node.get("/metrics")[1], re.MULTILINE)}
+    return {
+        name.removeprefix("lockstep_"): float(value)
+        for name, value in re.findall(r"^(\w+_.*) (\S+)$", node.get("/metrics")[1], re.MULTILINE)
+    }
 
 
 def wait_for(node, name, holds):
-    until(lambda: (value := metrics(node).get(name)) is not None and holds(value), settings.timeout(20),
-          lambda: f"another {name} than {metrics(node).get(name)}", pause=0.1)
+    until(
+        lambda: (value := metrics(node).get(name)) is not None and holds(value),
+        settings.timeout(20),
+        lambda: f"another {name} than {metrics(node).get(name)}",
+        pause=0.1,
+    )
 
 
 class Values(Case):
@@ -37,7 +44,10 @@ class Values(Case):
             node.write(b"put a 1")
             node.read(b"get a")
         passed, found = time.monotonic() - began, metrics(node)
-        stages = [f'commit_seconds_%s{{until="{stage}"}}' for stage in ("sealed", "durable", "committed", "applied", "answered")]
+        stages = [
+            f'commit_seconds_%s{{until="{stage}"}}'
+            for stage in ("sealed", "durable", "committed", "applied", "answered")
+        ]
         for name in [*stages, "query_seconds_%s"]:
             self.assertEqual(found[name % "count"], 5, name)
             self.assertTrue(0 < found[name % "sum"] < passed, name)
@@ -50,9 +60,13 @@ class Values(Case):
         os.mkdir(f"{self.directory}/journals")
         node = self.one_node(journal_dir=f"{self.directory}/journals")
         spent = process.cpu_seconds(node.pid)
-        wait_for(node, "process_cpu_seconds_total", lambda seconds: spent <= seconds <= process.cpu_seconds(node.pid) + 0.02)
+        wait_for(
+            node, "process_cpu_seconds_total", lambda seconds: spent <= seconds <= process.cpu_seconds(node.pid) + 0.02
+        )
         wait_for(node, "process_open_fds", lambda count: abs(count - len(os.listdir(f"/proc/{node.pid}/fd"))) <= 1)
-        wait_for(node, "process_resident_memory_bytes", lambda count: 0.5 < count / process.resident_bytes(node.pid) < 2)
+        wait_for(
+            node, "process_resident_memory_bytes", lambda count: 0.5 < count / process.resident_bytes(node.pid) < 2
+        )
         for name in ("machine_memory_bytes", "machine_seconds_total", 'queue_used_ratio{queue="connections"}'):
             wait_for(node, name, lambda value: value > 0)
         found = metrics(node)
@@ -75,7 +89,9 @@ class Values(Case):
         wait_for(node, "snapshot_bytes", lambda count: count > 30000)
         wait_for(node, "snapshot_seconds_count", lambda count: count == 1)
         self.assertEqual(metrics(node)["backup_timestamp_seconds"], 0)
-        code, _, errors = process.run([settings.PROGRAM, "backup", "create", "--from", node.client_endpoint, "--to", f"{node.data}.backup"])
+        code, _, errors = process.run(
+            [settings.PROGRAM, "backup", "create", "--from", node.client_endpoint, "--to", f"{node.data}.backup"]
+        )
         self.assertEqual(code, 0, errors)
         wait_for(node, "backup_timestamp_seconds", lambda seconds: seconds > 0)
         node.terminate()
@@ -103,7 +119,9 @@ class Scraped(Case):
             known.update(*found)
             for label, values in re.findall(r'(\w+)(?:=~|!~|!=)"(.*?)"', matchers):
                 for value in values.split("|"):
-                    self.assertTrue(self.prometheus.series(f'{name}{{{label}=~"{value}"}}'), f"no {name} with {label} {value}")
+                    self.assertTrue(
+                        self.prometheus.series(f'{name}{{{label}=~"{value}"}}'), f"no {name} with {label} {value}"
+                    )
         self.assertLessEqual(set(re.findall(r"\w+", " ".join(re.findall(grouping, expression)))), known, expression)
         return known
 
@@ -111,6 +129,7 @@ class Scraped(Case):
         def evaluated():
             rules = self.prometheus.get("rules")["groups"][0]["rules"]
             return all(rule["health"] != "unknown" for rule in rules) and rules
+
         for rule in until(evaluated, settings.timeout(30), "every rule is evaluated"):
             self.assertEqual(rule["health"], "ok", rule)
             shown = set(re.findall(r"\$labels\.(\w+)", str(rule.get("annotations"))))
@@ -118,10 +137,14 @@ class Scraped(Case):
 
     def check_dashboard(self):
         dashboard = json.loads((DIST / "grafana.json").read_text())
-        metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", dashboard["templating"]["list"][1]["query"]).groups()
+        metric, label = re.fullmatch(
+            r"label_values\((\w+), (\w+)\)", dashboard["templating"]["list"][1]["query"]
+        ).groups()
         job = self.prometheus.wait(metric)[0][label]
         panels = [panel for top in dashboard["panels"] for panel in (top, *top.get("panels", []))]
-        self.assertNotRegex(str([panel for panel in dashboard["panels"] if not panel.get("collapsed")]), "lockstep_(app|shard)_")
+        self.assertNotRegex(
+            str([panel for panel in dashboard["panels"] if not panel.get("collapsed")]), "lockstep_(app|shard)_"
+        )
         for target in (target for panel in panels for target in panel.get("targets", [])):
             expression = target["expr"].replace("$job", job).replace("$__rate_interval", "5m")
             self.check_names(expression)
@@ -137,8 +160,16 @@ class Scraped(Case):
         self.addCleanup(self.prometheus.close)
         leader = cluster.settled()
         cluster_id = leader.status_now().cluster_id  # the only shard of its application, so that it has all metrics
-        shard = {"number": 1, "status": "SHARD_STATUS_ACTIVE", "version": 1, "cluster_id": cluster_id, "endpoints": ",".join(cluster.endpoints())}
-        join = shards_pb2.JoinRequest(map={"self": 1, "application": cluster_id, "shards": [shard], "ranges": [{"count": 1024, "shard": 1}]})
+        shard = {
+            "number": 1,
+            "status": "SHARD_STATUS_ACTIVE",
+            "version": 1,
+            "cluster_id": cluster_id,
+            "endpoints": ",".join(cluster.endpoints()),
+        }
+        join = shards_pb2.JoinRequest(
+            map={"self": 1, "application": cluster_id, "shards": [shard], "ranges": [{"count": 1024, "shard": 1}]}
+        )
         joined = leader.write(join.SerializeToString(), kind=pb.KIND_JOIN)
         self.assertEqual(joined.code, 0, joined.reply)
         self.prometheus.wait("count(lockstep_nodes_may_fail == 1) == 3")
@@ -146,16 +177,25 @@ class Scraped(Case):
         leader.show("pump/repairs")
         self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="cluster", code="jobs_stuck"}')
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
-        self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="n2", code="certificate_expiring", alertstate="pending"}')
+        self.prometheus.wait(
+            'ALERTS{alertname="LockstepProblem", subject="n2", code="certificate_expiring", alertstate="pending"}'
+        )
         self.prometheus.wait('0 < lockstep_certificate_expiry_timestamp_seconds{role="node"} - time() < 3600')
         self.prometheus.wait('absent(ALERTS{alertname=~"Lockstep(Unavailable|BadProblem|NoSpareNode)"})')
 
-        for misspelt in ("rate(lokstep_term[1m]) > 9", "sum by (jop) (up)", 'up{jop="lockstep"}', 'lockstep_problem{code!~"ful"}'):
+        for misspelt in (
+            "rate(lokstep_term[1m]) > 9",
+            "sum by (jop) (up)",
+            'up{jop="lockstep"}',
+            'lockstep_problem{code!~"ful"}',
+        ):
             self.assertRaises(AssertionError, self.check_names, misspelt)
         self.check_dashboard()
 
         leader.terminate()
-        self.prometheus.wait(f'ALERTS{{alertname="LockstepProblem", code="member_unreachable", subject="{leader.name}"}}')
+        self.prometheus.wait(
+            f'ALERTS{{alertname="LockstepProblem", code="member_unreachable", subject="{leader.name}"}}'
+        )
         self.prometheus.wait('ALERTS{alertname="LockstepNoSpareNode"}')
         self.prometheus.wait("lockstep_leader_changes_total > 0")
         cluster.leader().kill()

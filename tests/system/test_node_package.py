@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """clients/node as a package: its types, its own tests, and its README from its tarball. test_clients.py has its behaviour with a cluster."""
+
 import pathlib
 import re
 import tarfile
@@ -20,14 +21,24 @@ class Package(Case):
 
     def test_the_readme_runs_with_the_tarball_outside_the_tree(self):
         modules = pathlib.Path(self.directory, "node_modules")
-        name = self.succeed("npm", "pack", "--offline", "--pack-destination", self.directory, directory=node.package()).split()[-1]
+        name = self.succeed(
+            "npm", "pack", "--offline", "--pack-destination", self.directory, directory=node.package()
+        ).split()[-1]
         with tarfile.open(modules.parent / name) as tarball:
             tarball.extractall(modules)
         (modules / "package").rename(modules / "lockstep-client")
         program = "".join(re.findall(r"(?s)```js\n(.*?)```", (node.package() / "README.md").read_text()))
-        nodes = self.cluster(nodes=1, machine=build(settings.SOURCE / "examples/shop/order.c", modules.parent / "order.so")).start()
-        out = self.succeed("node", "--input-type=module", "-e", program, directory=self.directory,
-                           environment={"LOCKSTEP_ENDPOINTS": nodes.settled().client_endpoint})
+        nodes = self.cluster(
+            nodes=1, machine=build(settings.SOURCE / "examples/shop/order.c", modules.parent / "order.so")
+        ).start()
+        out = self.succeed(
+            "node",
+            "--input-type=module",
+            "-e",
+            program,
+            directory=self.directory,
+            environment={"LOCKSTEP_ENDPOINTS": nodes.settled().client_endpoint},
+        )
         self.assertEqual(out.splitlines(), re.findall(r"console\.log.*; // (.*)", program))
 
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the offline commands on directories that real nodes wrote under load. The commands must show the contents,
 report corruption, and change no byte."""
+
 import hashlib
 import json
 import os
@@ -28,8 +29,13 @@ def typed(line, *words):
     ours, theirs = os.openpty()
     with open(ours, "w") as keyboard, open(theirs) as terminal:
         print(line, file=keyboard, flush=True)
-        return subprocess.run([settings.PROGRAM, *words], stdin=terminal, capture_output=True, timeout=settings.timeout(60),
-                              env=process.clean_environment(None)).returncode
+        return subprocess.run(
+            [settings.PROGRAM, *words],
+            stdin=terminal,
+            capture_output=True,
+            timeout=settings.timeout(60),
+            env=process.clean_environment(None),
+        ).returncode
 
 
 def as_json(*words):
@@ -59,7 +65,9 @@ def flip(path, bits):
 class Offline(Case):
     def put(self, cluster, first, count):
         lines = b"".join(b"put key%d value-%d\n" % (n, n) for n in range(first, first + count))
-        code, _, errors = lockstep("propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-", stdin=lines)
+        code, _, errors = lockstep(
+            "propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-", stdin=lines
+        )
         self.assertEqual(code, 0, errors)
 
     def killed_cluster(self):
@@ -68,8 +76,11 @@ class Offline(Case):
         cluster.leader()
         self.put(cluster, 0, PUTS // 2)
         index = cluster.wait_equal()["n1"].last_index
-        until(lambda: all(n.metric("stored_index") >= index for n in cluster.nodes), settings.timeout(30),
-              "entries in every data.mdb")
+        until(
+            lambda: all(n.metric("stored_index") >= index for n in cluster.nodes),
+            settings.timeout(30),
+            "entries in every data.mdb",
+        )
         self.put(cluster, PUTS // 2, PUTS - PUTS // 2)  # the journal alone holds the newest of these
         for node in cluster.nodes:
             node.kill()
@@ -133,8 +144,10 @@ class Log(Offline):
         code, objects, _ = as_json("inspect", "--verify", data)
         self.assertEqual(code, 7)
         issue = objects[0]["issues"][0]
-        self.assertEqual((issue["file"], issue["offset"], issue["index"], issue["error"]),
-                         ("data.mdb", entry["offset"], entry["index"], "ECORRUPT"))
+        self.assertEqual(
+            (issue["file"], issue["offset"], issue["index"], issue["error"]),
+            ("data.mdb", entry["offset"], entry["index"], "ECORRUPT"),
+        )
 
     def test_flipped_bits_anywhere_end_in_an_answer(self):
         """A hostile or corrupt file must never cause a crash or hang. Only flips in unused bytes may go unreported."""
@@ -144,7 +157,10 @@ class Log(Offline):
         for number in range(FLIPS):
             path = data / self.random.choice(["data.mdb", "data.mdb", "journal", "identity", "boot"])
             size = min(path.stat().st_size, 300000)  # the rest of the file is zeros
-            bits = [(self.random.randrange(size), 1 << self.random.randrange(8)) for _ in range(self.random.choice([1, 1, 8, 64]))]
+            bits = [
+                (self.random.randrange(size), 1 << self.random.randrange(8))
+                for _ in range(self.random.choice([1, 1, 8, 64]))
+            ]
             flip(path, bits)
             before = fingerprint(data)
             code, out, errors = lockstep("inspect", "--verify", data)
@@ -174,8 +190,9 @@ class Epochs(Offline):
         flip(path, bits)
         self.assertEqual(code, 7)
         issue = objects[0]["issues"][0]
-        self.assertEqual((issue["file"], issue["index"], issue["error"]),
-                         (listed[0]["file"], listed[0]["index"], "ECORRUPT"))
+        self.assertEqual(
+            (issue["file"], issue["index"], issue["error"]), (listed[0]["file"], listed[0]["index"], "ECORRUPT")
+        )
         self.assertGreaterEqual(issue["offset"], 4096)
 
     def keys_of(self, node):
@@ -189,8 +206,11 @@ class Epochs(Offline):
             self.assertEqual(node.read(b"get key%d" % n).reply, b"value-%d" % n)
 
     def leads_alone(self, node):
-        return until(lambda: (s := node.status()) is not None and s.role == "leader" and s.commit_index == s.last_index
-                     and s, settings.timeout(30), lambda: f"{node.name} leads\n{node.tail()}")
+        return until(
+            lambda: (s := node.status()) is not None and s.role == "leader" and s.commit_index == s.last_index and s,
+            settings.timeout(30),
+            lambda: f"{node.name} leads\n{node.tail()}",
+        )
 
     def is_stranger(self, node):
         """Return whether a peer has refused the node for belonging to another cluster."""
@@ -211,8 +231,19 @@ class Epochs(Offline):
             shutil.rmtree(other.data)
             other.start()
             other.status_now()
-            code, _, errors = lockstep("member", "add", other.name, "--client", other.client_endpoint, "--peer",
-                                       other.peer_endpoint, "--to", node.client_endpoint, "--timeout", "60s")
+            code, _, errors = lockstep(
+                "member",
+                "add",
+                other.name,
+                "--client",
+                other.client_endpoint,
+                "--peer",
+                other.peer_endpoint,
+                "--to",
+                node.client_endpoint,
+                "--timeout",
+                "60s",
+            )
             self.assertEqual(code, 0, errors)
             until(lambda: node.overview().cluster.voters == voters, settings.timeout(20), node.tail)
         cluster.wait_equal(settings.timeout(60))
@@ -241,7 +272,9 @@ class Epochs(Offline):
         self.assertIn("already exists", errors)
         for node in (one, two):
             node.kill()
-        say(f"backup: {backup.stat().st_size} bytes, snapshot of entry {objects[0]['snapshot']}, last {objects[0]['last']}")
+        say(
+            f"backup: {backup.stat().st_size} bytes, snapshot of entry {objects[0]['snapshot']}, last {objects[0]['last']}"
+        )
 
         restore = ("backup", "restore", backup, "--config", cluster.config, "--node", "n1")
         before = fingerprint(one.data)
@@ -276,7 +309,7 @@ class Epochs(Offline):
         for number in range(FLIPS):
             content = bytearray(whole)
             if number % 4 == 0:
-                del content[self.random.randrange(len(content)):]
+                del content[self.random.randrange(len(content)) :]
             else:
                 content[self.random.randrange(len(content))] ^= 1 << self.random.randrange(8)
             corrupt.write_bytes(content)
@@ -292,8 +325,7 @@ class Epochs(Offline):
         """Build the bank with this code for a lack of funds. Return the file and its SHA-256."""
         source = (settings.SOURCE / "examples/bank/bank.c").read_text().replace(LACK_OF_FUNDS, refusal)
         file = pathlib.Path(self.directory) / name
-        subprocess.run(["cc", "-x", "c", "-", *settings.MACHINE_FLAGS, "-o", file],
-                       input=source.encode(), check=True)
+        subprocess.run(["cc", "-x", "c", "-", *settings.MACHINE_FLAGS, "-o", file], input=source.encode(), check=True)
         return file, hashlib.sha256(file.read_bytes()).hexdigest()
 
     def test_restore_and_recover_go_on_with_the_logs_version_although_a_newer_file_is_configured(self):
@@ -308,8 +340,11 @@ class Epochs(Offline):
         code, out, errors = lockstep("machine", "upgrade", strict, *to)
         self.assertEqual(code, 0, out + errors)
         change = cluster.leader().overview().cluster.configuration
-        until(lambda: all(n.metric("snapshot_index") >= change for n in cluster.nodes), settings.timeout(30),
-              "the snapshots of the new version")
+        until(
+            lambda: all(n.metric("snapshot_index") >= change for n in cluster.nodes),
+            settings.timeout(30),
+            "the snapshots of the new version",
+        )
         self.assertEqual(cluster.leader().write(b"transfer alice bob 500").code, 4)
         cluster.wait_equal()
         for node in cluster.nodes:
@@ -319,7 +354,9 @@ class Epochs(Offline):
 
         entries = as_json("inspect", three.data, "--from", "1")[1]
         self.assertEqual([b["machine_change"]["kind"] for b in entries if b.get("machine_change")], ["skip", "version"])
-        self.assertRegex(lockstep("inspect", three.data, "--from", "1")[1], r"machine change: command \d+ is skipped: apply")
+        self.assertRegex(
+            lockstep("inspect", three.data, "--from", "1")[1], r"machine change: command \d+ is skipped: apply"
+        )
         self.assertIn(version[:12], lockstep("inspect", three.data)[1])
         backup = cluster.directory / "backup"
         (one.data / "plugins" / f"{version}.so").unlink()
@@ -329,7 +366,10 @@ class Epochs(Offline):
             self.assertIn(f"{version}.so is missing", errors)
         self.assertIn(version[:12], lockstep("backup", "create", three.data, "--to", backup)[1])
         held = as_json("backup", "verify", backup)[1][0]
-        self.assertEqual((held["format"], held["versions"]["skipped"], held["versions"]["versions_needed"][-1]["sha256"]), (200, 1, version))
+        self.assertEqual(
+            (held["format"], held["versions"]["skipped"], held["versions"]["versions_needed"][-1]["sha256"]),
+            (200, 1, version),
+        )
 
         shutil.rmtree(one.data)
         for node, words in ((one, ("backup", "restore", backup)), (two, ("recover", "--confirm", "system"))):
@@ -379,7 +419,9 @@ class Epochs(Offline):
         begun = 0
         for _ in range(KILLS):
             before = as_json("inspect", two.data)[1][0]
-            popen = subprocess.Popen(process.dies_with_us(recover), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            popen = subprocess.Popen(
+                process.dies_with_us(recover), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            )
             time.sleep(self.random.uniform(0, 0.1))
             popen.kill()
             popen.wait()
@@ -387,8 +429,10 @@ class Epochs(Offline):
             self.assertEqual(code, 0, errors)
             after = objects[0]
             if after["cluster_id"] == before["cluster_id"]:
-                self.assertEqual([after[what] for what in ("last", "last_term", "term", "vote", "members")],
-                                 [before[what] for what in ("last", "last_term", "term", "vote", "members")])
+                self.assertEqual(
+                    [after[what] for what in ("last", "last_term", "term", "vote", "members")],
+                    [before[what] for what in ("last", "last_term", "term", "vote", "members")],
+                )
                 continue
             begun += 1
             self.assertEqual(([m["name"] for m in after["members"]], after["commit"]), (["n2"], after["last"]))

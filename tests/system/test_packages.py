@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test long` runs this file, because it
 needs Debian's servers and some minutes."""
+
 import json
 import pathlib
 import platform
@@ -33,8 +34,10 @@ def package(name, folder=PACKAGES):
 
 
 def by_hand(command, node):
-    return (f"runuser -u lockstep -- env STATE_DIRECTORY=/var/lib/lockstep/{node} "
-            f"lockstep {command} --config /etc/lockstep/lockstep.toml --node {node}")
+    return (
+        f"runuser -u lockstep -- env STATE_DIRECTORY=/var/lib/lockstep/{node} "
+        f"lockstep {command} --config /etc/lockstep/lockstep.toml --node {node}"
+    )
 
 
 class Debian:
@@ -53,14 +56,27 @@ class Debian:
         succeed("chroot", self.root, "apt-get", "install", "--yes", "--no-install-recommends", *names)
 
     def boot(self):
-        self.nspawn = process.start(["systemd-nspawn", "--boot", "--private-network", "--register=no", "--keep-unit",
-                                     "--link-journal=no", "--directory", self.root], self.console)
+        self.nspawn = process.start(
+            [
+                "systemd-nspawn",
+                "--boot",
+                "--private-network",
+                "--register=no",
+                "--keep-unit",
+                "--link-journal=no",
+                "--directory",
+                self.root,
+            ],
+            self.console,
+        )
         self.init = until(self._find_init, settings.timeout(60), self.console.read_text, pause=0.2)
         self.wait("systemctl is-active multi-user.target")
 
     def _find_init(self):
         children = pathlib.Path(f"/proc/{self.nspawn.pid}/task/{self.nspawn.pid}/children").read_text().split()
-        return next((pid for pid in children if pathlib.Path("/proc", pid, "root", "run/systemd/private").exists()), None)
+        return next(
+            (pid for pid in children if pathlib.Path("/proc", pid, "root", "run/systemd/private").exists()), None
+        )
 
     def halt(self):
         if self.nspawn is not None:
@@ -75,8 +91,12 @@ class Debian:
         return succeed(*self._shell(line), code=code).strip()
 
     def wait(self, line):
-        until(lambda: process.run(self._shell(line), 60, ENVIRONMENT)[0] == 0, settings.timeout(60),
-              lambda: line + "\n" + self.sh("journalctl --lines 30"), pause=0.2)
+        until(
+            lambda: process.run(self._shell(line), 60, ENVIRONMENT)[0] == 0,
+            settings.timeout(60),
+            lambda: line + "\n" + self.sh("journalctl --lines 30"),
+            pause=0.2,
+        )
 
     def unit(self, name, field):
         return self.sh(f"systemctl show --value --property {field} {name}")
@@ -96,7 +116,13 @@ class Release(Case):
         lockstep = project / "usr/bin/lockstep"
         programs.run(lockstep, "machine", "new", "seats", "--typescript", directory=project)
         shutil.rmtree(project / "lockstep-machine")
-        programs.run("tar", "-xf", next(made.glob("lockstep-machine-*.tgz")), "--transform=s/^package/lockstep-machine/", directory=project)
+        programs.run(
+            "tar",
+            "-xf",
+            next(made.glob("lockstep-machine-*.tgz")),
+            "--transform=s/^package/lockstep-machine/",
+            directory=project,
+        )
         node.npm_install(project)
         for words in (["build", "seats.ts"], ["test", "seats.so", "seats.txt"]):
             programs.run(lockstep, "machine", *words, directory=project)
@@ -109,16 +135,29 @@ class Release(Case):
         (tree / "stray").unlink()
         say(programs.run(tree / "dev", "release").rpartition("\n\n")[2])
         made, version = tree / "build/release", programs.run(tree / "dist/version.py").strip()
-        self.assertEqual(programs.run("sha256sum", "--check", "SHA256SUMS", directory=made).count(": OK"), len(list(made.iterdir())) - 1)
-        programs.run("/usr/bin/python3", "-c", "import lockstep; lockstep.Client", env={"PYTHONPATH": str(next(made.glob("*.whl")))})
+        self.assertEqual(
+            programs.run("sha256sum", "--check", "SHA256SUMS", directory=made).count(": OK"),
+            len(list(made.iterdir())) - 1,
+        )
+        programs.run(
+            "/usr/bin/python3",
+            "-c",
+            "import lockstep; lockstep.Client",
+            env={"PYTHONPATH": str(next(made.glob("*.whl")))},
+        )
         programs.run("npm", "install", "--offline", "--prefix", folder, made / f"lockstep-client-{version}.tgz")
         programs.run("node", "-e", "require('lockstep-client').Client.name", directory=folder)
         self.build_typescript(made, folder / "typescript")
         for archive in (f"lockstep-state-{version}.crate", f"lockstep-{version}.tgz"):
             with tarfile.open(made / archive) as opened:
                 opened.extractall(folder)
-        programs.run("/usr/bin/cargo", "check", "--offline", directory=folder / f"lockstep-state-{version}",
-                     env={**ENVIRONMENT, "LOCKSTEP_LIBDIR": str(settings.BUILD / "sdk"), "CARGO_HOME": str(folder / "cargo")})
+        programs.run(
+            "/usr/bin/cargo",
+            "check",
+            "--offline",
+            directory=folder / f"lockstep-state-{version}",
+            env={**ENVIRONMENT, "LOCKSTEP_LIBDIR": str(settings.BUILD / "sdk"), "CARGO_HOME": str(folder / "cargo")},
+        )
         self.assertEqual(programs.run("diff", "--recursive", folder / "lockstep", tree / "dist/chart"), "")
 
 
@@ -145,23 +184,41 @@ class Installed(Case):
         shutil.copy(package("lockstep", programs.next_level_packages("debs")), self.debian.root / "packages/next.deb")
         self.debian.install(f"/packages/{package('lockstep').name}")
         self.debian.boot()
-        for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.back_up, self.survive_kills,
-                     self.serve_libraries, self.serve_etcd_api, self.reboot, self.upgrade, self.recover_alone, self.go_back_too_late,
-                     self.found_own_cluster, self.run_shards, self.purge):
+        for step in (
+            self.refuse_to_start,
+            self.start,
+            self.show_manuals,
+            self.confine,
+            self.back_up,
+            self.survive_kills,
+            self.serve_libraries,
+            self.serve_etcd_api,
+            self.reboot,
+            self.upgrade,
+            self.recover_alone,
+            self.go_back_too_late,
+            self.found_own_cluster,
+            self.run_shards,
+            self.purge,
+        ):
             say(step.__name__.replace("_", " "))
             step()
 
     def refuse_to_start(self):
         self.sh("systemctl start lockstep@n1", code=1)
         self.wait("journalctl --unit lockstep@n1 | grep 'lockstep: serve: /etc/lockstep/lockstep.toml'")
-        self.wait("test $(systemctl show --value --property NRestarts lockstep@n1) -gt 0")  # a missing file may still come
+        self.wait(
+            "test $(systemctl show --value --property NRestarts lockstep@n1) -gt 0"
+        )  # a missing file may still come
         self.sh("echo 'no setting' >/etc/lockstep/lockstep.toml")
         self.wait("systemctl is-failed lockstep@n1")
         self.assertEqual([self.unit("lockstep@n1", field) for field in ("ExecMainStatus", "SubState")], ["2", "failed"])
 
     def start(self):
         self.sh("cp /usr/share/lockstep/lockstep.toml /etc/lockstep/")
-        self.sh("for node in n1 n2 n3; do echo LOCKSTEP_MIX_BUILDS=1 >/etc/lockstep/$node.env; done")  # this may be a development build
+        self.sh(
+            "for node in n1 n2 n3; do echo LOCKSTEP_MIX_BUILDS=1 >/etc/lockstep/$node.env; done"
+        )  # this may be a development build
         self.sh(by_hand("config check", "n1"))
         self.sh("systemctl enable --now lockstep@n1")  # returns without a leader
         self.assertRegex(self.unit("lockstep@n1", "StatusText"), "^No cluster yet; waiting for n2 and n3")
@@ -169,8 +226,12 @@ class Installed(Case):
         self.wait_healthy()
         self.assertEqual(self.sh("lockstep propose put greeting hello"), "ok")
         self.assertEqual(self.sh("stat --format '%U %a' /var/lib/lockstep/n1"), "lockstep 700")
-        lines = map(json.loads, self.sh("journalctl --identifier lockstep --unit lockstep@n1 --output json").splitlines())
-        self.assertEqual([line["PRIORITY"] for line in lines if line["MESSAGE"].startswith("n1 server: started")], ["6"])
+        lines = map(
+            json.loads, self.sh("journalctl --identifier lockstep --unit lockstep@n1 --output json").splitlines()
+        )
+        self.assertEqual(
+            [line["PRIORITY"] for line in lines if line["MESSAGE"].startswith("n1 server: started")], ["6"]
+        )
 
     def show_manuals(self):
         for page in ("lockstep", "lockstep.toml", "lockstep-sim"):
@@ -214,8 +275,10 @@ class Installed(Case):
         """With the commands of docs/upgrading.md, while a client counts."""
         each_node, at_the_end = guide_blocks("upgrading.md", "With apt and systemd", "sh")
         pids, machine, today = self.pids(), self.active_machine(), self.sh("lockstep version")
-        self.sh("systemd-run --unit counter sh -c 'while [ ! -e /run/enough ]; do echo incr count 1; sleep 0.02; done | "
-                "lockstep propose - --timeout 10m --to 127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403 >/run/counts'")
+        self.sh(
+            "systemd-run --unit counter sh -c 'while [ ! -e /run/enough ]; do echo incr count 1; sleep 0.02; done | "
+            "lockstep propose - --timeout 10m --to 127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403 >/run/counts'"
+        )
         self.assertIn("Restart one node", self.sh("dpkg --install /packages/next.deb"))
         self.assertEqual(self.pids(), pids)
         self.sh(f"kill -9 $(cat /proc/{pids[0]}/task/*/children)")  # the next machine must be of the node's old build
@@ -232,7 +295,10 @@ class Installed(Case):
         self.sh("touch /run/enough")
         self.wait("! systemctl is-active counter")
         counts = list(map(int, self.sh("cat /run/counts").split()))
-        self.assertEqual((self.unit("counter", "Result"), sorted(counts)), ("success", list(range(1, int(self.sh("lockstep query get count")) + 1))))
+        self.assertEqual(
+            (self.unit("counter", "Result"), sorted(counts)),
+            ("success", list(range(1, int(self.sh("lockstep query get count")) + 1))),
+        )
         say(f"{len(counts)} commands, none lost or refused")
         self.wait(f"lockstep backup verify --restore /var/lib/lockstep-backup | grep {self.active_machine()[:12]}")
 
@@ -246,22 +312,33 @@ class Installed(Case):
     def serve_libraries(self):
         names = ("liblockstep-client1", "liblockstep-dev", "python3-lockstep")
         self.debian.install("gcc", "libc6-dev", "pkg-config", *(f"/packages/{package(name).name}" for name in names))
-        self.assertIn("reply=b'1'", self.sh("""python3 -c 'import lockstep.v1.lockstep_pb2_grpc, lockstep.v1.admin_pb2_grpc, lockstep.v1.jobs_pb2_grpc, lockstep.v1.shards_pb2_grpc; print(lockstep.Client().propose("incr visits 1"))'"""))
+        self.assertIn(
+            "reply=b'1'",
+            self.sh(
+                """python3 -c 'import lockstep.v1.lockstep_pb2_grpc, lockstep.v1.admin_pb2_grpc, lockstep.v1.jobs_pb2_grpc, lockstep.v1.shards_pb2_grpc; print(lockstep.Client().propose("incr visits 1"))'"""
+            ),
+        )
         (self.debian.root / "srv/ask.c").write_text(CLIENT)
         self.assertEqual(self.sh("cd /srv; cc ask.c -o ask $(pkg-config --cflags --libs lockstep-client); ./ask"), "")
         self.assertEqual(self.sh("lockstep query get from"), "C")
-        self.sh("cd /srv; cp -r /usr/share/doc/liblockstep-dev/examples/bank/* .; grep '^cc ' README.md | sh -e; "
-                "lockstep-sim --machine ./bank.so --seeds 2")
+        self.sh(
+            "cd /srv; cp -r /usr/share/doc/liblockstep-dev/examples/bank/* .; grep '^cc ' README.md | sh -e; "
+            "lockstep-sim --machine ./bank.so --seeds 2"
+        )
         self.sh("echo '#include <lockstep/service.h>\n#include <lockstep/wire.h>' | cc -fsyntax-only -x c -")
         self.sh("""cd /srv/rust; test -f "$(grep '^lockstep-state' Cargo.toml | cut -d'"' -f2)/lib.rs" """)
 
     def serve_etcd_api(self):
         """By JSON, so that the installed transcoder is loaded, too."""
         self.sh("test -s /usr/share/lockstep/etcd-api/etcd.proto -a -s /usr/share/lockstep/etcd-api/mvcc.proto")
-        self.assertIn('"revision":"2"', self.sh(
-            "cd /srv; lockstep local --machine etcd-api --port 8401 >local.log 2>&1 & trap 'kill $!; wait' EXIT; "
-            "curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:8401/health; "
-            """curl --fail 127.0.0.1:8401/v3/kv/put -d '{"key":"aw=="}'"""))
+        self.assertIn(
+            '"revision":"2"',
+            self.sh(
+                "cd /srv; lockstep local --machine etcd-api --port 8401 >local.log 2>&1 & trap 'kill $!; wait' EXIT; "
+                "curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:8401/health; "
+                """curl --fail 127.0.0.1:8401/v3/kv/put -d '{"key":"aw=="}'"""
+            ),
+        )
 
     def reboot(self):
         self.debian.halt()
@@ -279,12 +356,16 @@ class Installed(Case):
         """A single node, with the user's own machine, with TLS, and with a journal outside the unit's folders."""
         self.sh("systemctl stop lockstep@n1")
         (self.debian.root / "etc/lockstep/lockstep.toml").write_text(OWN_CLUSTER)
-        self.sh("cd /etc/lockstep; cp /srv/bank.so .; lockstep cert ca; lockstep cert node solo; lockstep cert client ops; "
-                "chown lockstep: tls/solo.key; install -d -o lockstep /srv/journals")
+        self.sh(
+            "cd /etc/lockstep; cp /srv/bank.so .; lockstep cert ca; lockstep cert node solo; lockstep cert client ops; "
+            "chown lockstep: tls/solo.key; install -d -o lockstep /srv/journals"
+        )
         self.sh("systemctl start lockstep@solo", code=1)
         self.wait("journalctl --unit lockstep@solo | grep ReadWritePaths=/srv/journals")
-        self.sh("mkdir /etc/systemd/system/lockstep@.service.d; cd $_; "
-                "printf '[Service]\\nReadWritePaths=/srv/journals\\n' >override.conf; systemctl daemon-reload")
+        self.sh(
+            "mkdir /etc/systemd/system/lockstep@.service.d; cd $_; "
+            "printf '[Service]\\nReadWritePaths=/srv/journals\\n' >override.conf; systemctl daemon-reload"
+        )
         self.sh("runuser -u lockstep -- lockstep cluster init")
         self.wait("cd /etc/lockstep/tls; lockstep propose open alice --ca ca.pem --certificate ops.pem --key ops.key")
         self.sh("rm -r /etc/systemd/system/lockstep@.service.d")
@@ -293,12 +374,18 @@ class Installed(Case):
         """Two shards of one node each, with TLS, and a backup of the second. The relays run under the unit's restrictions."""
         self.sh("systemctl stop lockstep@solo")
         shutil.copy(settings.SOURCE / "tests/system/runners.c", self.debian.root / "srv")
-        self.sh("cd /etc/lockstep; lockstep machine build --native /srv/runners.c; lockstep cert client relay; chown lockstep: tls/{relay,ops}.key")
-        ops = "export LOCKSTEP_CA=tls/ca.pem LOCKSTEP_CERTIFICATE=tls/ops.pem LOCKSTEP_KEY=tls/ops.key; ".replace("tls/", "/etc/lockstep/tls/")
+        self.sh(
+            "cd /etc/lockstep; lockstep machine build --native /srv/runners.c; lockstep cert client relay; chown lockstep: tls/{relay,ops}.key"
+        )
+        ops = "export LOCKSTEP_CA=tls/ca.pem LOCKSTEP_CERTIFICATE=tls/ops.pem LOCKSTEP_KEY=tls/ops.key; ".replace(
+            "tls/", "/etc/lockstep/tls/"
+        )
         for n in (1, 2):
             (self.debian.root / f"etc/lockstep/s{n}.toml").write_text(SHARD.format(n=n))
-            self.sh(f"cd /etc/lockstep; lockstep cert node s{n}n1 --config s{n}.toml; chown lockstep: tls/s{n}n1.key; "
-                    f"echo CONFIG=/etc/lockstep/s{n}.toml >s{n}n1.env")
+            self.sh(
+                f"cd /etc/lockstep; lockstep cert node s{n}n1 --config s{n}.toml; chown lockstep: tls/s{n}n1.key; "
+                f"echo CONFIG=/etc/lockstep/s{n}.toml >s{n}n1.env"
+            )
             self.sh(ops + f"systemctl start lockstep@s{n}n1; lockstep cluster init --to 127.0.0.1:740{n}")
             self.wait(f"curl --fail --silent 127.0.0.1:760{n}/readyz")
         self.sh(ops + "lockstep shard add 127.0.0.1:7402; lockstep shard rebalance")

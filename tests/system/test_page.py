@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The page in Chromium, beside real clusters. At full length, leaves screenshots of every state in build/screenshots."""
+
 import json
 import math
 import re
@@ -49,18 +50,31 @@ class PageCase(Case):
 
     def see(self, condition, screenshot=None):
         """Wait until the page's view meets the condition, and return that view. A view with a name must fit the screen."""
-        seen = until(lambda: condition(view := self.view()) and view, settings.timeout(40), lambda: self.view().text, pause=0.3)
+        seen = until(
+            lambda: condition(view := self.view()) and view, settings.timeout(40), lambda: self.view().text, pause=0.3
+        )
         if screenshot:
             self.browser.do("layOut", settings.FULL and str(SCREENSHOTS / screenshot))
         return seen
 
     def see_health(self, screenshot=None):
-        return self.see(lambda view: (view.level, view.headline) == ("ok", "Working normally") and
-                        all(cells[0] in ("leader", "follower") for cells in view.nodes.values()), screenshot)
+        return self.see(
+            lambda view: (
+                (view.level, view.headline) == ("ok", "Working normally")
+                and all(cells[0] in ("leader", "follower") for cells in view.nodes.values())
+            ),
+            screenshot,
+        )
 
     def see_problem(self, node, cell, screenshot):
-        return self.see(lambda view: (view.level, view.headline) == ("warn", "Working, with a problem") and
-                        view.nodes[node.name][0] == cell and node.name in view.problems[0], screenshot)
+        return self.see(
+            lambda view: (
+                (view.level, view.headline) == ("warn", "Working, with a problem")
+                and view.nodes[node.name][0] == cell
+                and node.name in view.problems[0]
+            ),
+            screenshot,
+        )
 
     def open(self, node, answer=None):
         node.status_now()
@@ -73,7 +87,10 @@ class Outages(PageCase):
         n1, n2, n3 = cluster.nodes
         n1.start()
         self.open(n1)
-        self.see(lambda view: (view.level, view.headline) == ("bad", "No cluster yet; waiting for n2 and n3"), "not-bootstrapped")
+        self.see(
+            lambda view: (view.level, view.headline) == ("bad", "No cluster yet; waiting for n2 and n3"),
+            "not-bootstrapped",
+        )
         self.browser.do("click", "#health li:last-child code")
         seconds = self.view().seconds
         self.assertEqual(self.see(lambda view: view.seconds > seconds).selection, "lockstep cluster init")
@@ -86,7 +103,9 @@ class Outages(PageCase):
         cluster.hand_over(n3)
         n3.kill()
         self.assertEqual(self.see_problem(n3, SILENT[0], "killed").nodes["n3"], SILENT)
-        self.see(lambda view: view.changes > healthy.changes and any("n3 does not answer" in event for event in view.events))
+        self.see(
+            lambda view: view.changes > healthy.changes and any("n3 does not answer" in event for event in view.events)
+        )
 
         n3.start()
         self.see_health()
@@ -123,8 +142,10 @@ class Views(PageCase):
 
         with switched_on("differ", n3), switched_on("wait-1", n3):  # the second switch holds the repair up
             n1.write(b"differ")
-            self.see(lambda view: view.level == "warn" and view.nodes["n3"][2] == "differs" and "differs" in view.red,
-                     "replicas-differ")
+            self.see(
+                lambda view: view.level == "warn" and view.nodes["n3"][2] == "differs" and "differs" in view.red,
+                "replicas-differ",
+            )
         self.see_health()
 
         privileges.resize_tmpfs(n2.data, "64m")
@@ -134,7 +155,9 @@ class Views(PageCase):
 
     def test_five_nodes_with_tls_and_long_names_link_to_their_monitor_ports(self):  # O6
         cluster = self.cluster(name="payments_" * 7)
-        cluster.nodes = [Node(cluster, f"lockstep_payments_production_europe_west_availability_zone_{i}") for i in range(5)]
+        cluster.nodes = [
+            Node(cluster, f"lockstep_payments_production_europe_west_availability_zone_{i}") for i in range(5)
+        ]
         cluster.identity = cluster.secure()
         ports = [free_port() for _ in cluster.nodes]
         for node, port in zip(cluster.nodes, ports):
@@ -163,13 +186,22 @@ class Views(PageCase):
         self.assertNotRegex(view.text, "Dead letters|Waiting messages|Look up")
 
     def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):  # O8, O9
-        node = self.cluster(name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}).start().leader()
+        node = (
+            self.cluster(
+                name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}
+            )
+            .start()
+            .leader()
+        )
         self.open(node)
         self.see_health()
         for key in ("repairs", "repairs", "q" * 31):
             node.ask(f"pump/{key}", "service")
         node.ask("pump/a", "run", ms=3600000)
-        view = self.see(lambda view: len(view.application) == 4 and "other queue" in view.text and "running" in view.text, "application")
+        view = self.see(
+            lambda view: len(view.application) == 4 and "other queue" in view.text and "running" in view.text,
+            "application",
+        )
         self.assertEqual((view.level, view.application["repairs"][:2]), ("warn", ["2", "2"]))
         self.assertEqual(view.application["pump"], ["3", "0", "2 idle, 1 running"])
         self.assertIn("lockstep jobs repairs", view.problems[0])
@@ -183,35 +215,60 @@ class Views(PageCase):
         node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
         key = f"Zoë 50% ?#&+ {HOSTILE}"
         address = f"shipment/{key}"
-        record = {"tracking": 2**64 - 1, "kg": 1.5, "to": {"name": HOSTILE, "zip": 0}, "stops": [500, 0],
-                  "items": [{"name": "lamp", "cents": -2**63}, {"name": "42", "cents": 7}]}
+        record = {
+            "tracking": 2**64 - 1,
+            "kg": 1.5,
+            "to": {"name": HOSTILE, "zip": 0},
+            "stops": [500, 0],
+            "items": [{"name": "lamp", "cents": -(2**63)}, {"name": "42", "cents": 7}],
+        }
         node.ask(address, "shipment", **record)
         node.ask("shipment/2", "shipment")
         self.assertRaisesRegex(AssertionError, "code: 1002", node.ask, "depot/north", "flood")
         self.open(node)
         view = self.see(lambda view: view.phases.get("announced") == ["2"])
-        self.assertEqual((len(view.phases), view.phases["on_the_road"], view.current, len(view.arrows)), (11, ["0", "scan"], [], 15))
-        for arrow in ("announced to new: after 3 d", "at_pickup_point to returning: miss, at a set time", "any phase to lost: lose",
-                      "in_customs to returning: returned inspect"):
+        self.assertEqual(
+            (len(view.phases), view.phases["on_the_road"], view.current, len(view.arrows)), (11, ["0", "scan"], [], 15)
+        )
+        for arrow in (
+            "announced to new: after 3 d",
+            "at_pickup_point to returning: miss, at a set time",
+            "any phase to lost: lose",
+            "in_customs to returning: returned inspect",
+        ):
             self.assertIn(arrow, view.arrows)
 
         self.look_up("shipment", key)
         view = self.see(lambda view: view.current == ["announced"], "entity")
         self.assertRegex(view.entity, f"^shipment/{re.escape(key)} Phase announced Timer in [23] days, at .* tracking ")
-        self.assertIn(f"tracking {2**64 - 1} kg 1.5 is_fragile false note empty to name {HOSTILE} zip 0 stops 500 0 "
-                      f"items name lamp cents {-2**63} name 42 cents 7", view.entity)
+        self.assertIn(
+            f"tracking {2**64 - 1} kg 1.5 is_fragile false note empty to name {HOSTILE} zip 0 stops 500 0 "
+            f"items name lamp cents {-(2**63)} name 42 cents 7",
+            view.entity,
+        )
         self.assertEqual(view.images, 0)
         node.ask(address, "collect")
-        self.see(lambda view: view.current == ["collected"] and view.phases["collected"] == ["1"] and "Timer none" in view.entity)
+        self.see(
+            lambda view: (
+                view.current == ["collected"] and view.phases["collected"] == ["1"] and "Timer none" in view.entity
+            )
+        )
 
-        for absent, reason in (("3", "shipment/3 does not exist"), ("x" * 201, "200 bytes"), ("..", "cannot ask for this key")):
+        for absent, reason in (
+            ("3", "shipment/3 does not exist"),
+            ("x" * 201, "200 bytes"),
+            ("..", "cannot ask for this key"),
+        ):
             self.look_up("shipment", absent)
             self.assertEqual(self.see(lambda view: reason in view.entity).current, [])
         self.browser.do("back")
         self.see(lambda view: "200 bytes" in view.entity)
 
         self.look_up("depot", "north")
-        view = self.see(lambda view: "depot/north Phase open, stopped after a fault" in view.entity and view.phases, "entity-with-one-phase")
+        view = self.see(
+            lambda view: "depot/north Phase open, stopped after a fault" in view.entity and view.phases,
+            "entity-with-one-phase",
+        )
         self.assertEqual((view.phases, view.arrows), ({"open": ["1", "flood", "after 90 min"]}, []))
 
     def test_entities_are_only_for_those_who_may_read(self):  # O6
@@ -223,25 +280,38 @@ class Views(PageCase):
         node.ask("shipment/1", "shipment")
         link = f"http://127.0.0.1:{port}/#type=shipment&key=1"
         self.browser.do("open", link)
-        self.assertEqual(self.see(lambda view: "This port shows only figures" in view.entity, "entities-at-the-monitor-port").phases, {})
+        self.assertEqual(
+            self.see(lambda view: "This port shows only figures" in view.entity, "entities-at-the-monitor-port").phases,
+            {},
+        )
 
         status, denial = node.get("/v1/entities/shipment/1", watcher)  # the browser has no certificate
         self.assertEqual(status, 403)
         self.browser.do("open", link, None, denial)
-        self.see(lambda view: 'only to those who may read them: client watcher lacks the permission "read' in view.entity)
+        self.see(
+            lambda view: 'only to those who may read them: client watcher lacks the permission "read' in view.entity
+        )
 
     def test_pointer_and_keys_choose_a_second_in_all_charts(self):
         node = self.cluster(name="invented-history", nodes=1).start().leader()
         answer = json.loads(node.get("/status.json?since=0")[1])
         wave = [2 + math.sin(second / 40) + self.random.random() / 2 for second in range(600)]
-        for column, factor in {"commands": 3e5, "commit_p50_us": 400, "commit_p99_us": 9e3, "flush_p99_us": 300}.items():
+        for column, factor in {
+            "commands": 3e5,
+            "commit_p50_us": 400,
+            "commit_p99_us": 9e3,
+            "flush_p99_us": 300,
+        }.items():
             answer["history"][column] = [round(factor * value) for value in wave]
-        answer["history"].update(first=0, next=600, apply_lag_us=list(range(599_000, -1, -1000)), leader=[1] * 400 + [0] + [2] * 199)
+        answer["history"].update(
+            first=0, next=600, apply_lag_us=list(range(599_000, -1, -1000)), leader=[1] * 400 + [0] + [2] * 199
+        )
         self.open(node, answer)
         self.assertEqual(self.see(lambda view: view.seconds == 600, "ten-minutes").changes, 1)
 
         def pointed_age():
             return int(self.view().captions[3].split()[3])
+
         self.browser.do("click", ".plot")
         age = pointed_age()
         self.assertAlmostEqual(age, 300, delta=2)
@@ -257,6 +327,7 @@ class Views(PageCase):
         def with_problem():
             answer = json.loads(n1.get("/status.json?since=0")[1])
             return answer["problems"] and answer["events"] and answer
+
         self.open(n1, with_hostile_texts(until(with_problem, settings.timeout(30), n1.tail, pause=0.2)))
         view = self.see(lambda view: view.problems)
         for text in (view.headline, *view.problems, *view.nodes, *view.events):
@@ -270,25 +341,39 @@ class OfShards(PageCase):
         shards.move("runner/2", 2)
         shards.lockstep("propose", "runner/1 " + PASS)
         self.open(one)
-        view = self.see(lambda view: "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and "unknown" not in view.text, "shards")
+        view = self.see(
+            lambda view: (
+                "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and "unknown" not in view.text
+            ),
+            "shards",
+        )
         self.assertEqual((self.browser.do("texts", "h1"), view.links), (["s1, shard 1"], [page_of(two)]))
-        self.assertEqual(self.browser.do("texts", "#shards tbody tr"),
-                         ["Shard 1 1,023 1 Working normally this shard", f"Shard 2 1 1 Working normally {two.client_endpoint}"])
+        self.assertEqual(
+            self.browser.do("texts", "#shards tbody tr"),
+            ["Shard 1 1,023 1 Working normally this shard", f"Shard 2 1 1 Working normally {two.client_endpoint}"],
+        )
 
         self.browser.do("open", page_of(one) + "#type=runner&key=2")
         self.see(lambda view: "runner/2 Phase" in view.entity and "batons 1" in view.entity)  # SV18
         two.terminate()
         view = self.see(lambda view: view.level == "bad" and "Application, in 1 of 2 shards" in view.text, "shard-down")
-        self.assertEqual((view.headline, view.problems[-1][:32]), ("Another shard has a problem", "Shard 2: Its figures are missing"))
+        self.assertEqual(
+            (view.headline, view.problems[-1][:32]), ("Another shard has a problem", "Shard 2: Its figures are missing")
+        )
         shards.hold(1)
-        self.see(lambda view: "Shard 1 is rejoining" in view.text and "lockstep shard rejoin" in view.problems[0], "shard-rejoining")
+        self.see(
+            lambda view: "Shard 1 is rejoining" in view.text and "lockstep shard rejoin" in view.problems[0],
+            "shard-rejoining",
+        )
 
     def test_with_tls_the_monitor_port_shows_all_shards_and_links_to_monitor_ports(self):
         shards, one, two = two_shards(self, SecureShards)
         self.browser.do("open", f"http://{one.monitor}/")
         self.see(lambda view: "relay.pem cannot be read" in view.text)
         shards[1].authority.client("relay")
-        self.assertEqual(self.see(lambda view: view.links and "unknown" not in view.text).links, [f"http://{two.monitor}/"])
+        self.assertEqual(
+            self.see(lambda view: view.links and "unknown" not in view.text).links, [f"http://{two.monitor}/"]
+        )
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """SIGSTOP: a process is paused, is deposed, and resumes with outdated state."""
+
 import time
 
 from harness import api, settings
@@ -29,9 +30,14 @@ class Pauses(Case):
                 asked = [leader.client.lockstep.Query.future(query, timeout=CALL_SECONDS) for _ in range(64)]
                 load.wait_acknowledged(200)  # meanwhile the requests reach the socket
                 leader.resume()
-                load.reads += [Read(began, time.monotonic(), call.result()) for call in asked if call.exception() is None]
-                until(lambda: (s := leader.status()) is not None and s.term >= term, settings.timeout(30),
-                      f"{leader.name} learns of term {term}")
+                load.reads += [
+                    Read(began, time.monotonic(), call.result()) for call in asked if call.exception() is None
+                ]
+                until(
+                    lambda: (s := leader.status()) is not None and s.term >= term,
+                    settings.timeout(30),
+                    f"{leader.name} learns of term {term}",
+                )
                 cluster.wait_paths(lambda leader, name: "tcp" if settings.SHARED_MEMORY == "off" else "shared memory")
                 load.wait_reads(20)
         self.judge(cluster, load)
@@ -46,16 +52,24 @@ class Pauses(Case):
         cluster = self.cluster(nodes=3, ring=8 << 20).start()
         follower = cluster.followers(cluster.settled())[0]
         follower.pause()
-        with Load([n.client_endpoint for n in cluster.nodes if n is not follower], self.seed(), per_message=2,
-                  bytes_min=100 << 10, bytes_max=200 << 10) as load:
+        with Load(
+            [n.client_endpoint for n in cluster.nodes if n is not follower],
+            self.seed(),
+            per_message=2,
+            bytes_min=100 << 10,
+            bytes_max=200 << 10,
+        ) as load:
             goal = settings.by_length(20 << 20, 40 << 20, 200 << 20)
             while sum(len(c.payload) for c in load.commands if c.outcome == api.APPLIED) < goal:
                 load.wait_acknowledged(50)
             after = max(c.index for c in load.commands)
             follower.resume()
             began = time.monotonic()
-            until(lambda: (s := follower.status()) is not None and s.applied_index >= after, settings.timeout(60),
-                  lambda: f"{follower.name} has caught up\n{cluster.tails()}")
+            until(
+                lambda: (s := follower.status()) is not None and s.applied_index >= after,
+                settings.timeout(60),
+                lambda: f"{follower.name} has caught up\n{cluster.tails()}",
+            )
             say(f"caught up with index {after} after {time.monotonic() - began:.2f} s, under load")
         self.judge(cluster, load)
 

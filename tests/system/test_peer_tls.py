@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """TLS between real nodes: the rules P1 to P6 of transport/README.md. The clients use plain text here."""
+
 import shutil
 import signal
 
@@ -11,8 +12,12 @@ from harness.tls import Authority, Identity
 
 
 def wait_logged(node, text, times=1):
-    until(lambda: node.output.read_text().count(text) >= times, settings.timeout(60), lambda: f"{text}\n{node.tail()}",
-          pause=0.05)
+    until(
+        lambda: node.output.read_text().count(text) >= times,
+        settings.timeout(60),
+        lambda: f"{text}\n{node.tail()}",
+        pause=0.05,
+    )
 
 
 def wait_connected(cluster):
@@ -66,7 +71,9 @@ class Changes(PeerCase):
         authority.folder = shutil.copytree(authority.folder, cluster.directory / "new")
         office = Office(cluster.start_steady())
         wait_connected(cluster)
-        with self.load(cluster, unary=0, streams=0, readers=1, deadline=settings.timeout(30)) as load:  # followers forward
+        with self.load(
+            cluster, unary=0, streams=0, readers=1, deadline=settings.timeout(30)
+        ) as load:  # followers forward
             load.wait_found()
             authority.cert("ca", "--rotate")
             self.reload(cluster)
@@ -109,8 +116,7 @@ class Expiry(PeerCase):
         for node in others:
             wait_logged(node, f"{expiring.name} is disconnected: the certificate of node {expiring.name}")
             until(lambda: "expired" in node.view(expiring.name).note, settings.timeout(30), node.tail)
-        until(lambda: not any(expiring.paths().values()), settings.timeout(30),
-              expiring.tail)
+        until(lambda: not any(expiring.paths().values()), settings.timeout(30), expiring.tail)
         written = cluster.leader(among=others).write(b"put a 1")
         self.assertLess(expiring.status_now().commit_index, written.index)
         wait_logged(expiring, "refused our certificate")
@@ -125,8 +131,17 @@ class Expiry(PeerCase):
         for node in (cluster["n1"], cluster["n2"]):
             wait_logged(node, "n3 is disconnected: the certificate of node n3 of cluster system is revoked")
         client = cluster.authority.client("ops")
-        code, _, errors = process.run([settings.PROGRAM, "status", "--to", cluster["n3"].client_endpoint, *client.flags(),
-                                       "--crl", cluster.authority.folder / "ca.crl"])
+        code, _, errors = process.run(
+            [
+                settings.PROGRAM,
+                "status",
+                "--to",
+                cluster["n3"].client_endpoint,
+                *client.flags(),
+                "--crl",
+                cluster.authority.folder / "ca.crl",
+            ]
+        )
         self.assertEqual((code, "n3 of cluster system is revoked" in errors), (4, True), errors)
         cluster.authority.node("n3")
         wait_connected(cluster)
@@ -149,21 +164,32 @@ class Hostile(PeerCase):
         forged.ca = foreign.ca = client.ca
         victim.start()
         victim.status_now()
-        for identity, reason in [(None, "sent plain text"), (ours.nobody, "has no certificate"),
-                                 (client, "client admin of cluster system, not a node"), (forged, "not in our CA file"),
-                                 (foreign, "node n2 of cluster other, but our certificate is for cluster system")]:
+        for identity, reason in [
+            (None, "sent plain text"),
+            (ours.nobody, "has no certificate"),
+            (client, "client admin of cluster system, not a node"),
+            (forged, "not in our CA file"),
+            (foreign, "node n2 of cluster other, but our certificate is for cluster system"),
+        ]:
             with self.assertRaises(OSError):
                 peer.greet(victim, handshake, seconds, identity)
             wait_logged(victim, reason)
         n2, n3 = Identity(ours.folder, "n2"), ours.node("n3")
-        for identity, name, reason in [(n3, "n2", "the certificate is of node n3"),
-                                       (n3, "n3", "n3 has the member id of a node with another name"), (n2, "n2", "")]:
+        for identity, name, reason in [
+            (n3, "n2", "the certificate is of node n3"),
+            (n3, "n3", "n3 has the member id of a node with another name"),
+            (n2, "n2", ""),
+        ]:
             connection, accepted, said, _ = peer.greet(victim, {**handshake, "name": name}, seconds, identity)
             connection.close()
             self.assertEqual(accepted, identity is n2, said)
             self.assertIn(reason, said)
         refusals = victim.data / "refusals.log"
-        until(lambda: refusals.exists() and refusals.read_text().count('"call":"peer handshake"') == 6, seconds, refusals.read_text)
+        until(
+            lambda: refusals.exists() and refusals.read_text().count('"call":"peer handshake"') == 6,
+            seconds,
+            refusals.read_text,
+        )
         cluster.start().wait_equal()
         cluster.stop()
 

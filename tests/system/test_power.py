@@ -3,6 +3,7 @@
 Images of a single node, which is also killed and restarted, are read offline. Images of three nodes at one instant are
 used to start the cluster. Every command acknowledged before the cut must be at the acknowledged position. This also
 checks J3: a restarted node must not vouch for data that the killed process left only in the cache."""
+
 import copy
 import os
 import pathlib
@@ -26,8 +27,12 @@ WHOLE_LOG = 1 << 62
 def recorded(node):
     """Record the node from the first start. Returns the trace, and a path to create for a kill between two calls."""
     trace, kill = (node.cluster.directory / f"{node.name}.{what}" for what in ("trace", "kill"))
-    node.environment.update(LD_PRELOAD=str(settings.RECORDER), RECORDER_DIRECTORY=str(node.cluster.directory),
-                            RECORDER_TRACE=str(trace), RECORDER_KILL_WHILE=str(kill))
+    node.environment.update(
+        LD_PRELOAD=str(settings.RECORDER),
+        RECORDER_DIRECTORY=str(node.cluster.directory),
+        RECORDER_TRACE=str(trace),
+        RECORDER_KILL_WHILE=str(kill),
+    )
     return trace, kill
 
 
@@ -88,8 +93,9 @@ class PowerCuts(Case):
         """Replace the node's data directory with the crash image of that moment."""
         folder = node.cluster.directory / f"{node.name}.image"
         folder.mkdir()
-        code, _, errors = process.run([settings.CUT, trace, folder, f"@{moment}", self.seed()], stdin=b"\n",
-                                      seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            [settings.CUT, trace, folder, f"@{moment}", self.seed()], stdin=b"\n", seconds=settings.timeout(60)
+        )
         self.assertEqual(code, 0, errors)
         shutil.rmtree(node.data)
         (folder / "0" / node.name).rename(node.data)
@@ -119,8 +125,10 @@ class PowerCuts(Case):
         then = known_by(commands, cut_at)
         acknowledged = sum(command.outcome == APPLIED for command in then)
         dump = node.cluster.directory / "image.dump"
-        code, _, errors = process.run([settings.DUMP_LOG, image / node.name, node.name, dump, node.cluster.ring,
-                                       4 * node.cluster.ring], seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            [settings.DUMP_LOG, image / node.name, node.name, dump, node.cluster.ring, 4 * node.cluster.ring],
+            seconds=settings.timeout(60),
+        )
         if code != 0:
             self.assertEqual(acknowledged, 0, f"{acknowledged} commands were acknowledged: {errors}")
             self.assertRegex(errors, "holds no complete bootstrap record|cannot be made")

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Services that other projects have published: their .proto files build unchanged, and each method answers a client that
 knows only what reflection has told. The files come from the npm packages in published/."""
+
 import pathlib
 import re
 
@@ -65,47 +66,70 @@ class Published(Case):
         paths = [modules / root / file for file in files]
         (folder / "echo.c").write_text(machine_source(files[-1].replace(".proto", ".pb-c.h"), paths[-1].read_text()))
         flags = " ".join(["-O0 -g0", *(f"-I{modules / name}" for name in import_folders)])
-        code, _, errors = process.run([settings.PROGRAM, "machine", "build", "echo.c", *paths, f"--flags={flags}"],
-                                      settings.timeout(120), directory=folder)
+        code, _, errors = process.run(
+            [settings.PROGRAM, "machine", "build", "echo.c", *paths, f"--flags={flags}"],
+            settings.timeout(120),
+            directory=folder,
+        )
         self.assertEqual((code, errors), (0, ""))
-        channel = grpc.insecure_channel(self.cluster(nodes=1, machine=str(folder / "echo.so")).start().ready().client_endpoint)
+        channel = grpc.insecure_channel(
+            self.cluster(nodes=1, machine=str(folder / "echo.so")).start().ready().client_endpoint
+        )
         self.addCleanup(channel.close)
         return channel
 
     def call_all(self, channel, service):
         """Call each method of the service. Returns the descriptors of the files, as reflection gives them."""
         question = reflection_pb2.ServerReflectionRequest(file_containing_symbol=service)
-        answer, = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo(iter([question]), timeout=6 * CALL_SECONDS)
-        files = {file.name: file for file in map(descriptor_pb2.FileDescriptorProto.FromString,
-                                                 answer.file_descriptor_response.file_descriptor_proto)}
+        (answer,) = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo(
+            iter([question]), timeout=6 * CALL_SECONDS
+        )
+        files = {
+            file.name: file
+            for file in map(
+                descriptor_pb2.FileDescriptorProto.FromString, answer.file_descriptor_response.file_descriptor_proto
+            )
+        }
         pool = descriptor_pool.DescriptorPool()
 
         def add(name):
             for imported in files[name].dependency:
                 add(imported)
             pool.Add(files[name])
+
         add(next(iter(files)))
         factory = message_factory.MessageFactory(pool)
         for method in pool.FindServiceByName(service).methods:
             with self.subTest(method.name):
                 request = example(factory.GetPrototype(method.input_type)()).SerializeToString()
-                response, = channel.stream_stream(f"/{service}/{method.name}")(iter([request]), timeout=6 * CALL_SECONDS)
+                (response,) = channel.stream_stream(f"/{service}/{method.name}")(
+                    iter([request]), timeout=6 * CALL_SECONDS
+                )
                 factory.GetPrototype(method.output_type).FromString(response)
                 self.assertTrue(response.endswith(request), response)
         return files
 
     def test_dapr_has_optional_fields_in_several_files_of_a_package(self):
-        channel = self.serve("@dapr/dapr/proto", [f"dapr/proto/runtime/v1/{name}.proto" for name in ("jobs", "state", "dapr")])
+        channel = self.serve(
+            "@dapr/dapr/proto", [f"dapr/proto/runtime/v1/{name}.proto" for name in ("jobs", "state", "dapr")]
+        )
         jobs = self.call_all(channel, "dapr.proto.runtime.v1.Dapr")["dapr/proto/runtime/v1/jobs.proto"]
         self.assertTrue(any(field.proto3_optional for message in jobs.message_type for field in message.field))
 
     def test_googles_byte_stream_has_a_stream_of_requests_and_a_stream_of_responses(self):
         file = "google/bytestream/bytestream.proto"
-        service, = self.call_all(self.serve("google-proto-files", [file]), "google.bytestream.ByteStream")[file].service
-        self.assertEqual([(method.client_streaming, method.server_streaming) for method in service.method[:2]], [(False, True), (True, False)])
+        (service,) = self.call_all(self.serve("google-proto-files", [file]), "google.bytestream.ByteStream")[
+            file
+        ].service
+        self.assertEqual(
+            [(method.client_streaming, method.server_streaming) for method in service.method[:2]],
+            [(False, True), (True, False)],
+        )
 
     def test_grpcs_load_reports_import_options_from_another_folder(self):
-        channel = self.serve("@grpc/grpc-js/proto/xds", ["xds/service/orca/v3/orca.proto"], "@grpc/grpc-js/proto/protoc-gen-validate")
+        channel = self.serve(
+            "@grpc/grpc-js/proto/xds", ["xds/service/orca/v3/orca.proto"], "@grpc/grpc-js/proto/protoc-gen-validate"
+        )
         self.assertIn("validate/validate.proto", self.call_all(channel, "xds.service.orca.v3.OpenRcaService"))
 
 

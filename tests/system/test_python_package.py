@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """clients/python as a user gets it: installed by pip without a network, checked by mypy, and used as its README says."""
+
 import pathlib
 import re
 import shutil
@@ -121,21 +122,34 @@ class Package(Case):
         self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
         self.succeed("/usr/bin/python3", "-m", "venv", "--system-site-packages", "--without-pip", self.folder / "venv")
         copy = shutil.copytree(PACKAGE, self.folder / "copy")  # pip builds in the source folder
-        code, out, errors = process.run([self.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", copy], settings.timeout(60))
+        code, out, errors = process.run(
+            [self.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", copy], settings.timeout(60)
+        )
         self.assertEqual(code, 0, out + errors)
 
     def check_types(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
         self.succeed(*mypy, "lockstep", SHOP / "worker.py", self.service, directory=PACKAGE)
-        _, out, _ = process.run([*mypy, "--python-executable", self.python, "-c", MISTAKEN], settings.timeout(60), directory=self.folder)
-        self.assertEqual(re.findall(r":(\d): error.*\[(.*)\]$", out, re.M), [("3", "arg-type"), ("4", "union-attr"), ("5", "attr-defined")], out)
+        _, out, _ = process.run(
+            [*mypy, "--python-executable", self.python, "-c", MISTAKEN], settings.timeout(60), directory=self.folder
+        )
+        self.assertEqual(
+            re.findall(r":(\d): error.*\[(.*)\]$", out, re.M),
+            [("3", "arg-type"), ("4", "union-attr"), ("5", "attr-defined")],
+            out,
+        )
 
     def check_service(self, environment):
         def request(data=None):
             return urllib.request.urlopen(f"http://127.0.0.1:{port}/caf%C3%A9", data, settings.timeout(30))
+
         port, log = ports.free_port(), self.folder / "service.log"
         self.addCleanup(process.end, process.start([self.python, self.service, port], log, environment))
-        until(lambda: process.run(["curl", "-sI", f"http://127.0.0.1:{port}"])[0] == 0, settings.timeout(30), log.read_text)
+        until(
+            lambda: process.run(["curl", "-sI", f"http://127.0.0.1:{port}"])[0] == 0,
+            settings.timeout(30),
+            log.read_text,
+        )
         with request() as events, request(b'{"cents":5}') as placed:
             self.assertEqual((placed.read(), events.readline()), (b'{"phase": "placed"}', b'data: "placed"\n'))
         with self.assertRaisesRegex(urllib.error.HTTPError, "409"):
@@ -144,14 +158,21 @@ class Package(Case):
     def test_the_installed_package_is_typed_and_does_what_its_guide_shows(self):
         server = self.cluster(nodes=1, machine=build(SHOP / "order.c", self.folder / "order.so")).start().settled()
         environment = {"LOCKSTEP_ENDPOINTS": server.client_endpoint}
-        self.succeed(self.python, "-m", "doctest", PACKAGE / "README.md", environment=environment, directory=self.folder)
+        self.succeed(
+            self.python, "-m", "doctest", PACKAGE / "README.md", environment=environment, directory=self.folder
+        )
         self.check_service(environment)
         own_stubs = {"PYTHONPATH": str(settings.BUILD / "tests/system/stubs")}
         out = self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder)
         self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "order/later", "1014", "1"])
-        self.assertEqual(self.succeed(self.python, "-c", WORKERS, environment=environment, directory=self.folder), "SIG_DFL\n")
+        self.assertEqual(
+            self.succeed(self.python, "-c", WORKERS, environment=environment, directory=self.folder), "SIG_DFL\n"
+        )
         for threads in ("native", "gevent"):
-            self.assertEqual(self.succeed(self.python, "-c", FORKED, threads, environment=environment, directory=self.folder), "placed 102\n")
+            self.assertEqual(
+                self.succeed(self.python, "-c", FORKED, threads, environment=environment, directory=self.folder),
+                "placed 102\n",
+            )
         self.check_types()
 
 

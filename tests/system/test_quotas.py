@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Quotas, clients' names in the log, and folders that others may write: Z1 to Z6 of server/api/README.md."""
+
 import contextlib
 import json
 import shutil
@@ -42,15 +43,19 @@ class Quotas(Case):
         self.addCleanup(connection.close)
         with contextlib.suppress(OSError):
             connection.socket = context.wrap_socket(connection.socket, server_hostname=node.host)
-            connection.greet(http2.setting(4, 0x7fffffff))
+            connection.greet(http2.setting(4, 0x7FFFFFFF))
             connection.send(http2.window(0) + http2.call(1, LOCKSTEP + b"ProposeStream", None))
             return connection if connection.is_read() else None
         return None
 
     def test_a_greedy_client_gets_its_quota_and_an_honest_client_is_served(self):
         quota = 50
-        cluster = self.cluster(nodes=1, tls=True, ring=64 << 20,
-                               sections={"limits": {"connections": 4 * quota}, "testing": {"sessions": 1600}})
+        cluster = self.cluster(
+            nodes=1,
+            tls=True,
+            ring=64 << 20,
+            sections={"limits": {"connections": 4 * quota}, "testing": {"sessions": 1600}},
+        )
         greedy, honest = (cluster.grant(name, ["read", "write"]) for name in ("greedy", "honest"))
         node = cluster.start().settled()
         probe = self.connect(node, greedy)
@@ -60,10 +65,16 @@ class Quotas(Case):
         context = greedy.ssl(["h2"])
         kept = [connection for _ in range(quota + 20) if (connection := self.open_stream(node, context))]
         self.assertEqual(len(kept), quota - 1)
-        until(lambda: f"client greedy has reached its quota of {quota} connections" in node.output.read_text(), settings.timeout(20), node.tail)
+        until(
+            lambda: f"client greedy has reached its quota of {quota} connections" in node.output.read_text(),
+            settings.timeout(20),
+            node.tail,
+        )
 
-        calls = b"".join(http2.call(2 * number + 3, LOCKSTEP + method, data, (b"grpc-timeout", b"600S"))
-                         for number, (method, data) in enumerate(CALLS))
+        calls = b"".join(
+            http2.call(2 * number + 3, LOCKSTEP + method, data, (b"grpc-timeout", b"600S"))
+            for number, (method, data) in enumerate(CALLS)
+        )
         for connection in kept:
             connection.send(calls)
             self.assertTrue(connection.is_read())
@@ -73,7 +84,9 @@ class Quotas(Case):
             "100 sessions": lambda: probe.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS),
         }.items():
             expected = f"RESOURCE_EXHAUSTED: client greedy has reached its quota of {limit};"
-            until(lambda: expected in refusal(call), settings.timeout(20), lambda: f"{expected} and not {refusal(call)}")
+            until(
+                lambda: expected in refusal(call), settings.timeout(20), lambda: f"{expected} and not {refusal(call)}"
+            )
 
         client = self.connect(node, honest)  # no call is repeated, so a single refusal fails the test
         session = client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
@@ -91,10 +104,24 @@ class Quotas(Case):
         message = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"put streamed 1")])
         list(leader.client.lockstep.ProposeStream(iter([message])))
 
-        tail = ["tail", "--to", leader.client_endpoint, *cluster.identity.flags(), "--from", "1", "--count", "2", "-o", "json",
-                "--timeout", "2m"]
+        tail = [
+            "tail",
+            "--to",
+            leader.client_endpoint,
+            *cluster.identity.flags(),
+            "--from",
+            "1",
+            "--count",
+            "2",
+            "-o",
+            "json",
+            "--timeout",
+            "2m",
+        ]
         for words in (tail, [*tail, "--results"]):
-            self.assertEqual([json.loads(line)["client"] for line in self.lockstep(*words).splitlines()], ["billing", "admin"])
+            self.assertEqual(
+                [json.loads(line)["client"] for line in self.lockstep(*words).splitlines()], ["billing", "admin"]
+            )
         cluster.stop()
         self.assertIn("client=billing bytes=15  put forwarded 1\n", self.lockstep("inspect", leader.data, "--commands"))
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Layouts against real compilers, and records against Python's json. tests/unit/entities/records.txt has the single cases."""
+
 import decimal
 import json
 import math
@@ -26,8 +27,11 @@ static const struct lockstep_rule rules[2] = {LOCKSTEP_ON(0, r, keep, 0)};
 static const struct lockstep_behaviour r = {.size = sizeof r, .type = "r", .record = &r_layout, .phases = phases, .rules = rules};
 LOCKSTEP_ENTITIES("records", "1", &r);
 """
-ALL_KINDS = ("uint8_t a; uint64_t b; int64_t c; char text[41]; struct line best; LOCKSTEP_LIST(struct line, 3) lines;"
-             "LOCKSTEP_LIST(double, 50) sizes;", "a, b, c, text, STRUCT(best, line), STRUCT_LIST(lines, line), LIST(sizes)")
+ALL_KINDS = (
+    "uint8_t a; uint64_t b; int64_t c; char text[41]; struct line best; LOCKSTEP_LIST(struct line, 3) lines;"
+    "LOCKSTEP_LIST(double, 50) sizes;",
+    "a, b, c, text, STRUCT(best, line), STRUCT_LIST(lines, line), LIST(sizes)",
+)
 MANY = [f"f{i}" for i in range(1, 26)]
 HIDDEN = "uint8_t a; bool hidden; uint32_t b; char text[4]; struct line best;", "a, b, text, STRUCT(best, line)"
 MISTAKES = [
@@ -55,7 +59,9 @@ def source(fields, names):
 class Records(Case):
     def build(self, name, text, *words):
         pathlib.Path(self.directory, name).write_text(text)
-        code, _, errors = process.run([settings.PROGRAM, "machine", "build", name, *words], 120, directory=self.directory)
+        code, _, errors = process.run(
+            [settings.PROGRAM, "machine", "build", name, *words], 120, directory=self.directory
+        )
         if "build are missing" in errors:
             self.skipTest(errors.strip())
         return code, errors
@@ -64,7 +70,11 @@ class Records(Case):
         in_cpp = [*MISTAKES[:3], (*HIDDEN, "struct r has a field that its layout omits"), MISTAKES[-1]]
         for name, mistakes in ("r.c", MISTAKES), ("r.cpp", in_cpp):
             for fields, names, expected in mistakes:
-                for words in [[], ["--native"]] if settings.FULL or "hidden" in fields else [self.random.choice([[], ["--native"]])]:
+                for words in (
+                    [[], ["--native"]]
+                    if settings.FULL or "hidden" in fields
+                    else [self.random.choice([[], ["--native"]])]
+                ):
                     code, errors = self.build(name, source(fields, names), *words)
                     self.assertEqual((code, errors.count("error:")), (1, 1), errors)
                     self.assertRegex(errors, rf"{name}:5:.*error: .*{expected}")
@@ -74,24 +84,49 @@ class Records(Case):
         layouts = source(*ALL_KINDS).partition("static")[0]
         for compiler in "gcc", "clang":
             for language in ["-xc", "-std=c11"], ["-xc++", "-std=c++20"]:
-                command = [compiler, *language, "-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wno-unused-function"]
-                self.assertEqual(process.run([*command, "-I", settings.SOURCE / "sdk/include", "-"], stdin=layouts.encode()), (0, "", ""))
+                command = [
+                    compiler,
+                    *language,
+                    "-fsyntax-only",
+                    "-Wall",
+                    "-Wextra",
+                    "-Wpedantic",
+                    "-Wconversion",
+                    "-Wno-unused-function",
+                ]
+                self.assertEqual(
+                    process.run([*command, "-I", settings.SOURCE / "sdk/include", "-"], stdin=layouts.encode()),
+                    (0, "", ""),
+                )
 
     def some_text(self):
-        limits = self.random.choices([0x20, 0x7f, 0x7ff, 0xd7ff, 0x10ffff], k=self.random.randint(0, 10))
-        return "".join(chr(self.random.randint(0xe000 if limit > 0xffff else 1, limit)) for limit in limits)
+        limits = self.random.choices([0x20, 0x7F, 0x7FF, 0xD7FF, 0x10FFFF], k=self.random.randint(0, 10))
+        return "".join(chr(self.random.randint(0xE000 if limit > 0xFFFF else 1, limit)) for limit in limits)
 
     def some_double(self):
         any_bits = struct.unpack("d", self.random.randbytes(8))[0]
         short = round(self.random.uniform(-1000, 1000), self.random.randint(0, 14))
-        return self.random.choice([any_bits if math.isfinite(any_bits) else -0.0, short, short * 10.0**self.random.randint(-20, 20)])
+        return self.random.choice(
+            [any_bits if math.isfinite(any_bits) else -0.0, short, short * 10.0 ** self.random.randint(-20, 20)]
+        )
 
     def some_record(self, sizes):
         def line():
-            return {"is_gift": self.random.random() < 0.5, "cents": self.random.randint(-2**15, 2**15 - 1),
-                    "tags": [self.some_text() for _ in range(self.random.randint(0, 3))]}
-        return {"a": self.random.getrandbits(8), "b": self.random.getrandbits(64), "c": self.random.getrandbits(64) - 2**63,
-                "text": self.some_text(), "best": line(), "lines": [line() for _ in range(self.random.randint(0, 3))], "sizes": sizes}
+            return {
+                "is_gift": self.random.random() < 0.5,
+                "cents": self.random.randint(-(2**15), 2**15 - 1),
+                "tags": [self.some_text() for _ in range(self.random.randint(0, 3))],
+            }
+
+        return {
+            "a": self.random.getrandbits(8),
+            "b": self.random.getrandbits(64),
+            "c": self.random.getrandbits(64) - 2**63,
+            "text": self.some_text(),
+            "best": line(),
+            "lines": [line() for _ in range(self.random.randint(0, 3))],
+            "sizes": sizes,
+        }
 
     def spell(self, value):
         """One of the ways in which a program may write the value."""
@@ -109,9 +144,11 @@ class Records(Case):
     def test_records_come_back_as_python_writes_them(self):
         self.assertEqual(self.build("r.c", source(*ALL_KINDS), "--native"), (0, ""))
         doubles = [2.0**power for power in range(-1074, 1024)] + [self.some_double() for _ in range(10000)]
-        records = [self.some_record(doubles[at:at + 50]) for at in range(0, len(doubles), 50)]
+        records = [self.some_record(doubles[at : at + 50]) for at in range(0, len(doubles), 50)]
         lines = "".join(f"r/{key} r {self.spell(record)}\n" for key, record in enumerate(records))
-        code, out, errors = process.run([settings.PROGRAM, "machine", "run", "r.so", "-o", "json"], directory=self.directory, stdin=lines.encode())
+        code, out, errors = process.run(
+            [settings.PROGRAM, "machine", "run", "r.so", "-o", "json"], directory=self.directory, stdin=lines.encode()
+        )
         results = [json.loads(line) for line in out.removesuffix("\n").split("\n")]
         self.assertEqual((code, [result["reply"] for result in results]), (0, ["open"] * len(records)), errors)
         for record, result in zip(records, results):

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`lockstep machine replay` on the logs of real nodes. test_guide.py runs its guide, with a million commands."""
+
 import json
 import os
 import pathlib
@@ -40,13 +41,17 @@ class ReplayCase(BackupCase):
 
     def propose(self, *lines, code=0):
         """Send the lines as a stream, so that they share log entries. Returns their positions."""
-        out = self.lockstep("propose", "-", "--to", self.node.client_endpoint, "-o", "json", code=code, stdin="\n".join(lines).encode())
+        out = self.lockstep(
+            "propose", "-", "--to", self.node.client_endpoint, "-o", "json", code=code, stdin="\n".join(lines).encode()
+        )
         return [json.loads(line)["position"] for line in out.splitlines() if line.startswith('{"line"')]
 
     def follow(self, *flags):
         """Begin a continuous backup. Returns a function that ends the backup, and makes its folder the source."""
         self.folder, output = self.nodes.directory / "past", self.nodes.directory / "follow.out"
-        follow = process.start([settings.PROGRAM, "backup", "follow", self.folder, "--from", self.source, *flags], output)
+        follow = process.start(
+            [settings.PROGRAM, "backup", "follow", self.folder, "--from", self.source, *flags], output
+        )
         self.addCleanup(process.end, follow)
         self.wait(self.bases, output.read_text)
 
@@ -54,6 +59,7 @@ class ReplayCase(BackupCase):
             follow.terminate()
             self.assertEqual(follow.wait(settings.timeout(30)), 0, output.read_text())
             self.source = self.folder
+
         return end
 
     def bases(self):
@@ -77,16 +83,24 @@ class Managed(ReplayCase):
         self.propose("add a 1")
         self.assertIn("the invariant holds", self.replay())
         guilty = self.propose("add a 1", "add bad 1", "add bad -1", "add bad 1")[1]
-        self.assertRegex(self.replay("--every-command", code=1), rf"broken after this command: the key bad is set\n{guilty}  {TIME}  add bad 1\n")
+        self.assertRegex(
+            self.replay("--every-command", code=1),
+            rf"broken after this command: the key bad is set\n{guilty}  {TIME}  add bad 1\n",
+        )
         self.assertEqual(self.found("broken", "--every-command", "--since", guilty + 2), guilty + 2)
         self.assertIn("already broken before --since", self.replay("--since", guilty + 1, code=1))
-        self.assertRegex(self.replay("--until", guilty - 1, lines=[".step 2"]), r"added\n.*add bad 1\n1\n.*\nthe invariant does not hold now: ")
+        self.assertRegex(
+            self.replay("--until", guilty - 1, lines=[".step 2"]),
+            r"added\n.*add bad 1\n1\n.*\nthe invariant does not hold now: ",
+        )
 
     def test_a_crash_of_the_invariant_is_named_and_gdb_stops_there(self):
         self.start()
         guilty = self.propose("add a 1", "add fatal 1")[1]
         out = self.replay("--gdb", code=1, lines=["continue"] * 3)
-        self.assertRegex(out, rf"invariant\(\) ended with signal 6(.*\n)*{guilty}  (.*\n)*.*none before that command(.*\n)*.*SIGABRT")
+        self.assertRegex(
+            out, rf"invariant\(\) ended with signal 6(.*\n)*{guilty}  (.*\n)*.*none before that command(.*\n)*.*SIGABRT"
+        )
 
     def test_a_slow_invariant_is_checked_at_intervals_and_the_command_is_found_exactly(self):
         self.start()
@@ -100,10 +114,14 @@ class Managed(ReplayCase):
         positions = self.propose("add k 5", "add other 1", "add k 0", "fill k 100000", "delete k 0", "later k 7")
         self.wait(lambda: self.lockstep("query", "k", "--to", self.source) == "7\n", "the timer fires")
         changes = self.records("change", "--key", "k")
-        self.assertEqual([(None if c["absent_before"] else c["before"], None if c["absent_after"] else c["after"]) for c in changes],
-                         [(None, "5"), ("5", "end".rjust(100000)), ("end".rjust(100000), None), (None, "7")])
+        self.assertEqual(
+            [(None if c["absent_before"] else c["before"], None if c["absent_after"] else c["after"]) for c in changes],
+            [(None, "5"), ("5", "end".rjust(100000)), ("end".rjust(100000), None), (None, "7")],
+        )
         self.assertEqual([c["command"]["position"] for c in changes[:3]], [positions[0], *positions[3:5]])
-        self.assertRegex(self.replay("--key", r"\x6b"), rf"  {TIME}  \(tick\)\n  before  \(absent\)\n  after   7\n4 changes\n")
+        self.assertRegex(
+            self.replay("--key", r"\x6b"), rf"  {TIME}  \(tick\)\n  before  \(absent\)\n  after   7\n4 changes\n"
+        )
         self.assertIn("\n1 change\n", self.replay("--key", "k", "--until", positions[3]))
 
     def test_a_query_finds_the_command_that_makes_its_right_answer_wrong(self):
@@ -119,9 +137,38 @@ class Managed(ReplayCase):
         self.start()
         first, second, third, last = self.propose("add k 1", "add k 10", "index k 0", "add k 100")
         index = self.records("command", "--until", third, lines=[".log 1"])[0]["command"]["index"]
-        out = self.replay("--until", second, lines=[
-            "? k", "= 1", ".step 2", "? k", "= 11", "add k 1000", "= 1011", "+ 1h", "? .list", "= k 1011", ".step", "? k", "= 111",
-            ".back 3", "? k", "= 1", "later k 3", "+ 1s", "? k", "= 3", f".goto {first}", "? k", "= 0", ".goto end", "add k 1", "= 112"])
+        out = self.replay(
+            "--until",
+            second,
+            lines=[
+                "? k",
+                "= 1",
+                ".step 2",
+                "? k",
+                "= 11",
+                "add k 1000",
+                "= 1011",
+                "+ 1h",
+                "? .list",
+                "= k 1011",
+                ".step",
+                "? k",
+                "= 111",
+                ".back 3",
+                "? k",
+                "= 1",
+                "later k 3",
+                "+ 1s",
+                "? k",
+                "= 3",
+                f".goto {first}",
+                "? k",
+                "= 0",
+                ".goto end",
+                "add k 1",
+                "= 112",
+            ],
+        )
         self.assertIn("9 of 9 expectations held", out)
         self.assertRegex(out, rf"{second}  {TIME}  add k 10\n11\n  \* k  added\n{third}  {TIME}  index k 0\n{index}\n")
         self.assertIn(f"has left the log before command {last}", out)
@@ -144,10 +191,20 @@ class Managed(ReplayCase):
         self.assertEqual([change["after"] for change in self.records("change", "--key", "k")], ["1", "2", "4"])
         self.assertRegex(self.replay("--until", before, lines=[".step 20"]), r"add k 1\n2\n(.*\n)*.*add k 1\n4\n")
 
-        out = self.replay("--until", crash, code=1, lines=[".step", ".back", ".unskip", "? k", "= 1", ".step", ".goto end", "? k", "= 4"])
-        self.assertRegex(out, r"which was skipped because (.*\n)*not applied(.*\n)*the machine fails in this command: apply\(\) ended .*\n +debugged_apply at ")
+        out = self.replay(
+            "--until",
+            crash,
+            code=1,
+            lines=[".step", ".back", ".unskip", "? k", "= 1", ".step", ".goto end", "? k", "= 4"],
+        )
+        self.assertRegex(
+            out,
+            r"which was skipped because (.*\n)*not applied(.*\n)*the machine fails in this command: apply\(\) ended .*\n +debugged_apply at ",
+        )
         self.assertIn("2 of 2 expectations held", out)
-        self.assertRegex(self.replay("--until", crash, "--gdb", code=1, lines=["continue"]), r"debugged_apply (.*\n)*.*SIGABRT")
+        self.assertRegex(
+            self.replay("--until", crash, "--gdb", code=1, lines=["continue"]), r"debugged_apply (.*\n)*.*SIGABRT"
+        )
 
         self.assertEqual(self.found("different", "--machine", self.version(1)), after)
         self.assertIn("the same answers", self.replay("--machine", self.version(2)))
@@ -171,14 +228,19 @@ class Sources(ReplayCase):
         while len(self.bases()) < 2:
             self.propose(*["add k 1"] * 100)
             count, index = count + 100, self.node.status_now().applied_index
-            self.wait(lambda: any(int(log.name.split("-")[2]) >= index for log in folder.glob("*/log-*[0-9]")), "the log is copied")
+            self.wait(
+                lambda: any(int(log.name.split("-")[2]) >= index for log in folder.glob("*/log-*[0-9]")),
+                "the log is copied",
+            )
         last = self.propose("add k 1")[0]
         self.assertRegex(self.replay("--until", guilty, code=5), r"before the snapshot.*\n.*backup follow")
         self.assertIn("already broken in the snapshot", self.replay(code=1))
 
         end_backup()
         self.assertEqual(self.found("broken"), guilty)
-        self.assertIn("2 of 2", self.replay("--until", last, lines=["? k", f"= {count}", f".goto {guilty}", "? k", "= 0"]))
+        self.assertIn(
+            "2 of 2", self.replay("--until", last, lines=["? k", f"= {count}", f".goto {guilty}", "? k", "= 0"])
+        )
         self.assertNotIn("gap", self.replay("--key", "bad"))
         self.assertIn("has no shard 2", self.replay("--shard", 2, code=2))
         (folder / "points").mkdir()
@@ -197,22 +259,32 @@ class Sources(ReplayCase):
         for _ in range(3):
             positions += self.propose("add k 1")
             index = self.node.status_now().applied_index
-            self.wait(lambda: any(int(log.name.split("-")[2]) >= index for log in self.folder.glob("*/log-*[0-9]")), "the log is copied")
+            self.wait(
+                lambda: any(int(log.name.split("-")[2]) >= index for log in self.folder.glob("*/log-*[0-9]")),
+                "the log is copied",
+            )
             if len(positions) == 1:
                 intact = set(self.folder.glob("*/log-*[0-9]"))
         end_backup()
         later = sorted(set(self.folder.glob("*/log-*[0-9]")) - intact)
         for corrupt in (lambda: later[-1].write_bytes(b"cut"), lambda: later[0].write_bytes(b"cut"), later[0].unlink):
             corrupt()
-            self.assertRegex(self.replay("--until", positions[0] + 1, lines=["? k", "= 1"]), r"corrupt or missing(.*\n)*1 of 1")
+            self.assertRegex(
+                self.replay("--until", positions[0] + 1, lines=["? k", "= 1"]), r"corrupt or missing(.*\n)*1 of 1"
+            )
             self.assertRegex(self.replay(), r"corrupt or missing(.*\n)*.*the invariant holds")
 
     def test_a_cluster_needs_the_permission_and_does_not_count_the_replay_as_a_backup(self):
         self.start("kv", tls=True)
         keeper, writer = self.nodes.grant("keeper", ["backup"]), self.nodes.grant("writer", ["write", "monitor"])
-        self.wait(lambda: process.run([settings.PROGRAM, "propose", "put k v", "--to", self.source, *writer.flags()])[0] == 0, "a write")
+        self.wait(
+            lambda: process.run([settings.PROGRAM, "propose", "put k v", "--to", self.source, *writer.flags()])[0] == 0,
+            "a write",
+        )
         self.assertIn("LOCKSTEP_KEY", self.replay(*keeper.flags(), code=2))
-        self.environment = dict(zip(["LOCKSTEP_CA", "LOCKSTEP_CERTIFICATE", "LOCKSTEP_KEY"], map(str, writer.flags()[1::2])))
+        self.environment = dict(
+            zip(["LOCKSTEP_CA", "LOCKSTEP_CERTIFICATE", "LOCKSTEP_KEY"], map(str, writer.flags()[1::2]))
+        )
         self.assertIn('"backup"', self.replay(code=5))
         self.environment = dict(zip(self.environment, map(str, keeper.flags()[1::2])))
         self.assertRegex(self.replay("--key", "k"), rf"{TIME}  @writer put k v\n")
@@ -225,20 +297,31 @@ class Sources(ReplayCase):
         self.lockstep("backup", "create", "--from", self.node.client_endpoint, "--to", self.source)
         self.nodes.stop()
         ours, theirs = pty.openpty()
-        out = subprocess.run([settings.PROGRAM, "machine", "replay", self.source], stdout=subprocess.PIPE, stderr=theirs, text=True,
-                             env=process.clean_environment(), timeout=settings.timeout(60), check=True).stdout
+        out = subprocess.run(
+            [settings.PROGRAM, "machine", "replay", self.source],
+            stdout=subprocess.PIPE,
+            stderr=theirs,
+            text=True,
+            env=process.clean_environment(),
+            timeout=settings.timeout(60),
+            check=True,
+        ).stdout
         self.assertRegex(out, rf"commands 1 to \d+, from {TIME} to {TIME}\n.* the machine states no invariant\n")
         self.assertRegex(os.read(ours, 65536).decode(), r"\[\.+\] +0%")
         os.close(ours)
         os.close(theirs)
-        for flags, code, text in [(["--until", "soon"], 2, "neither a position nor a time"), (["--until", 1000], 5, "the last command is"),
-                                  (["--expect", 1], 2, "give --query"), (["--key", "\\"], 2, "the escapes are"),
-                                  (["--until", 1, "--gdb"], 2, "no command for the machine"),
-                                  (["--machine", "counter"], 2, "the log is that of kv")]:
+        for flags, code, text in [
+            (["--until", "soon"], 2, "neither a position nor a time"),
+            (["--until", 1000], 5, "the last command is"),
+            (["--expect", 1], 2, "give --query"),
+            (["--key", "\\"], 2, "the escapes are"),
+            (["--until", 1, "--gdb"], 2, "no command for the machine"),
+            (["--machine", "counter"], 2, "the log is that of kv"),
+        ]:
             self.assertIn(text, self.replay(*flags, code=code))
         whole = self.source.read_bytes()
         for at in self.random.sample(range(len(whole)), 3):
-            self.source.write_bytes(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1:])
+            self.source.write_bytes(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :])
             self.replay(code=7)
 
 
@@ -254,23 +337,44 @@ class OtherKinds(ReplayCase):
         self.lockstep("work", "payments", "--exec", answer, "--count", 1, "--to", self.source)
         self.lockstep("ask", "order/1", "ship", "--to", self.source)
         out = self.replay("--key", "order/2")
-        self.assertRegex(out, rf"\d+  {TIME}  order/2 place customer=7 cents=5\n  before  \(absent\)\n  after   order/2  placed .*timer in 15m")
+        self.assertRegex(
+            out,
+            rf"\d+  {TIME}  order/2 place customer=7 cents=5\n  before  \(absent\)\n  after   order/2  placed .*timer in 15m",
+        )
         (change,) = self.records("change", "--key", "customer/7")
         self.assertIn("ship", change["command"]["payload"])
         out = self.replay("--until", change["command"]["position"], "--gdb", lines=["continue", "continue"])
         self.assertRegex(out, r"Breakpoint \d+, order_ship (.*\n)*.*Breakpoint \d+, customer_")
         sandboxed = self.build("sandboxed", settings.SOURCE / "examples/shop/order.c")
-        self.assertIn("--native", self.replay("--until", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2))
+        self.assertIn(
+            "--native", self.replay("--until", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2)
+        )
 
     def test_a_method_of_a_service_is_asked_and_shown_in_json(self):
         bank = shutil.copytree(settings.SOURCE / "examples/service", self.builds / "service")
-        self.assertEqual(process.run(["make", "-C", bank], environment={"PATH": f"{settings.BUILD}:{os.environ['PATH']}"})[0], 0)
+        self.assertEqual(
+            process.run(["make", "-C", bank], environment={"PATH": f"{settings.BUILD}:{os.environ['PATH']}"})[0], 0
+        )
         self.start(bank / "bank.so")
         for cents in 5, 7, 9:
-            self.assertEqual(process.run(["curl", "-f", "--noproxy", "*", "--json", json.dumps({"name": "ann", "cents": cents}),
-                                          f"{self.source}/bank.v1.Bank/Deposit"])[0], 0)
+            self.assertEqual(
+                process.run(
+                    [
+                        "curl",
+                        "-f",
+                        "--noproxy",
+                        "*",
+                        "--json",
+                        json.dumps({"name": "ann", "cents": cents}),
+                        f"{self.source}/bank.v1.Bank/Deposit",
+                    ]
+                )[0],
+                0,
+            )
         query = ("--query", 'Balance {"name":"ann"}', "--expect")
-        self.assertRegex(self.replay(*query, '{"cents": 12, ...}', code=1), r'Deposit \{"name":"ann","cents":"9"\}\n  before  .*"12"')
+        self.assertRegex(
+            self.replay(*query, '{"cents": 12, ...}', code=1), r'Deposit \{"name":"ann","cents":"9"\}\n  before  .*"12"'
+        )
         self.assertIn("--expect", self.replay(*query, '{"euros": 12}', code=2))
         self.assertIn("is a command", self.replay("--query", "Deposit {}", code=2))
 

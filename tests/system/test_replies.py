@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Deferred replies, as their callers and their authors see them. The entities are those of gates.c."""
+
 import json
 import subprocess
 import tempfile
@@ -20,8 +21,12 @@ LONG = settings.timeout(60)
 
 def enter(node, gate, key):
     """A call from generated stubs, which know nothing of deferred replies."""
-    return node.client.entities.Ask.future(entities_pb2.AskRequest(address=f"gate/{gate}", message="enter"), timeout=LONG,
-                                           metadata=[("idempotency-key", key)], wait_for_ready=True)
+    return node.client.entities.Ask.future(
+        entities_pb2.AskRequest(address=f"gate/{gate}", message="enter"),
+        timeout=LONG,
+        metadata=[("idempotency-key", key)],
+        wait_for_ready=True,
+    )
 
 
 class Failover(EntityCase):
@@ -31,8 +36,19 @@ class Failover(EntityCase):
         leader = self.nodes.ready()  # the plain calls below are not repeated
         follower, other = self.nodes.followers(leader)
         at_leader, at_follower = enter(leader, 1, "one"), enter(follower, 2, "two")
-        curl = self.background(["curl", "-sS", "--noproxy", "*", "-X", "POST", "-H", "Idempotency-Key: three",
-                                f"http://{follower.client_endpoint}/v1/entities/gate/3/enter"])
+        curl = self.background(
+            [
+                "curl",
+                "-sS",
+                "--noproxy",
+                "*",
+                "-X",
+                "POST",
+                "-H",
+                "Idempotency-Key: three",
+                f"http://{follower.client_endpoint}/v1/entities/gate/3/enter",
+            ]
+        )
         ask = self.background(self.command("ask", "gate/4", "enter", "--timeout", f"{LONG}s"))
         self.wait(lambda: [metric(node, "client_calls_awaiting_replies") for node in (leader, follower)] == [2, 2])
         self.wait(lambda: metric(other, "app_pending_replies") == 4)
@@ -80,7 +96,9 @@ class Commands(EntityCase):
     def test_ask_tells_a_refusal_from_an_unknown_outcome(self):
         self.assertIn("not today (code 7)", self.ask_until("gate/denied", "deny", 5))
         self.assertIn("before it replied (code 1011)", self.ask_until("gate/ended", "demolish", 6))
-        self.assertIn("the outcome is unknown (code 1010)", self.lockstep("ask", "gate/late", "enter", "seconds=1", code=6))
+        self.assertIn(
+            "the outcome is unknown (code 1010)", self.lockstep("ask", "gate/late", "enter", "seconds=1", code=6)
+        )
         self.assertIn("--operator", self.lockstep("ask", "gate/late", "unlock", code=5))
         self.lockstep("ask", "gate/late", "unlock", "--operator")
         self.assertIn(": reply pass visitor=1 of gate/late: no client waits", self.lockstep("dead-letters"))
@@ -103,7 +121,9 @@ class Commands(EntityCase):
 
     def test_other_numbers_of_replies_are_no_difference_between_versions(self):
         self.lockstep("propose", "-", stdin=b"gate/try knock\ngate/try enter\n", code=6)
-        self.assertEqual(self.json("machine", "try", build(GATES, f"{self.directory}/wasteful.so", "-DWASTEFUL"))["differences"], 0)
+        self.assertEqual(
+            self.json("machine", "try", build(GATES, f"{self.directory}/wasteful.so", "-DWASTEFUL"))["differences"], 0
+        )
 
 
 class Kit(KitCase):
@@ -112,10 +132,18 @@ class Kit(KitCase):
         build(GATES, self.file("gates.so"))
 
     def test_run_shows_each_reply_when_it_comes(self):
-        out = self.machine("run gates.so", lines="@ada gate/1 enter\n.work guards unlock\n? gate/1 count plus=2\n"
-                           "gate/2 enter\ngate/2 deny\ngate/3 enter seconds=5\n+ 3h\n")
-        for part in ["enter\npending: the reply comes later\n", "\nreply to gate/1 enter: shut visitor=1\n", "plus=2\nshut visitor=3\n",
-                     "\nreply to gate/2 enter: refused (code 7): not today\n", "\nreply to gate/3 enter: unknown (code 1010): "]:
+        out = self.machine(
+            "run gates.so",
+            lines="@ada gate/1 enter\n.work guards unlock\n? gate/1 count plus=2\n"
+            "gate/2 enter\ngate/2 deny\ngate/3 enter seconds=5\n+ 3h\n",
+        )
+        for part in [
+            "enter\npending: the reply comes later\n",
+            "\nreply to gate/1 enter: shut visitor=1\n",
+            "plus=2\nshut visitor=3\n",
+            "\nreply to gate/2 enter: refused (code 7): not today\n",
+            "\nreply to gate/3 enter: unknown (code 1010): ",
+        ]:
             self.assertIn(part, out)
         last = json.loads(self.machine("run gates.so -o json", lines="gate/1 enter\ngate/1 deny\n").splitlines()[-1])
         self.assertEqual((last["kind"], last["command_position"], last["code"]), ("reply", 1, 7))
@@ -123,8 +151,10 @@ class Kit(KitCase):
     def test_generated_lines_have_queries_and_leave_internal_messages_to_workers(self):
         self.run_machine_test("gates.so --rounds 1 --length 100", 0)
         for handler, line in ("gate_count", r"^\? gate/\d+ count"), ("gate_unlock", r"^\.work guards unlock"):
-            source = GATES.read_text().replace(f"{handler}(struct lockstep_turn *turn, void *record, const void *message)\n{{",
-                                               f"{handler}(struct lockstep_turn *turn, void *record, const void *message)\n{{ return -1;")
+            source = GATES.read_text().replace(
+                f"{handler}(struct lockstep_turn *turn, void *record, const void *message)\n{{",
+                f"{handler}(struct lockstep_turn *turn, void *record, const void *message)\n{{ return -1;",
+            )
             self.file("faulty.c").write_text(source)
             build(self.file("faulty.c"), self.file("faulty.so"))
             self.assertRegex(self.run_machine_test("faulty.so --rounds 50", 1)["failure"]["lines"][-1], line)
@@ -135,8 +165,11 @@ class Kit(KitCase):
 
     def test_the_ticket_shop_takes_no_second_payment_while_the_first_may_have_been_made(self):
         build(settings.SOURCE / "examples/tickets/tickets.c", self.file("tickets.so"))
-        out = self.machine("run tickets.so", lines='! .configure payments {"attempts":1}\nticket/a1 stock cents=5 hold_seconds=600\n'
-                           "cart/ada reserve seat=a1\ncart/ada pay card=1\n.take payments\n+ 31s\ncart/ada pay card=2\n")
+        out = self.machine(
+            "run tickets.so",
+            lines='! .configure payments {"attempts":1}\nticket/a1 stock cents=5 hold_seconds=600\n'
+            "cart/ada reserve seat=a1\ncart/ada pay card=1\n.take payments\n+ 31s\ncart/ada pay card=2\n",
+        )
         self.assertRegex(out, r"card=2\nrefused \(code 1000\)")
 
 

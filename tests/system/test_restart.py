@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kills or stops nodes under load, all at once too, and starts them again."""
+
 import signal
 import time
 
@@ -75,7 +76,11 @@ class Restarts(Case):
         cluster = self.cluster(nodes=3).start()
         cluster.leader().write(b"put k a-value-to-corrupt")
         follower = cluster.followers(cluster.leader())[0]
-        until(lambda: b"a-value-to-corrupt" in (follower.data / "data.mdb").read_bytes(), settings.timeout(30), "it is stored")
+        until(
+            lambda: b"a-value-to-corrupt" in (follower.data / "data.mdb").read_bytes(),
+            settings.timeout(30),
+            "it is stored",
+        )
         follower.kill()
         for name in ("data.mdb", "journal"):
             path = follower.data / name
@@ -83,7 +88,9 @@ class Restarts(Case):
         follower.output.write_bytes(b"")
         follower.start()
         until(lambda: "repair: done" in follower.output.read_text(), settings.timeout(30), follower.tail)
-        self.assertRegex(follower.output.read_text(), r"is corrupt|corrupt: entry \d+ ")  # in data.mdb, or still in the journal
+        self.assertRegex(
+            follower.output.read_text(), r"is corrupt|corrupt: entry \d+ "
+        )  # in data.mdb, or still in the journal
         self.assertNotIn("member replace", follower.output.read_text())
 
 

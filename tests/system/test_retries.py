@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Requests are retried when they must be, and only then: nodes hide planned leader changes (SV4), and clients tell a slow node from a
 failed node (C11). With LOCKSTEP_FULL=1, the leader is transferred 100 times and restarted 100 times."""
+
 import collections
 import contextlib
 import http.client
@@ -21,7 +22,9 @@ from harness.waiting import until
 from test_machine import start_faulty
 
 ROUNDS = settings.by_length(3, 3, 100)
-SLOW_SECONDS = settings.by_length(3, 3, 20)  # longer than any client accepts silence; in full, also than a node stays ready
+SLOW_SECONDS = settings.by_length(
+    3, 3, 20
+)  # longer than any client accepts silence; in full, also than a node stays ready
 
 
 class Caller(threading.Thread):
@@ -59,7 +62,9 @@ class LeaderChanges(Case):
         return self.enterContext(contextlib.closing(Caller(call)))
 
     def http_caller(self, node, path, body):
-        connection = self.enterContext(contextlib.closing(http.client.HTTPConnection(node.client_endpoint, timeout=SECONDS)))
+        connection = self.enterContext(
+            contextlib.closing(http.client.HTTPConnection(node.client_endpoint, timeout=SECONDS))
+        )
 
         def post():
             connection.request("POST", path, body)
@@ -67,6 +72,7 @@ class LeaderChanges(Case):
             text = response.read()
             if response.status != 200:
                 raise http.client.HTTPException(f"{response.status}: {text}")
+
         return self.caller(post)
 
     def test_plain_clients_see_no_error_and_each_command_is_applied_once(self):
@@ -74,13 +80,21 @@ class LeaderChanges(Case):
         cluster.start_steady()
         cluster.ready()
         *restarted, called = cluster.nodes
-        stub = rpc.LockstepStub(self.enterContext(grpc.insecure_channel(called.client_endpoint, [("grpc.enable_http_proxy", 0)])))
+        stub = rpc.LockstepStub(
+            self.enterContext(grpc.insecure_channel(called.client_endpoint, [("grpc.enable_http_proxy", 0)]))
+        )
 
-        writers = [self.caller(lambda: stub.Propose(pb.ProposeRequest(command=b"incr n 1"), timeout=CALL_SECONDS)) for _ in range(3)]
+        writers = [
+            self.caller(lambda: stub.Propose(pb.ProposeRequest(command=b"incr n 1"), timeout=CALL_SECONDS))
+            for _ in range(3)
+        ]
         writers.append(self.http_caller(called, "/v1/propose", b"incr n 1"))
         writers[0].wait_for_answer()
-        callers = [*writers, self.caller(lambda: stub.Query(pb.QueryRequest(query=b"get n"), timeout=CALL_SECONDS)),
-                   self.http_caller(called, "/v1/query", b"get n")]
+        callers = [
+            *writers,
+            self.caller(lambda: stub.Query(pb.QueryRequest(query=b"get n"), timeout=CALL_SECONDS)),
+            self.http_caller(called, "/v1/query", b"get n"),
+        ]
 
         for _ in range(ROUNDS):  # the called node becomes the leader, hands over, and stays a follower, in turn
             cluster.hand_over(cluster.nodes[cluster.nodes.index(cluster.leader()) - 1])
@@ -97,9 +111,14 @@ class LeaderChanges(Case):
         for caller in callers:
             caller.close()
         errors = sum((caller.errors for caller in callers), collections.Counter())
-        say(f"{ROUNDS} transfers and {ROUNDS} restarts: {sum(caller.answered for caller in callers)} answers, {errors.total()} errors")
+        say(
+            f"{ROUNDS} transfers and {ROUNDS} restarts: {sum(caller.answered for caller in callers)} answers, {errors.total()} errors"
+        )
         self.assertEqual(errors, {})
-        self.assertEqual(int(stub.Query(pb.QueryRequest(query=b"get n"), timeout=CALL_SECONDS).reply), sum(writer.answered for writer in writers))
+        self.assertEqual(
+            int(stub.Query(pb.QueryRequest(query=b"get n"), timeout=CALL_SECONDS).reply),
+            sum(writer.answered for writer in writers),
+        )
 
 
 class SlowNodes(Case):
@@ -110,13 +129,28 @@ class SlowNodes(Case):
 
     def query_with_each_client(self, query, consistency):
         """Return the futures of the answers. Each client asks the follower first."""
+
         def by_command_line():
-            code, _, errors = process.run([settings.PROGRAM, "query", "--to", ",".join(endpoints), "--timeout", f"{SECONDS}s",
-                                           "--consistency", consistency, query], SECONDS)
+            code, _, errors = process.run(
+                [
+                    settings.PROGRAM,
+                    "query",
+                    "--to",
+                    ",".join(endpoints),
+                    "--timeout",
+                    f"{SECONDS}s",
+                    "--consistency",
+                    consistency,
+                    query,
+                ],
+                SECONDS,
+            )
             self.assertEqual(code, 0, errors)
 
         endpoints = sorted(self.nodes.endpoints(), key=lambda endpoint: endpoint != self.follower.client_endpoint)
-        answers = [client.start("query", query=query, consistency=consistency) for client in open_clients(self, endpoints)]
+        answers = [
+            client.start("query", query=query, consistency=consistency) for client in open_clients(self, endpoints)
+        ]
         return [*answers, self.enterContext(futures.ThreadPoolExecutor()).submit(by_command_line)]
 
     def test_a_slow_query_is_sent_once(self):
@@ -152,7 +186,9 @@ class SlowNodes(Case):
         for answer in self.query_with_each_client("count", "local"):
             answer.result(SECONDS)
 
-        self.assertTrue(all(map(process.is_stopped, frozen)), "the clients waited until the node replaced its state machine")
+        self.assertTrue(
+            all(map(process.is_stopped, frozen)), "the clients waited until the node replaced its state machine"
+        )
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """examples/rooms, started by its demo.ts, with two visitors in Chromium and a crowd. At full length, leaves screenshots in build/screenshots."""
+
 import collections
 import datetime
 import itertools
@@ -37,8 +38,17 @@ class Rooms(Case):
         environment = {"PATH": f"{settings.PROGRAM.parent}:{os.environ['PATH']}", "PORT": "0", "TMPDIR": self.directory}
         command = ["setpriv", "--pdeathsig", "TERM", "node", "--import", "tsx", "demo.ts", "--port", str(self.base)]
         with open(self.output, "wb") as output:
-            self.demo = self.enterContext(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=subprocess.STDOUT,
-                                                           bufsize=0, cwd=self.project, env=process.clean_environment(environment)))
+            self.demo = self.enterContext(
+                subprocess.Popen(
+                    command,
+                    stdin=subprocess.PIPE,
+                    stdout=output,
+                    stderr=subprocess.STDOUT,
+                    bufsize=0,
+                    cwd=self.project,
+                    env=process.clean_environment(environment),
+                )
+            )
         self.addCleanup(self.demo.terminate)
         self.url = self.wait(lambda: re.search(r"Book a room: (\S+)\n", self.output.read_text()))[1]
 
@@ -52,7 +62,9 @@ class Rooms(Case):
 
     def post(self, argument):
         """Return the status and the body. Like the page, repeats the request with its key."""
-        request = urllib.request.Request(f"{self.url}book", json.dumps(argument).encode(), {"idempotency-key": os.urandom(8).hex()})
+        request = urllib.request.Request(
+            f"{self.url}book", json.dumps(argument).encode(), {"idempotency-key": os.urandom(8).hex()}
+        )
         while True:
             try:
                 with urllib.request.urlopen(request, timeout=settings.timeout(60)) as response:
@@ -63,7 +75,9 @@ class Rooms(Case):
 
     def stored_bookings(self):
         to = ",".join(f"127.0.0.1:{self.base + number}" for number in range(3))
-        code, out, errors = process.run([settings.PROGRAM, "state", "list", "bookings ", "--to", to, "--timeout", "60s"], settings.timeout(90))
+        code, out, errors = process.run(
+            [settings.PROGRAM, "state", "list", "bookings ", "--to", to, "--timeout", "60s"], settings.timeout(90)
+        )
         self.assertEqual(code, 0, errors)
         return [json.loads(json.loads(line.partition('" ')[2])) for line in out.splitlines()]
 
@@ -77,13 +91,18 @@ class Rooms(Case):
         self.addCleanup(browser.close)
 
         def see(selector, pattern):
-            until(lambda: re.search(pattern, " | ".join(browser.do("texts", selector))), settings.timeout(60),
-                  lambda: f"{pattern} in {browser.do('texts', 'body')}", pause=0.2)
+            until(
+                lambda: re.search(pattern, " | ".join(browser.do("texts", selector))),
+                settings.timeout(60),
+                lambda: f"{pattern} in {browser.do('texts', 'body')}",
+                pause=0.2,
+            )
 
         def book(start, weeks):
             browser.do("fill", "#from", start)
             browser.do("fill", "#weeks", weeks)
             browser.do("click", "#book")
+
         browser.do("open", self.url)
         browser.do("click", "#book")
         see("#Oak li", "ada has been reminded$")
@@ -111,18 +130,31 @@ class Rooms(Case):
 
         def book(choose):
             while not stop.wait(0.05):
-                start = LONG_AGO + datetime.timedelta(weeks=choose.randrange(4 + len(booked) // 8), minutes=15 * choose.randrange(40))
+                start = LONG_AGO + datetime.timedelta(
+                    weeks=choose.randrange(4 + len(booked) // 8), minutes=15 * choose.randrange(40)
+                )
                 weeks = choose.randint(1, 4)
-                status, body = self.post({"room": choose.choice("AB"), "user": "crowd", "from": f"{start.isoformat()}Z", "minutes": 50, "weeks": weeks})
+                status, body = self.post(
+                    {
+                        "room": choose.choice("AB"),
+                        "user": "crowd",
+                        "from": f"{start.isoformat()}Z",
+                        "minutes": 50,
+                        "weeks": weeks,
+                    }
+                )
                 self.assertTrue(status == 409 or len(body) == weeks, body)
                 statuses[status] += 1
                 booked.extend(body if status == 200 else [])
+
         with futures.ThreadPoolExecutor(8) as pool:
             threads = [pool.submit(book, random.Random(self.seed())) for _ in range(8)]
             try:
                 for number in range(KILLS + 1):
                     goal = statuses[200] + 10
-                    self.wait(lambda: statuses[200] >= goal and statuses[409] > 0 or any(thread.done() for thread in threads))
+                    self.wait(
+                        lambda: statuses[200] >= goal and statuses[409] > 0 or any(thread.done() for thread in threads)
+                    )
                     if number < KILLS:
                         self.kill_the_leader()
             finally:
@@ -140,9 +172,12 @@ class Rooms(Case):
         def all_reminded():
             crowd = [row for row in self.stored_bookings() if row["user"] == "crowd"]
             return all(row.get("isReminded") for row in crowd) and crowd
+
         stored = self.wait(all_reminded, pause=1)
         self.assertCountEqual([row["id"] for row in stored], [row["id"] for row in booked])
-        for first, second in itertools.pairwise(sorted((row["room"], row["from"]["$date"], row["to"]["$date"]) for row in stored)):
+        for first, second in itertools.pairwise(
+            sorted((row["room"], row["from"]["$date"], row["to"]["$date"]) for row in stored)
+        ):
             self.assertTrue(first[0] != second[0] or first[2] <= second[1], (first, second))
         self.assertEqual(len(set(re.findall(r"mail (\S+) to crowd", self.output.read_text()))), len(booked))
 

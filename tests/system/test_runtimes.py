@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A machine's file contains its runtime: upgrades to a file with another runtime, and back.
 The other runtime is a copy of the file with another version text, another wording and, for some tests, another format."""
+
 import concurrent.futures
 import re
 import struct
@@ -17,10 +18,14 @@ RUNNERS = settings.SOURCE / "tests/system/runners.c"
 
 def with_other_runtime(file, sentence=b"", formats=(0, 0)):
     """formats: is added to the format that the runtime writes, and to the oldest that it reads."""
+
     def other(found):
         kind, written, oldest = found[1], *struct.unpack("II", found[2])
         return (kind + b" 9.9.9").ljust(24, b"\0") + struct.pack("II", written + formats[0], oldest + formats[1])
-    data, count = re.subn(rb"(?=(managed|entities) \d+\.\d+\.\d+(?:-dev)?\0).{24}(.{8})", other, file.read_bytes(), flags=re.DOTALL)
+
+    data, count = re.subn(
+        rb"(?=(managed|entities) \d+\.\d+\.\d+(?:-dev)?\0).{24}(.{8})", other, file.read_bytes(), flags=re.DOTALL
+    )
     assert count == 1 and sentence in data
     copy = file.with_name(f"other-{formats[0]}{formats[1]}-{file.name}")
     copy.write_bytes(data.replace(sentence, sentence.upper()))
@@ -69,6 +74,7 @@ class Runtimes(LanguageCase):
         def send(number):
             self.assertEqual(self.lockstep("propose", "deposit alice 1"), f"{number + 1}\n")
             return self.lockstep("propose", "open bob", code=5)
+
         self.start_bank(file)
         self.there_and_back([self.nodes], file, "and delete data or run", send)
 
@@ -77,9 +83,13 @@ class Runtimes(LanguageCase):
         self.bank_there_and_back(self.folder / "bank.so")
 
     def test_a_managed_machine_in_rust(self):
-        self.shell(f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs")
-        self.shell("rustc --edition 2021 --crate-type cdylib --extern lockstep_state=liblockstep_state.rlib -C strip=debuginfo "
-                   f"{BANK.parent}/rust/bank.rs -o rust.so")
+        self.shell(
+            f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs"
+        )
+        self.shell(
+            "rustc --edition 2021 --crate-type cdylib --extern lockstep_state=liblockstep_state.rlib -C strip=debuginfo "
+            f"{BANK.parent}/rust/bank.rs -o rust.so"
+        )
         self.bank_there_and_back(self.folder / "rust.so")
 
     def test_entities_in_the_sandbox_on_two_shards(self):
@@ -91,6 +101,7 @@ class Runtimes(LanguageCase):
         def send(_):
             shards.lockstep("ask", "runner/1", "pass", "to=2")
             return shards.run("ask", "runner/2", "juggle")[2]
+
         count = self.there_and_back([shards[1], shards[2]], self.folder / "runners.so", "; it takes", send)
         self.wait(lambda: f'{{"batons":{count}}}' in shards.lockstep("query", "runner/2"))
 

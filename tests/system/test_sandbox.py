@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`lockstep machine build`, and its result on real nodes. tests/unit/sandbox has the behaviour of single turns."""
+
 import json
 import os
 import pathlib
@@ -44,7 +45,16 @@ class Build(MachineCase):
         (folder / "tmp").mkdir(parents=True, exist_ok=True)
         for name, text in files.items():
             (folder / name).write_text(text)
-        command = ["env", "TMPDIR=tmp", *map("=".join, environment.items()), settings.PROGRAM, "machine", "build", *files, *words]
+        command = [
+            "env",
+            "TMPDIR=tmp",
+            *map("=".join, environment.items()),
+            settings.PROGRAM,
+            "machine",
+            "build",
+            *files,
+            *words,
+        ]
         ended, out, errors = process.run(command, seconds=120, directory=folder)
         if "build are missing" in errors and "PATH" not in environment:
             self.skipTest(errors.strip())
@@ -76,15 +86,24 @@ class Build(MachineCase):
         for name, text, *flags in (("one.c", logging), ("one.cpp", logging, "--native"), ("one.rs", LOGGING_RUST)):
             with self.subTest(name):
                 self.build({name: text}, *flags)
-                errors = process.run([settings.PROGRAM, "machine", "run", self.directory / "project/one.so"], stdin=lines)[2]
+                errors = process.run(
+                    [settings.PROGRAM, "machine", "run", self.directory / "project/one.so"], stdin=lines
+                )[2]
                 self.assertEqual(errors, "  log: one/1: n is 5\n  log: one/1: n is 6\n")
 
     def test_same_sources_give_the_same_bytes_in_any_folder(self):
-        two_files = {"one.c": "int other(void);\n" + source(result="other()"), "an other.c": "int other(void) { return N; }\n"}
+        two_files = {
+            "one.c": "int other(void);\n" + source(result="other()"),
+            "an other.c": "int other(void) { return N; }\n",
+        }
         rust = {"one.rs": (settings.SOURCE / "examples/languages/seat.rs").read_text()}
-        builds = [(two_files, "--flags=-DN=1"), (two_files, "--flags=-DN=1", "--native")] + ([(rust,)] if settings.FULL else [])
+        builds = [(two_files, "--flags=-DN=1"), (two_files, "--flags=-DN=1", "--native")] + (
+            [(rust,)] if settings.FULL else []
+        )
         for files, *words in builds:
-            first, second = (json.loads(self.build(files, *words, "-o", "json", folder=folder)) for folder in ("a", "b c"))
+            first, second = (
+                json.loads(self.build(files, *words, "-o", "json", folder=folder)) for folder in ("a", "b c")
+            )
             self.assertEqual(first, second)
             self.assertEqual(first["sha256"], sha256(self.directory / "a/one.so"))
 
@@ -97,16 +116,28 @@ class Build(MachineCase):
             ("one.c", source(result='puts("x")'), 2, "fd_write"),
             ("one.c", source(result="__TIME__[0]"), 1, "not reproducible"),
             ("one.c", source(next_phase="1"), 2, "one.so: type one: rule 1: it names an unknown phase"),
-            ("one.c", source() + "__attribute__((constructor)) void early(void) { for (;;); }", 2, "cannot start: more than"),
+            (
+                "one.c",
+                source() + "__attribute__((constructor)) void early(void) { for (;;); }",
+                2,
+                "cannot start: more than",
+            ),
             ("one.c", "/* no LOCKSTEP_ENTITIES */", 2, "add --native"),
             ("one.c", "int one;", 2, "one.so: it exports no table"),
-            ("one.c", f'#include "{settings.SOURCE}/examples/shop/order.c"', 2, "LOCKSTEP_ENTITIES is in an included file"),
+            (
+                "one.c",
+                f'#include "{settings.SOURCE}/examples/shop/order.c"',
+                2,
+                "LOCKSTEP_ENTITIES is in an included file",
+            ),
             ("one.rs", "", 2, "run 'cargo build --release'"),
             ("one.go", "", 2, "one.go is no source"),
         ]:
             self.assertIn(expected, self.build({name: text}, code=code))
         vector = source(result="(*(volatile __attribute__((vector_size(16))) int *)record)[turn->phase]")
-        self.assertIn("an instruction that the sandbox cannot check", self.build({"one.c": vector}, "--flags=-msimd128", code=2))
+        self.assertIn(
+            "an instruction that the sandbox cannot check", self.build({"one.c": vector}, "--flags=-msimd128", code=2)
+        )
         self.assertIn("there is no file two.c", self.build({}, "two.c", code=2))
         self.assertIn("ends in .so", self.build({}, "one.c", "--out", "one.c", code=2))
         self.assertEqual(sha256(self.directory / "project/one.so"), before)
@@ -115,7 +146,9 @@ class Build(MachineCase):
         (self.directory / "grep").symlink_to(shutil.which("grep"))
         for tool, packages in [("cc", "clang lld wabt wasi-libc libclang-rt-dev-wasm32"), ("clang", "lld wabt")]:
             (self.directory / tool).symlink_to(shutil.which(tool))
-            self.assertIn(f"sudo apt install {packages}\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory)))
+            self.assertIn(
+                f"sudo apt install {packages}\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory))
+            )
 
     def test_faults_end_no_process_and_leave_the_replicas_equal(self):  # Y15
         self.nodes = self.cluster(machine="./vandal.so")

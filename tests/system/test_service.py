@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A node under a service manager. The test plays systemd's part; test_packages.py boots the real systemd."""
+
 import os
 import re
 import signal
@@ -28,7 +29,9 @@ class Manager:
 
     def wait(self, status):
         """Return the first message whose status begins with this pattern."""
-        return until(lambda: re.match(status, (message := self.receive())["STATUS"]) and message, settings.timeout(30), status)
+        return until(
+            lambda: re.match(status, (message := self.receive())["STATUS"]) and message, settings.timeout(30), status
+        )
 
 
 class Service(Case):
@@ -42,14 +45,21 @@ class Service(Case):
         n1, n2, n3 = cluster.nodes
         manager = self.manager(n1, WATCHDOG_USEC="3000000")
         n1.start()
-        self.assertEqual(manager.receive(),
-                         {"READY": "1", "STATUS": "No cluster yet; waiting for n2 and n3. n1 has an empty data directory, and has found no "
-                                                  'cluster "system".', "WATCHDOG": "1"})
+        self.assertEqual(
+            manager.receive(),
+            {
+                "READY": "1",
+                "STATUS": "No cluster yet; waiting for n2 and n3. n1 has an empty data directory, and has found no "
+                'cluster "system".',
+                "WATCHDOG": "1",
+            },
+        )
         self.assertEqual(n1.get("/livez")[0], 200)
 
         def follows():
             cluster.hand_over(n2)
             return manager.receive()["STATUS"] == "Working normally; n1 follows n2"
+
         cluster.start()
         until(follows, settings.timeout(30), n1.tail)
         n1.popen.send_signal(signal.SIGHUP)  # systemctl reload; there is nothing to read again without TLS
@@ -72,7 +82,9 @@ class Service(Case):
         node = self.cluster(nodes=1)["n1"]
         folder = os.open(self.directory, os.O_PATH)  # the whole path may be too long for a socket
         self.addCleanup(os.close, folder)
-        manager = self.manager(node, f"/proc/{os.getpid()}/fd/{folder}/notify", WATCHDOG_USEC="600000", WATCHDOG_PID="1")
+        manager = self.manager(
+            node, f"/proc/{os.getpid()}/fd/{folder}/notify", WATCHDOG_USEC="600000", WATCHDOG_PID="1"
+        )
         node.start()
         self.assertEqual(sorted(manager.receive()), ["READY", "STATUS"])
 
@@ -89,7 +101,10 @@ class Service(Case):
         cluster = self.cluster(nodes=1, tls=True)
         node, certificate = cluster["n1"], cluster.directory / "tls/n1.pem"
         whole = certificate.read_bytes()
-        for words, spoil in (("incomplete", lambda: certificate.write_bytes(whole[:200])), ("cannot be read", certificate.unlink)):
+        for words, spoil in (
+            ("incomplete", lambda: certificate.write_bytes(whole[:200])),
+            ("cannot be read", certificate.unlink),
+        ):
             spoil()
             node.start()
             self.assertEqual(node.wait_exit(), 1)

@@ -3,6 +3,7 @@
 restarted, and each acknowledged increment must count once (M1; T59, T60). Each worker has a separate counter, so the
 reply to the n-th increment must be n. A lost or repeated increment shows at once.
 """
+
 import os
 import subprocess
 import threading
@@ -32,21 +33,37 @@ class Wire(Case):
         opened = call(other.OpenSession, pb.OpenSessionRequest())
         session = opened.session
         self.assertEqual((opened.expiry_ms, opened.window), (600000, 1024))
-        first, second = (call(s.Propose, pb.ProposeRequest(command=b"incr n 5", session=session, seq=1)) for s in (stub, other))
-        self.assertEqual((first.reply, second.reply, second.index, second.position), (b"5", b"5", first.index, first.position))
+        first, second = (
+            call(s.Propose, pb.ProposeRequest(command=b"incr n 5", session=session, seq=1)) for s in (stub, other)
+        )
+        self.assertEqual(
+            (first.reply, second.reply, second.index, second.position), (b"5", b"5", first.index, first.position)
+        )
         refused = pb.ProposeRequest(command=b"incr x y", session=session, seq=2)
         self.assertEqual(call(stub.Propose, refused).code, call(stub.Propose, refused).code)
         call(stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2000))
-        self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=900))
-        self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session),
-                     "not-appended")
-        self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose, pb.ProposeRequest(command=b"incr n 1", seq=3),
-                     "not-appended")
+        self.refused(
+            grpc.StatusCode.OUT_OF_RANGE, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=900)
+        )
+        self.refused(
+            grpc.StatusCode.INVALID_ARGUMENT,
+            stub.Propose,
+            pb.ProposeRequest(command=b"incr n 1", session=session),
+            "not-appended",
+        )
+        self.refused(
+            grpc.StatusCode.INVALID_ARGUMENT,
+            stub.Propose,
+            pb.ProposeRequest(command=b"incr n 1", seq=3),
+            "not-appended",
+        )
         call(other.KeepAlive, pb.KeepAliveRequest(session=session))
         call(stub.CloseSession, pb.CloseSessionRequest(session=session))
-        for method, request in ((stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2001)),
-                                (stub.KeepAlive, pb.KeepAliveRequest(session=session)),
-                                (stub.CloseSession, pb.CloseSessionRequest(session=session))):
+        for method, request in (
+            (stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2001)),
+            (stub.KeepAlive, pb.KeepAliveRequest(session=session)),
+            (stub.CloseSession, pb.CloseSessionRequest(session=session)),
+        ):
             self.refused(grpc.StatusCode.NOT_FOUND, method, request)
         self.assertEqual(leader.read(b"get n").reply, b"6")
         cluster.wait_equal()
@@ -103,7 +120,9 @@ class Installed(Case):
             for i, seq in repeated:
                 answers[i, seq].is_repeated = True
                 self.assertEqual(self.apply(sessions[i], seq, i), answers[i, seq])
-            say(f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, and answers {len(repeated)} commands as before")
+            say(
+                f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, and answers {len(repeated)} commands as before"
+            )
         for i, seq in enumerate(seqs):
             self.assertEqual(self.nodes.leader().read(b"get n%d" % i).reply, b"%d" % seq)
         self.nodes.wait_equal()
@@ -130,8 +149,10 @@ class Sessions(Case):
                 leader.kill()
                 self.await_more(progress, 20)
                 leader.start()
-            say(f"round {number + 1}/{ROUNDS}: {leader.name} {'hung' if number % 2 == 1 else 'killed'}, "
-                f"{progress()} increments so far")
+            say(
+                f"round {number + 1}/{ROUNDS}: {leader.name} {'hung' if number % 2 == 1 else 'killed'}, "
+                f"{progress()} increments so far"
+            )
         self.await_more(progress, 20)
 
     def await_more(self, progress, count):
@@ -152,9 +173,15 @@ class Sessions(Case):
     def test_a_stream_of_the_program(self):
         """`lockstep propose -`: the C client's stream keeps the order while leaders fail."""
         output = os.path.join(self.directory, "propose.out")
-        with open(output, "wb") as out, subprocess.Popen(
+        with (
+            open(output, "wb") as out,
+            subprocess.Popen(
                 [settings.PROGRAM, "propose", "-", "--timeout", "60s", "--to", ",".join(self.nodes.endpoints())],
-                stdin=subprocess.PIPE, stdout=out, env=process.clean_environment()) as client:
+                stdin=subprocess.PIPE,
+                stdout=out,
+                env=process.clean_environment(),
+            ) as client,
+        ):
             self.addCleanup(process.end, client)
             stopped = threading.Event()
 
@@ -164,6 +191,7 @@ class Sessions(Case):
                     client.stdin.flush()
                     time.sleep(0.01)
                 client.stdin.close()
+
             feeder = threading.Thread(target=feed, daemon=True)
             feeder.start()
             try:
@@ -178,6 +206,7 @@ class Sessions(Case):
 
 class Incarnations(Case):
     """A cluster begins a new incarnation while old clients still run. New sessions open at the old sessions' positions."""
+
     OTHERS = 8
 
     def lockstep(self, *words):
@@ -190,11 +219,19 @@ class Incarnations(Case):
             client.propose(command="put before 0")
         stub = cluster.settled().client.lockstep
         old = call(stub.OpenSession, pb.OpenSessionRequest()).session
-        before = [call(stub.Propose, pb.ProposeRequest(command=b"put before %d" % seq, session=old, seq=seq)) for seq in (1, 2, 3)][-1]
+        before = [
+            call(stub.Propose, pb.ProposeRequest(command=b"put before %d" % seq, session=old, seq=seq))
+            for seq in (1, 2, 3)
+        ][-1]
         output, errors = (os.path.join(self.directory, f"stream.{name}") for name in ("out", "err"))
         with open(output, "wb") as out, open(errors, "wb") as err:
-            stream = subprocess.Popen([settings.PROGRAM, "propose", "-", "--timeout", "60s", "--to", ",".join(cluster.endpoints())],
-                                      stdin=subprocess.PIPE, stdout=out, stderr=err, env=process.clean_environment())
+            stream = subprocess.Popen(
+                [settings.PROGRAM, "propose", "-", "--timeout", "60s", "--to", ",".join(cluster.endpoints())],
+                stdin=subprocess.PIPE,
+                stdout=out,
+                stderr=err,
+                env=process.clean_environment(),
+            )
         self.addCleanup(process.end, stream)
         stream.stdin.write(b"put before 3\n")
         stream.stdin.flush()
@@ -209,11 +246,20 @@ class Incarnations(Case):
             for seq in range(1, 9):
                 call(stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=other, seq=seq))
 
-        for method, request in ((stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=old, seq=4)),
-                                (stub.KeepAlive, pb.KeepAliveRequest(session=old)),
-                                (stub.CloseSession, pb.CloseSessionRequest(session=old)),
-                                (stub.Query, pb.QueryRequest(query=b"get before", consistency=pb.CONSISTENCY_LOCAL,
-                                                             min_index=before.index, cluster_id=before.cluster_id))):
+        for method, request in (
+            (stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=old, seq=4)),
+            (stub.KeepAlive, pb.KeepAliveRequest(session=old)),
+            (stub.CloseSession, pb.CloseSessionRequest(session=old)),
+            (
+                stub.Query,
+                pb.QueryRequest(
+                    query=b"get before",
+                    consistency=pb.CONSISTENCY_LOCAL,
+                    min_index=before.index,
+                    cluster_id=before.cluster_id,
+                ),
+            ),
+        ):
             with self.assertRaises(grpc.RpcError) as caught:
                 call(method, request)
             self.assertEqual(caught.exception.code(), grpc.StatusCode.NOT_FOUND, caught.exception.details())
@@ -243,6 +289,7 @@ class Incarnations(Case):
             one.data.rename(one.data.with_name("lost"))
             self.lockstep("backup", "restore", backup, "--config", cluster.config, "--node", one.name)
             one.start()
+
         self.live_on(cluster, begin_again)
 
     def test_a_survivor_that_has_less_goes_on_alone(self):
@@ -257,6 +304,7 @@ class Incarnations(Case):
                 one.kill()
             self.lockstep("recover", "--config", cluster.config, "--node", survivor.name, "--confirm", cluster.name)
             survivor.start()
+
         self.live_on(cluster, begin_again)
 
 

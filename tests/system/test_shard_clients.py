@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client packages with several shards, of one node each. test_clients.py has the cases that need a node which misbehaves."""
+
 import itertools
 import pathlib
 import shutil
@@ -17,7 +18,9 @@ from harness.shards import Shards, bucket_of
 from test_clients import ClientsCase, results
 from test_machine import build
 
-keys = iter({bucket_of(f"box/k{number}"): f"k{number}" for number in range(1000)}.values())  # each has a bucket of its own
+keys = iter(
+    {bucket_of(f"box/k{number}"): f"k{number}" for number in range(1000)}.values()
+)  # each has a bucket of its own
 
 
 class ShardsCase(ClientsCase):
@@ -27,7 +30,10 @@ class ShardsCase(ClientsCase):
         settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
         cls.folder = pathlib.Path(tempfile.mkdtemp(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY))
         cls.addClassCleanup(shutil.rmtree, cls.folder, ignore_errors=True)
-        cls.options = {"nodes": 1, "machine": build(settings.SOURCE / "tests/system/clients/machine.c", cls.folder / "boxes.so")}
+        cls.options = {
+            "nodes": 1,
+            "machine": build(settings.SOURCE / "tests/system/clients/machine.c", cls.folder / "boxes.so"),
+        }
 
     def place(self, shard, kind="box"):
         """A new address at this shard."""
@@ -52,7 +58,9 @@ class ShardsCase(ClientsCase):
 
     def next_after(self, watch, field, known):
         """The next phase or count in a watch of one entity, other than the known one, which comes again after a move (SV19)."""
-        return next(value for entity in iter(watch.next, None) if (value := {**entity, **entity["record"]}[field]) != known)
+        return next(
+            value for entity in iter(watch.next, None) if (value := {**entity, **entity["record"]}[field]) != known
+        )
 
     def work(self, client, queue, **options):
         worker = client.open_worker(queue, **options)
@@ -68,6 +76,7 @@ class ThreeShards(ShardsCase):
         def cluster(**options):
             cls.addClassCleanup((made := Cluster(**options)).close)
             return made
+
         super().setUpClass()
         cls.shards = Shards(types.SimpleNamespace(directory=cls.folder, cluster=cluster), **cls.options)
         cls.shards.add()
@@ -86,7 +95,9 @@ class ThreeShards(ShardsCase):
             asking, reading, showing = (self.another(client, count) for _ in range(3))
             for address in addresses:
                 self.assertEqual(self.add(asking, address), count)
-                self.assertEqual(reading.read(address=address, query="times", fields={"factor": 2})["answer"], {"count": 2 * count})
+                self.assertEqual(
+                    reading.read(address=address, query="times", fields={"factor": 2})["answer"], {"count": 2 * count}
+                )
                 self.assertEqual(showing.show(address=address)["record"]["count"], count)
 
     @behaviour
@@ -95,7 +106,10 @@ class ThreeShards(ShardsCase):
             while not is_stopped.is_set():
                 options = {"idempotency_key": f"{address} {next(numbers)}"} if has_key else {}
                 counts.append(count := self.add(client, address, **options))
-                self.assertGreaterEqual(client.read(address=address, query="times", fields={"factor": 1})["answer"]["count"], count)
+                self.assertGreaterEqual(
+                    client.read(address=address, query="times", fields={"factor": 1})["answer"]["count"], count
+                )
+
         address, counts, numbers, is_stopped = self.place(1), [], itertools.count(), threading.Event()
         self.addCleanup(is_stopped.set)
         pool = futures.ThreadPoolExecutor(4)
@@ -116,7 +130,9 @@ class ThreeShards(ShardsCase):
         yield self.shards[2].nodes[0].kill
         self.shards.give(address, 0, 2)
         waiting = client.start("ask", address=address, message="add")
-        with self.assertRaisesRegex(Failure, "^(Unavailable|OutcomeUnknown): ") as caught:  # unknown only on a very slow host
+        with self.assertRaisesRegex(
+            Failure, "^(Unavailable|OutcomeUnknown): "
+        ) as caught:  # unknown only on a very slow host
             self.add(client, address, timeout=0.5)
         self.assertFalse(waiting.done())
         yield self.shards[2].start
@@ -148,7 +164,9 @@ class ThreeShards(ShardsCase):
     def test_a_local_read_finds_an_entity_of_another_shard(self, client):
         self.add(client, address := self.place(2))
         for shard in (1, 2):
-            self.assertEqual(self.another(client, shard).show(address=address, consistency="local")["record"]["count"], 1)
+            self.assertEqual(
+                self.another(client, shard).show(address=address, consistency="local")["record"]["count"], 1
+            )
 
     @behaviour
     def test_a_watch_of_events_is_refused_because_it_would_cover_one_shard(self, client):
@@ -168,21 +186,33 @@ class ThreeShards(ShardsCase):
             self.wait(lambda: client.show(address=address)["record"]["count"] == 1)
         for shard in (1, 2, 3):
             jobs = self.shards[shard].nodes[0].client.jobs
-            self.assertEqual(again(lambda: jobs.GetQueue(jobs_pb2.QueueName(queue=client.own), timeout=SECONDS)).jobs, 0)
+            self.assertEqual(
+                again(lambda: jobs.GetQueue(jobs_pb2.QueueName(queue=client.own), timeout=SECONDS)).jobs, 0
+            )
 
     @behaviour
     def test_a_list_has_the_entities_of_all_shards(self, client):  # SH11
         def listed(**options):
             found = self.another(client, 2).list(page_size=4, **options)
             return [entity["record"]["high"] for entity in found if entity["record"]["high"] in values]
+
         first = 1000 * (1 + self.drivers.index(client.driver))
         values, homes = list(range(first, first + 18)), [self.place(shard).partition("/")[2] for shard in (3, 1, 2)]
-        results([client.start("ask", address=f"{kind}/{homes[value % 3]}/{value}", message="set", fields={"high": value})
-                 for kind in ("box", "crate") for value in values])
+        results(
+            [
+                client.start("ask", address=f"{kind}/{homes[value % 3]}/{value}", message="set", fields={"high": value})
+                for kind in ("box", "crate")
+                for value in values
+            ]
+        )
         self.assertCountEqual(listed(type="box"), values)
         self.assertCountEqual(listed(type=f"box/{homes[0]}/"), [value for value in values if value % 3 == 0])
-        self.assertEqual(listed(type="crate", by="key"), sorted(values, key=lambda value: f"{homes[value % 3]}/{value}"))
-        self.assertEqual(listed(type="crate", by="high", reverse=True, **{"from": values[2], "to": values[15]}), values[14:1:-1])
+        self.assertEqual(
+            listed(type="crate", by="key"), sorted(values, key=lambda value: f"{homes[value % 3]}/{value}")
+        )
+        self.assertEqual(
+            listed(type="crate", by="high", reverse=True, **{"from": values[2], "to": values[15]}), values[14:1:-1]
+        )
         self.assertEqual(listed(type="crate", by="high", equal=values[7]), values[7:8])
 
     @behaviour
@@ -232,7 +262,10 @@ class ThreeShards(ShardsCase):
             self.shards.move(address, shard)
             results([client.start("ask", address=address, message="add") for _ in range(5)])
         seen = itertools.islice((entity for entity in iter(watch.next, None) if entity["address"] == address), 20)
-        self.assertEqual([entity["record"]["count"] for entity in sorted(seen, key=lambda entity: entity["epoch"])], list(range(1, 21)))
+        self.assertEqual(
+            [entity["record"]["count"] for entity in sorted(seen, key=lambda entity: entity["epoch"])],
+            list(range(1, 21)),
+        )
 
     @behaviour
     def test_a_client_goes_on_while_the_shard_of_its_first_endpoint_hangs_or_is_down(self, client):
@@ -276,13 +309,19 @@ class ChangingShards(ShardsCase):
                 self.wait(lambda: self.changes(watch, [address], 1) == [(address, count)])
             late.open_watch("watch", target=address, resume=watches[0].name).unwatch()
             self.add(client, other := f"{address}/{shard}")
-            self.assertEqual(self.changes(self.another(client, shard).open_watch("watch", target="box", resume=early.name), [other], 1), [(other, 1)])
+            self.assertEqual(
+                self.changes(
+                    self.another(client, shard).open_watch("watch", target="box", resume=early.name), [other], 1
+                ),
+                [(other, 1)],
+            )
 
     @behaviour
     def test_a_client_goes_on_when_the_shard_of_its_first_endpoint_is_removed(self, client):
         def remove():
             self.shards.lockstep("shard", "remove", 2)
             self.shards[2].stop()
+
         yield self.shards.add
         address, queue = self.place(2), client.own
         client, idle, watching = (self.another(client, 2, 1) for _ in range(3))

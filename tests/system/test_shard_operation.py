@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shards as an operator sees them: status, metrics and problems, `lockstep local`, and the relay with its
 certificate. runner/1 is in shard 1, and runner/2 in shard 2."""
+
 import contextlib
 import itertools
 import json
@@ -42,12 +43,14 @@ def wait_for_baton(run):
 
 def see_problems(node, *codes):
     """Wait until the node shows exactly these problems, also in its metrics. Returns their texts."""
+
     def problems():
         return {problem["code"]: problem["text"] for problem in json.loads(node.get("/status.json")[1])["problems"]}
 
     def seen():
         raised = re.findall(r'^lockstep_problem\{code="(\w+)",.*\} 1$', node.get("/metrics")[1], re.MULTILINE)
         return sorted(texts := problems()) == sorted(raised) == sorted(codes) and [texts]
+
     node.status_now()
     return wait(seen, problems)[0]
 
@@ -58,7 +61,7 @@ class SecureShards(Shards):
     def start_cluster(self, name):
         cluster = self.case.cluster(directory=pathlib.Path(self.case.directory, name), **self.options)
         port = ports.free_base()
-        node, = cluster.nodes = [Node(cluster, f"{name}n1", ports=(port, port + 100))]
+        (node,) = cluster.nodes = [Node(cluster, f"{name}n1", ports=(port, port + 100))]
         node.monitor = node.environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port + 200}"
         if self.clusters:
             first = self[1]
@@ -85,8 +88,15 @@ class Problems(Case):
         shards.move("runner/2", 2)
         for number, node, buckets in ((1, one, 1023), (2, two, 1)):
             wait_for(node, "shard_buckets", lambda count: count == buckets)
-            self.assertEqual(metrics(node)[f'shard_info{{application_id="{one.status_now().cluster_id:016x}",shard="{number}"}}'], 1)
-        status = wait(lambda: (text := shards.run("status", "--shard", 1)[1]).startswith("s1, shard 1: working normally") and text, lambda: shards.run("status"))
+            self.assertEqual(
+                metrics(node)[f'shard_info{{application_id="{one.status_now().cluster_id:016x}",shard="{number}"}}'], 1
+            )
+        status = wait(
+            lambda: (
+                (text := shards.run("status", "--shard", 1)[1]).startswith("s1, shard 1: working normally") and text
+            ),
+            lambda: shards.run("status"),
+        )
         self.assertIn("This shard is serving. It has 1,023 of the 1,024 buckets.", status)
         self.assertRegex(status, f"\n +1 +1,023 +{one.client_endpoint}\n +2 +1 +{two.client_endpoint}\n")
 
@@ -94,8 +104,13 @@ class Problems(Case):
         shards.lockstep("propose", "runner/1 " + PASS)
         wait_for(one, "shard_outbox_stalled_seconds", lambda seconds: seconds > 1)
         self.assertIn("1 message waits", see_problems(one, "shard_rejoining")["shard_rejoining"])
-        self.assertIn("Messages for other shards: 1.", " ".join(shards.lockstep("status", "--shard", 1, shard=2).split()))
-        self.assertRegex(shards.lockstep("status", shard=2), r"(?s)^runners: 2 shards, [12] with problems\n.*\nshard 1: shard_rejoining, for")
+        self.assertIn(
+            "Messages for other shards: 1.", " ".join(shards.lockstep("status", "--shard", 1, shard=2).split())
+        )
+        self.assertRegex(
+            shards.lockstep("status", shard=2),
+            r"(?s)^runners: 2 shards, [12] with problems\n.*\nshard 1: shard_rejoining, for",
+        )
 
         shards.lockstep("shard", "rejoin")
         wait_for_baton(shards.run)
@@ -110,7 +125,10 @@ class Problems(Case):
         wait(lambda: "A bucket has been moving" in str(one.warnings()), one.warnings)
         see_problems(one, "shard_stuck")
         found = metrics(one)
-        self.assertEqual([found[f"shard_{name}"] for name in ("known_shards", "buckets", "moves", "outbox_messages")], [2, 1022, 1, 1])
+        self.assertEqual(
+            [found[f"shard_{name}"] for name in ("known_shards", "buckets", "moves", "outbox_messages")],
+            [2, 1022, 1, 1],
+        )
         self.assertEqual((one.readyz()[0], found["cluster_works"]), (200, 1))
 
         two.start()
@@ -121,7 +139,9 @@ class Problems(Case):
         shards, one, two = two_shards(self)
         shards.move("runner/2", 2)
         shards[2].stop()
-        code, _, errors = process.run([settings.PROGRAM, "recover", "--confirm", "s2", "--config", two.config, "--node", two.name])
+        code, _, errors = process.run(
+            [settings.PROGRAM, "recover", "--confirm", "s2", "--config", two.config, "--node", two.name]
+        )
         self.assertEqual(code, 0, errors)
         shards[2].start().settled()
         see_problems(two, "shard_fenced")
@@ -132,7 +152,10 @@ class Problems(Case):
         wait_for(two, "shard_buckets", lambda count: count == 1)
 
         shards.lockstep("shard", "remove", 2)
-        wait(lambda: "This shard is removed." in shards.lockstep("status", shard=2), "status says that the shard is removed")
+        wait(
+            lambda: "This shard is removed." in shards.lockstep("status", shard=2),
+            "status says that the shard is removed",
+        )
         wait(lambda: two.client_endpoint not in shards.lockstep("status", "--shard", 1), "status leaves the shard out")
 
 
@@ -143,13 +166,16 @@ class WholeApplication(Case):
 
         def versions():
             return [row["version"].split()[-1] for row in shards.objects("shard", "list")]
+
         shards.lockstep("machine", "upgrade", second, "--shard", 2)
         self.assertEqual(versions(), ["1", "2"])
         wait(lambda: "different versions" in shards.lockstep("status"), lambda: shards.run("status"))
         self.assertIn("give both the same version", shards.run("shard", "rebalance")[2])
 
         two.terminate()
-        self.assertIn("no shard has switched", shards.run("machine", "upgrade", second, "--timeout", f"{settings.timeout(5)}s")[2])
+        self.assertIn(
+            "no shard has switched", shards.run("machine", "upgrade", second, "--timeout", f"{settings.timeout(5)}s")[2]
+        )
         two.start()
         shards[2].settled()
         self.assertEqual(versions(), ["1", "2"])
@@ -162,7 +188,12 @@ class WholeApplication(Case):
         self.assertIn("an id leads to its shard", shards.run("dead-letters", "--drop", 1, "--shard", 2)[2])
 
         shards[2].stop()  # A fenced shard names no other shards.
-        self.assertEqual(process.run([settings.PROGRAM, "recover", "--confirm", "s2", "--config", two.config, "--node", two.name])[0], 0)
+        self.assertEqual(
+            process.run([settings.PROGRAM, "recover", "--confirm", "s2", "--config", two.config, "--node", two.name])[
+                0
+            ],
+            0,
+        )
         shards[2].start().settled()
         self.assertIn("nothing has changed", shards.run("machine", "upgrade", first, shard=2)[2])
         shards.lockstep("machine", "upgrade", first, "--shard", 2, shard=2)
@@ -175,7 +206,7 @@ class Relay(Case):
     def test_only_the_leader_of_a_shard_has_a_relay_which_is_replaced_and_ends_with_its_node(self):
         shards = Shards(self, nodes=2, machine=runners(self.directory))
         first = shards[1].settled()
-        second, = shards[1].followers(first)
+        (second,) = shards[1].followers(first)
         self.assertEqual(relays_of(first), [])
         self.assertFalse([name for name in metrics(first) if name.startswith("shard_")])
         shards.add(shards.start_cluster("s2", nodes=1))
@@ -195,18 +226,30 @@ class Relay(Case):
         shards, one, two = two_shards(self, SecureShards)
         shards.give("runner/2", 0, 2)
         see_problems(one, "shard_stuck")
-        self.assertEqual(len(re.findall(r"relay cannot read \S*tls/relay.pem: No such file.*'lockstep cert client relay'",
-                                        one.output.read_text())), 1)
+        self.assertEqual(
+            len(
+                re.findall(
+                    r"relay cannot read \S*tls/relay.pem: No such file.*'lockstep cert client relay'",
+                    one.output.read_text(),
+                )
+            ),
+            1,
+        )
 
-        shards[1].authority.client("relay", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
+        shards[1].authority.client(
+            "relay", "--valid", "11m"
+        )  # less than a sixth, since the certificate began an hour ago
         self.assertIn("relay expires on", see_problems(one, "certificate_expiring")["certificate_expiring"])
         relay = shards[1].authority.client("relay")
         see_problems(one)
         shards.lockstep("propose", "runner/1 " + PASS)
         wait_for_baton(shards.run)
 
-        for call in (lambda: two.client.propose(b"", kind=pb.KIND_LEARN), lambda: two.client.query(b"", kind=pb.KIND_GOSSIP),
-                     lambda: two.client.shards.Gossip(entities_pb2.Empty(), CALL_SECONDS)):  # the client admin has all other permissions
+        for call in (
+            lambda: two.client.propose(b"", kind=pb.KIND_LEARN),
+            lambda: two.client.query(b"", kind=pb.KIND_GOSSIP),
+            lambda: two.client.shards.Gossip(entities_pb2.Empty(), CALL_SECONDS),
+        ):  # the client admin has all other permissions
             with self.assertRaises(grpc.RpcError) as caught:
                 call()
             self.assertEqual(caught.exception.code(), grpc.StatusCode.PERMISSION_DENIED)
@@ -220,7 +263,10 @@ class Relay(Case):
         shards[2].write_config()
         words = [settings.PROGRAM, "backup", "create", "--from", two.client_endpoint, "--to", f"{self.directory}/all"]
         self.assertIn('lacks the permission "backup"', process.run([*words, *relay.flags()], settings.timeout(60))[2])
-        wait(lambda: process.run([*words, *backup.flags()], settings.timeout(60))[0] == 0, lambda: process.run([*words, *backup.flags()]))
+        wait(
+            lambda: process.run([*words, *backup.flags()], settings.timeout(60))[0] == 0,
+            lambda: process.run([*words, *backup.flags()]),
+        )
 
 
 class Forwarding(Case):
@@ -236,16 +282,31 @@ class Forwarding(Case):
     def status_of(self, node, identity, target, first_line="", method="POST"):
         """The status of an HTTP request, after this line within TLS. 0: the node has closed the connection."""
         with socket.create_connection((node.host, node.client_port), CALL_SECONDS) as plain:
-            with identity.ssl().wrap_socket(plain, server_hostname=node.host) as secure, contextlib.suppress(ConnectionError, ssl.SSLError):
-                secure.sendall(f"{first_line}{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode())
+            with (
+                identity.ssl().wrap_socket(plain, server_hostname=node.host) as secure,
+                contextlib.suppress(ConnectionError, ssl.SSLError),
+            ):
+                secure.sendall(
+                    f"{first_line}{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode()
+                )
                 return int(secure.recv(12)[9:] or 0)
         return 0
 
     def test_a_client_has_its_own_name_and_permissions_at_every_shard(self):  # F12, SV18
-        shards, one, two = two_shards(self, SecureShards, machine=build(settings.SOURCE / "tests/system/clients/machine.c", f"{self.directory}/boxes.so"))
+        shards, one, two = two_shards(
+            self,
+            SecureShards,
+            machine=build(settings.SOURCE / "tests/system/clients/machine.c", f"{self.directory}/boxes.so"),
+        )
         relay = shards[1].authority.client("relay")
-        ada, bob, eve = (shards[1].grant(name, permissions) for name, permissions in
-                         {"ada": ["read:box", "write:box", "work:q"], "bob": ["write:box", "work:q"], "eve": ["read:crate"]}.items())
+        ada, bob, eve = (
+            shards[1].grant(name, permissions)
+            for name, permissions in {
+                "ada": ["read:box", "write:box", "work:q"],
+                "bob": ["write:box", "work:q"],
+                "eve": ["read:crate"],
+            }.items()
+        )
         shards[2].write_config()
         shards.move("box/b", 2)
         for node in one, two:
@@ -253,24 +314,41 @@ class Forwarding(Case):
 
         for node, key in itertools.product((one, two), "ab"):
             for identity, allowed in (ada, "ask show list watch take"), (bob, "ask take"), (eve, "crates"):
-                with self.subTest(node=node.name, key=key, client=identity.name), Client(node.client_endpoint, identity=identity) as client:
+                with (
+                    self.subTest(node=node.name, key=key, client=identity.name),
+                    Client(node.client_endpoint, identity=identity) as client,
+                ):
                     stub = client.entities
-                    calls = {"ask": lambda: client.ask(f"box/{key}", "add"),
-                             "show": lambda: stub.Show(entities_pb2.ShowRequest(address=f"box/{key}"), CALL_SECONDS),
-                             "list": lambda: stub.List(entities_pb2.ListRequest(type="box"), CALL_SECONDS),
-                             "crates": lambda: stub.List(entities_pb2.ListRequest(type="crate"), CALL_SECONDS),
-                             "watch": lambda: next(stub.Watch(entities_pb2.WatchEntitiesRequest(address="box"), CALL_SECONDS)),
-                             "take": lambda: client.jobs.Take(jobs_pb2.TakeRequest(queue="q"), CALL_SECONDS, [("lockstep-wait", "no")])}
-                    self.assertEqual({name: self.outcome(call) for name, call in calls.items()},
-                                     {name: "OK" if name in allowed.split() else "PERMISSION_DENIED" for name in calls})
+                    calls = {
+                        "ask": lambda: client.ask(f"box/{key}", "add"),
+                        "show": lambda: stub.Show(entities_pb2.ShowRequest(address=f"box/{key}"), CALL_SECONDS),
+                        "list": lambda: stub.List(entities_pb2.ListRequest(type="box"), CALL_SECONDS),
+                        "crates": lambda: stub.List(entities_pb2.ListRequest(type="crate"), CALL_SECONDS),
+                        "watch": lambda: next(
+                            stub.Watch(entities_pb2.WatchEntitiesRequest(address="box"), CALL_SECONDS)
+                        ),
+                        "take": lambda: client.jobs.Take(
+                            jobs_pb2.TakeRequest(queue="q"), CALL_SECONDS, [("lockstep-wait", "no")]
+                        ),
+                    }
+                    self.assertEqual(
+                        {name: self.outcome(call) for name, call in calls.items()},
+                        {name: "OK" if name in allowed.split() else "PERMISSION_DENIED" for name in calls},
+                    )
 
         # Keys and leases belong to the client, and not to the node that passes its requests on.
-        with Client(one.client_endpoint, identity=ada) as ada_at_one, Client(two.client_endpoint, identity=ada) as ada_at_two, \
-                Client(one.client_endpoint, identity=bob) as bob_at_one:
-            answers = [client.ask("box/b/key", "add", metadata=[("idempotency-key", "k")]).answer for client in (ada_at_one, bob_at_one, ada_at_two)]
+        with (
+            Client(one.client_endpoint, identity=ada) as ada_at_one,
+            Client(two.client_endpoint, identity=ada) as ada_at_two,
+            Client(one.client_endpoint, identity=bob) as bob_at_one,
+        ):
+            answers = [
+                client.ask("box/b/key", "add", metadata=[("idempotency-key", "k")]).answer
+                for client in (ada_at_one, bob_at_one, ada_at_two)
+            ]
             self.assertEqual(answers, ['{"count":1}', '{"count":2}', '{"count":1}'])
             ada_at_one.ask("box/b", "order", '{"queue":"q"}')
-            job, = ada_at_one.jobs.Take(jobs_pb2.TakeRequest(queue="q", lease_ms=600_000), CALL_SECONDS).jobs
+            (job,) = ada_at_one.jobs.Take(jobs_pb2.TakeRequest(queue="q", lease_ms=600_000), CALL_SECONDS).jobs
             finish = jobs_pb2.FinishRequest(queue="q", id=job.id)
             self.assertNotEqual(self.outcome(lambda: bob_at_one.jobs.Finish(finish, CALL_SECONDS)), "OK")
             ada_at_two.jobs.Finish(finish, CALL_SECONDS)
@@ -298,24 +376,42 @@ class Local(Case):
         """Returns the process, and a function that runs a command at its first shard."""
         output = pathlib.Path(self.directory, "local.out")
         output.write_text("")
-        local = process.start([settings.PROGRAM, "local", "--dir", f"{self.directory}/data", "-o", "json", *words], output)
+        local = process.start(
+            [settings.PROGRAM, "local", "--dir", f"{self.directory}/data", "-o", "json", *words], output
+        )
         self.addCleanup(process.end, local)
         wait(lambda: local.poll() is not None or re.search(r'"writable".*\n', output.read_text()), output.read_text)
         self.assertIsNone(local.poll(), output.read_text())
         ready = json.loads(re.search(r'.*"writable".*', output.read_text())[0])
         files = {f"LOCKSTEP_{name.upper()}": ready[name] for name in ("ca", "certificate", "key") if ready[name]}
-        return local, lambda *words: process.run([settings.PROGRAM, *words, "--to", ready["endpoints"], "--timeout", "2m"],
-                                                 settings.timeout(120), files)
+        return local, lambda *words: process.run(
+            [settings.PROGRAM, *words, "--to", ready["endpoints"], "--timeout", "2m"], settings.timeout(120), files
+        )
 
     def check(self, *flags):
-        words = ["--shards", 2, "--nodes", 1, "--machine", runners(self.directory), "--durability", "os", "--port", ports.free_base()]
+        words = [
+            "--shards",
+            2,
+            "--nodes",
+            1,
+            "--machine",
+            runners(self.directory),
+            "--durability",
+            "os",
+            "--port",
+            ports.free_base(),
+        ]
         local, run = self.start_local(*words, *flags)
-        sender = next(f"runner/{key}" for key in range(3, 99) if bucket_of(f"runner/{key}") // 512 != bucket_of("runner/2") // 512)
+        sender = next(
+            f"runner/{key}" for key in range(3, 99) if bucket_of(f"runner/{key}") // 512 != bucket_of("runner/2") // 512
+        )
         self.assertEqual(run("propose", f"{sender} {PASS}")[0], 0)
         for words in (words, [], None):  # again with the same flags, and then without any
             wait_for_baton(run)
             rows = map(json.loads, run("shard", "list", "-o", "json")[1].splitlines())
-            self.assertEqual([(row["shard"], row["buckets"], row["entities"]) for row in rows], [(1, 512, 1), (2, 512, 1)])
+            self.assertEqual(
+                [(row["shard"], row["buckets"], row["entities"]) for row in rows], [(1, 512, 1), (2, 512, 1)]
+            )
             local.terminate()
             self.assertEqual(local.wait(settings.timeout(30)), 0)
             if words is not None:
@@ -325,12 +421,16 @@ class Local(Case):
         self.check()
 
     def test_a_shard_that_is_added_after_an_upgrade_runs_the_active_version(self):
-        local, run = self.start_local("--nodes", 1, "--machine", pumps(self.directory, 1), "--durability", "os", "--port", ports.free_base())
+        local, run = self.start_local(
+            "--nodes", 1, "--machine", pumps(self.directory, 1), "--durability", "os", "--port", ports.free_base()
+        )
         self.assertEqual(run("machine", "upgrade", pumps(self.directory, 2))[0], 0)
         local.terminate()
         self.assertEqual(local.wait(settings.timeout(30)), 0)
         _, run = self.start_local("--shards", 2)
-        self.assertEqual([json.loads(row)["buckets"] for row in run("shard", "list", "-o", "json")[1].splitlines()], [512, 512])
+        self.assertEqual(
+            [json.loads(row)["buckets"] for row in run("shard", "list", "-o", "json")[1].splitlines()], [512, 512]
+        )
 
     def test_shards_with_tls_are_made_and_continued(self):
         self.check("--tls")

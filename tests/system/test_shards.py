@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shards with real processes: the ticket shop under kill -9, the program's commands, HTTP, and backups. tests/model/shards has the rules.
 How long commands wait is measured and printed, not asserted."""
+
 import collections
 import contextlib
 import datetime
@@ -34,7 +35,10 @@ from test_machine import MachineCase, build
 SEATS, CYCLES = settings.by_length((20000, 1), (20000, 1), (400000, 10))
 VISITORS = 8
 BANK, ACCOUNTS, RESTORES = settings.SOURCE / "tests/system/accounts.c", 6, settings.by_length(2, 2, 20)
-STEADY = {"raft": {"election_timeout": f"{settings.timeout(5)}s"}, "testing": {"heartbeat": "200ms"}}  # a leader outlasts a stall of the host
+STEADY = {
+    "raft": {"election_timeout": f"{settings.timeout(5)}s"},
+    "testing": {"heartbeat": "200ms"},
+}  # a leader outlasts a stall of the host
 BOXES, TICKETS = settings.SOURCE / "tests/system/clients/machine.c", settings.SOURCE / "examples/tickets/tickets.c"
 # The payment's number is the seat's price, which no other seat has.
 PAY = 'echo "$JOB_ID $JOB_ENTITY $FIELD_cents" >>payments; echo charged payment=$FIELD_cents'
@@ -43,10 +47,14 @@ PAY = 'echo "$JOB_ID $JOB_ENTITY $FIELD_cents" >>payments; echo charged payment=
 class ShardsCase(MachineCase):
     def start_at(self, shard, *words, **options):
         endpoints = ",".join(self.shards[shard].endpoints())
-        return self.background([settings.PROGRAM, *words, "--to", endpoints, "--timeout", f"{settings.timeout(120)}s"], **options)
+        return self.background(
+            [settings.PROGRAM, *words, "--to", endpoints, "--timeout", f"{settings.timeout(120)}s"], **options
+        )
 
     def request(self, endpoint, method, target, body=None, headers=None):
-        connection = self.enterContext(contextlib.closing(http.client.HTTPConnection(endpoint, timeout=settings.timeout(60))))
+        connection = self.enterContext(
+            contextlib.closing(http.client.HTTPConnection(endpoint, timeout=settings.timeout(60)))
+        )
         connection.request(method, target, body, headers or {})
         return connection.getresponse()
 
@@ -59,7 +67,9 @@ class ShardsCase(MachineCase):
 
     def events(self, node, target, bookmark=None):
         """The fields of each server-sent event. Those without `data` are only bookmarks."""
-        response = self.request(node.client_endpoint, "GET", target, headers={"Last-Event-ID": bookmark} if bookmark else {})
+        response = self.request(
+            node.client_endpoint, "GET", target, headers={"Last-Event-ID": bookmark} if bookmark else {}
+        )
         self.assertEqual(response.status, 200)
         while lines := list(itertools.takewhile(bytes.strip, response)):
             yield dict(line.decode().strip().split(": ", 1) for line in lines if not line.startswith(b":"))
@@ -84,12 +94,16 @@ class TicketShop(ShardsCase):
             finally:
                 self.waits.append(time.monotonic() - began)
             self.assertEqual(bill, {"tickets": 1, "cents": seat})
-            self.assertEqual(client.ask(address=cart, message="pay", fields={"card": "4242"})["answer"], {"payment": seat})
+            self.assertEqual(
+                client.ask(address=cart, message="pay", fields={"card": "4242"})["answer"], {"payment": seat}
+            )
             self.bought.append((seat, cart))
 
     def kill_something(self):
         cluster = self.shards[self.random.choice(list(self.shards.clusters))]
-        leader = cluster.ready()  # otherwise all three nodes may be replaying their logs, for as long as the kills go on
+        leader = (
+            cluster.ready()
+        )  # otherwise all three nodes may be replaying their logs, for as long as the kills go on
         victim = self.random.choice(["relay", "leader", "any"])
         self.kills[victim] += 1
         if victim == "relay":
@@ -114,31 +128,49 @@ class TicketShop(ShardsCase):
                     run.wait()
         self.assertEqual(run.returncode, 0, told := run.stdout.read())
         self.sell_some()
-        say(f"shard {' '.join(words)}: {told.splitlines()[-1]}; with kills, a reservation took at most {max(self.waits):.2f} s")
+        say(
+            f"shard {' '.join(words)}: {told.splitlines()[-1]}; with kills, a reservation took at most {max(self.waits):.2f} s"
+        )
 
     def sell_some(self):
         count = len(self.bought) + 10
-        until(lambda: len(self.bought) > count or any(visit.done() for visit in self.visits), settings.timeout(120), "more sales")
+        until(
+            lambda: len(self.bought) > count or any(visit.done() for visit in self.visits),
+            settings.timeout(120),
+            "more sales",
+        )
         for visit in filter(futures.Future.done, self.visits):
             self.fail(f"a visitor has ended: {visit.result()}")
 
     def check_books(self):
         def sold():
-            return {int(ticket["address"].split("/")[1]): "cart/" + ticket["fields"]["visitor"]
-                    for ticket in self.shards.objects("list", "ticket", "--phase", "sold")}
+            return {
+                int(ticket["address"].split("/")[1]): "cart/" + ticket["fields"]["visitor"]
+                for ticket in self.shards.objects("list", "ticket", "--phase", "sold")
+            }
+
         until(lambda: len(sold()) >= len(self.bought), settings.timeout(60), "each bought ticket is sold")
         self.assertCountEqual(sold().items(), self.bought)
         jobs = {tuple(line.split()) for line in pathlib.Path(self.directory, "payments").read_text().splitlines()}
         self.assertCountEqual([(int(cents), cart) for _, cart, cents in jobs], self.bought, "one job for each payment")
-        self.assertCountEqual([job["address"] for job in self.shards.objects("jobs", "printing")], [f"ticket/{seat}" for seat, _ in self.bought])
+        self.assertCountEqual(
+            [job["address"] for job in self.shards.objects("jobs", "printing")],
+            [f"ticket/{seat}" for seat, _ in self.bought],
+        )
         self.assertEqual(len(self.shards.objects("list", "ticket", "--phase", "free")), SEATS - len(self.bought))
         self.assertEqual(self.shards.objects("dead-letters"), [])
 
     def test_the_shop_grows_to_four_shards_and_shrinks_to_two_while_nodes_and_relays_are_killed(self):
-        self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"),
-                             sections={"storage": {"snapshot_work": "2s"}})  # the default; else each restart replays all cycles
-        self.shards.lockstep("propose", "-", stdin="".join(f'ticket/{seat} stock {{"cents":{seat},"hold_seconds":3600}}\n'
-                                                           for seat in range(1, SEATS + 1)).encode())
+        self.shards = Shards(
+            self, machine=build(TICKETS, f"{self.directory}/tickets.so"), sections={"storage": {"snapshot_work": "2s"}}
+        )  # the default; else each restart replays all cycles
+        self.shards.lockstep(
+            "propose",
+            "-",
+            stdin="".join(
+                f'ticket/{seat} stock {{"cents":{seat},"hold_seconds":3600}}\n' for seat in range(1, SEATS + 1)
+            ).encode(),
+        )
         self.bought, self.waits, self.kills, self.ends = [], [], collections.Counter(), threading.Event()
         worker = self.start_at(1, "work", "payments", "--exec", PAY, "--lease", "2s", cwd=self.directory)
         threading.Thread(target=worker.stdout.read, daemon=True).start()
@@ -193,8 +225,11 @@ class Commands(ShardsCase):
         def write():
             with stream.stdin:
                 while not ends.wait(0.002):
-                    stream.stdin.write("".join(f'pump/{"abc"[n % 3]} service {{"parts":[{n}]}}\n' for n in itertools.islice(counts, 6)))
+                    stream.stdin.write(
+                        "".join(f'pump/{"abc"[n % 3]} service {{"parts":[{n}]}}\n' for n in itertools.islice(counts, 6))
+                    )
                     stream.stdin.flush()
+
         with futures.ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
             stack.callback(ends.set)
             pool.submit(write), pool.submit(stream.stdout.read)
@@ -203,7 +238,9 @@ class Commands(ShardsCase):
         self.assertEqual(stream.wait(settings.timeout(120)), 0)
         count = next(counts)
         for first, key in enumerate("abc"):
-            jobs = sorted(self.shards.objects("jobs", key), key=lambda job: int(job["job"].split("-")[0]))  # as they were made
+            jobs = sorted(
+                self.shards.objects("jobs", key), key=lambda job: int(job["job"].split("-")[0])
+            )  # as they were made
             self.assertEqual([job["fields"]["parts"][0] for job in jobs], list(range(first, count, 3)))
 
     def test_a_stream_has_many_commands_of_a_key_in_flight_and_names_their_epoch(self):  # C10, SH8
@@ -216,17 +253,39 @@ class Commands(ShardsCase):
                 stream.stdout.readline()
             after = node.status_now()
             self.assertLess(after.applied_index - before.applied_index, 500)
-            commands = self.shards.objects("tail", "--from", before.applied_position + 1, "--cluster-id", f"{after.cluster_id:016x}",
-                                           "--count", after.applied_position - before.applied_position, shard=2)
-            asks = [json.loads(command["payload"]) for command in commands if command.get("method") == "/lockstep.v1.Entities/Ask"]
+            commands = self.shards.objects(
+                "tail",
+                "--from",
+                before.applied_position + 1,
+                "--cluster-id",
+                f"{after.cluster_id:016x}",
+                "--count",
+                after.applied_position - before.applied_position,
+                shard=2,
+            )
+            asks = [
+                json.loads(command["payload"])
+                for command in commands
+                if command.get("method") == "/lockstep.v1.Entities/Ask"
+            ]
             self.assertIn(epoch + 1, {int(ask.get("below_epoch", 0)) for ask in asks})
             self.shards.move("pump/b", 1)
             self.shards.move("pump/b", 2)
 
     def test_a_stream_leaves_no_hole_in_the_commands_of_a_key_whose_shard_is_frozen(self):  # C10
         first, *others = (f'pump/b service {{"parts":[{n}]}}\n' for n in range(1500))  # more than a session's window
-        stream = self.background([settings.PROGRAM, "propose", "-", "--timeout", f"{settings.timeout(2)}s", "--to", self.shards[1].endpoints()[0]],
-                                 stderr=subprocess.DEVNULL)
+        stream = self.background(
+            [
+                settings.PROGRAM,
+                "propose",
+                "-",
+                "--timeout",
+                f"{settings.timeout(2)}s",
+                "--to",
+                self.shards[1].endpoints()[0],
+            ],
+            stderr=subprocess.DEVNULL,
+        )
         stream.stdin.write(first)
         stream.stdin.flush()
         stream.stdout.readline()
@@ -258,7 +317,10 @@ class Commands(ShardsCase):
         streams = [changes(self.events(node, "/v1/events/pump/b")) for node in (first, second)]
         for level, shard in (4, 1), (5, 2), (6, 2):
             for stream in streams:
-                self.assertEqual(next(change for change in stream if change["record"]["level"] != level - 1)["record"]["level"], level)
+                self.assertEqual(
+                    next(change for change in stream if change["record"]["level"] != level - 1)["record"]["level"],
+                    level,
+                )
             self.shards.move("pump/b", shard)
             self.shards.lockstep("ask", "pump/b", "set", f"level={level + 1}")
 
@@ -269,11 +331,18 @@ class Commands(ShardsCase):
         self.shards.lockstep("ask", "pump/b", "set", "level=2")
         self.shards.move("pump/b", 2)
         for number in 1, 2:
-            self.assertIn('"level":2', next(self.events(self.shards[number]["n1"], "/v1/events/pump/b", bookmark))["data"])
+            self.assertIn(
+                '"level":2', next(self.events(self.shards[number]["n1"], "/v1/events/pump/b", bookmark))["data"]
+            )
 
     def test_a_new_client_reads_after_the_index_of_another_shard(self):  # C9
         written = self.shards.objects("propose", "pump/b set {}")[0]
-        self.assertIn("pump/b", self.shards.lockstep("query", ".show pump/b", "--min-index", written["index"], "--cluster-id", written["cluster_id"]))
+        self.assertIn(
+            "pump/b",
+            self.shards.lockstep(
+                "query", ".show pump/b", "--min-index", written["index"], "--cluster-id", written["cluster_id"]
+            ),
+        )
 
     def test_an_empty_cluster_at_the_address_of_a_shard_gets_no_command(self):  # SH2, SH14
         node = self.shards[2]["n1"]
@@ -290,17 +359,28 @@ class Commands(ShardsCase):
             if next(losses, None) is not None:
                 context.abort(grpc.StatusCode.ABORTED, "the leader was lost")
             return node.unary_unary("/lockstep.v1.Lockstep/Query")(request)
-        server = grpc.server(futures.ThreadPoolExecutor(), [grpc.method_handlers_generic_handler(
-            "lockstep.v1.Lockstep", {"Query": grpc.unary_unary_rpc_method_handler(query)})])
+
+        server = grpc.server(
+            futures.ThreadPoolExecutor(),
+            [
+                grpc.method_handlers_generic_handler(
+                    "lockstep.v1.Lockstep", {"Query": grpc.unary_unary_rpc_method_handler(query)}
+                )
+            ],
+        )
         port = server.add_insecure_port("127.0.0.1:0")
         server.start()
         self.addCleanup(server.stop, 0)
-        code, _, errors = process.run([settings.PROGRAM, "shard", "list", "--buckets", "--to", f"127.0.0.1:{port}"], settings.timeout(60))
+        code, _, errors = process.run(
+            [settings.PROGRAM, "shard", "list", "--buckets", "--to", f"127.0.0.1:{port}"], settings.timeout(60)
+        )
         self.assertEqual(code, 0, errors)
 
     def test_a_cluster_that_does_not_fit_is_not_added(self):
-        for name, options, why in [("other", {"machine": pumps(self.directory, 2)}, "give both the same version"),
-                                   ("small", {"sections": {"limits": {"command": "128KiB"}}}, "limits.command below 256KiB")]:
+        for name, options, why in [
+            ("other", {"machine": pumps(self.directory, 2)}, "give both the same version"),
+            ("small", {"sections": {"limits": {"command": "128KiB"}}}, "limits.command below 256KiB"),
+        ]:
             code, _, errors = self.shards.run("shard", "add", self.shards.start_cluster(name, **options).endpoints()[0])
             self.assertEqual(code, 5, errors)
             self.assertIn(why, errors)
@@ -320,7 +400,9 @@ class AnyNode(ShardsCase):
     def setUpClass(cls):
         settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
         folder = cls.enterClassContext(tempfile.TemporaryDirectory(prefix="shards-", dir=settings.TEMPORARY))
-        owner = types.SimpleNamespace(directory=folder, cluster=lambda **options: cls.enterClassContext(contextlib.closing(Cluster(**options))))
+        owner = types.SimpleNamespace(
+            directory=folder, cluster=lambda **options: cls.enterClassContext(contextlib.closing(Cluster(**options)))
+        )
         cls.shards = Shards(owner, nodes=2, machine=build(BOXES, f"{folder}/boxes.so"), sections=STEADY)
         cls.shards.add()
         for key in "bd":
@@ -332,9 +414,14 @@ class AnyNode(ShardsCase):
     def test_a_key_makes_one_command_at_whichever_node_it_is_repeated(self):  # SV18
         for address in "box/a/once", "box/b/once":
             for node in self.all:
-                response, call = node.client.entities.Ask.with_call(entities_pb2.AskRequest(address=address, message="add"), CALL_SECONDS,
-                                                                    [("idempotency-key", address)])
-                self.assertEqual((response.answer, "lockstep-repeated" in trailers(call)), ('{"count":1}', node is not self.all[0]))
+                response, call = node.client.entities.Ask.with_call(
+                    entities_pb2.AskRequest(address=address, message="add"),
+                    CALL_SECONDS,
+                    [("idempotency-key", address)],
+                )
+                self.assertEqual(
+                    (response.answer, "lockstep-repeated" in trailers(call)), ('{"count":1}', node is not self.all[0])
+                )
                 with self.assertRaises(grpc.RpcError) as caught:
                     node.client.entities.Read(entities_pb2.AskRequest(address=address, message="times"), CALL_SECONDS)
                 self.assertEqual(refusal(caught.exception), entities_pb2.Error(code=7, message="no factor"))
@@ -356,16 +443,21 @@ class AnyNode(ShardsCase):
 
     def test_watches_of_a_type_are_merged_and_go_on_at_any_other_node(self):  # SV18
         def watch(node, bookmark=""):
-            stream = node.client.entities.Watch(entities_pb2.WatchEntitiesRequest(address="pallet", bookmark=bookmark), settings.timeout(60))
+            stream = node.client.entities.Watch(
+                entities_pb2.WatchEntitiesRequest(address="pallet", bookmark=bookmark), settings.timeout(60)
+            )
             self.addCleanup(stream.cancel)
             return stream
+
         bookmarks = [next(watch(self.all[0])).bookmark, next(self.events(self.all[3], "/v1/events/pallet"))["id"]]
         for number, node in enumerate(self.all):
             addresses = [f"pallet/{key}/{number}" for key in "abcd"]
             for address in addresses:
                 node.client.ask(address, "pallet", '{"numbers":[1]}')
             responses = list(itertools.islice((r for r in watch(node, bookmarks[0]) if r.HasField("entity")), 4))
-            events = list(itertools.islice((e for e in self.events(node, "/v1/events/pallet", bookmarks[1]) if "data" in e), 4))
+            events = list(
+                itertools.islice((e for e in self.events(node, "/v1/events/pallet", bookmarks[1]) if "data" in e), 4)
+            )
             self.assertCountEqual([response.entity.address for response in responses], addresses)
             self.assertCountEqual([f"pallet/{change['key']}" for change in changes(events)], addresses)
             bookmarks = [events[-1]["id"], responses[-1].bookmark]
@@ -378,8 +470,8 @@ class AnyNode(ShardsCase):
             taking = node.client.jobs.Take.future(request, settings.timeout(60))
             for _ in range(2):
                 self.all[0].client.ask(address, "order", json.dumps({"queue": queue}))
-            first, = taking.result().jobs
-            second, = self.answer(node, "POST", f"/v1/jobs/{queue}/take")["jobs"]
+            (first,) = taking.result().jobs
+            (second,) = self.answer(node, "POST", f"/v1/jobs/{queue}/take")["jobs"]
             self.assertEqual((first.origin, second["origin"]), (address, address))
             node.client.jobs.Renew(jobs_pb2.RenewRequest(id=first.id, attempt=first.attempt), CALL_SECONDS)
             node.client.jobs.Finish(jobs_pb2.FinishRequest(id=first.id), CALL_SECONDS)
@@ -388,7 +480,10 @@ class AnyNode(ShardsCase):
 
     def test_requests_follow_their_pending_replies(self):  # SV16, SV18
         with futures.ThreadPoolExecutor() as pool:
-            answers = [pool.submit(self.answer, node, "POST", "/v1/entities/box/moving/hold", "{}", {"Idempotency-Key": "k"}) for node in self.all]
+            answers = [
+                pool.submit(self.answer, node, "POST", "/v1/entities/box/moving/hold", "{}", {"Idempotency-Key": "k"})
+                for node in self.all
+            ]
             self.wait(lambda: self.shards.objects("list", "box", "--phase", "held"))
             self.shards.move("box/moving", 2)
             self.shards.lockstep("ask", "box/moving", "release")
@@ -422,7 +517,9 @@ class Outages(ShardsCase):
     def test_a_watch_of_a_type_outlasts_new_shards_and_a_client_that_does_not_read(self):  # SV18
         self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
         node = self.shards[1]["n1"]
-        client = self.enterContext(Client(node.client_endpoint, [("grpc.http2.bdp_probe", 0)]))  # its window stays small
+        client = self.enterContext(
+            Client(node.client_endpoint, [("grpc.http2.bdp_probe", 0)])
+        )  # its window stays small
         stream = client.entities.Watch(entities_pb2.WatchEntitiesRequest(address="box"), settings.timeout(120))
         next(stream)
         entities = (response.entity for response in stream if response.HasField("entity"))
@@ -430,8 +527,10 @@ class Outages(ShardsCase):
             if key != "a":
                 self.shards.move(f"box/{key}", self.shards.add())
             self.shards.lockstep("propose", "-", stdin=f"box/{key} add\n".encode() * adds)
-            self.assertEqual([(entity.address, json.loads(entity.record)["count"]) for entity in itertools.islice(entities, adds)],
-                             [(f"box/{key}", count + 1) for count in range(adds)])
+            self.assertEqual(
+                [(entity.address, json.loads(entity.record)["count"]) for entity in itertools.islice(entities, adds)],
+                [(f"box/{key}", count + 1) for count in range(adds)],
+            )
 
     def test_a_watch_gets_the_changes_of_a_removed_shard_or_a_gap(self):  # SH15
         self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
@@ -441,7 +540,9 @@ class Outages(ShardsCase):
             return self.shards[1]["n1"].client.entities.Watch(request, settings.timeout(60))
 
         def next_count(stream):
-            return next(json.loads(response.entity.record)["count"] for response in stream if response.HasField("entity"))
+            return next(
+                json.loads(response.entity.record)["count"] for response in stream if response.HasField("entity")
+            )
 
         before_add = next(watch()).bookmark
         self.shards.move("box/a", self.shards.add())
@@ -466,7 +567,10 @@ class Outages(ShardsCase):
     def test_a_node_stops_in_order_while_calls_wait_at_another_shard(self):  # SV17, SV18
         self.start_shards(1, 1)
         node, seconds = self.shards[1]["n1"], settings.timeout(60)
-        watches = [node.client.entities.Watch(entities_pb2.WatchEntitiesRequest(address=address), seconds) for address in ("box", "box/b")]
+        watches = [
+            node.client.entities.Watch(entities_pb2.WatchEntitiesRequest(address=address), seconds)
+            for address in ("box", "box/b")
+        ]
         taking = node.client.jobs.Take.future(jobs_pb2.TakeRequest(queue="q"), seconds)
         for watch in watches:
             next(watch)
@@ -489,7 +593,12 @@ class Outages(ShardsCase):
         cluster.change("remove", "n1")
         cluster.nodes.remove(old)
         old.close()
-        self.wait(lambda: first.client.shards.GetMap(entities_pb2.Empty(), CALL_SECONDS).shards[1].endpoints == new.client_endpoint)
+        self.wait(
+            lambda: (
+                first.client.shards.GetMap(entities_pb2.Empty(), CALL_SECONDS).shards[1].endpoints
+                == new.client_endpoint
+            )
+        )
         self.assertEqual(self.answer(first, "POST", "/v1/entities/box/b/add")["answer"], {"count": 2})
         self.assertEqual(self.shards.objects("show", "box/b")[0]["fields"]["count"], 2)
 
@@ -505,20 +614,36 @@ class Backups(ShardsCase):
         for node in nodes:
             node.close()
             shutil.rmtree(node.data)
-        self.lockstep_alone("backup", "restore", folder, "--config", ",".join(str(node.config) for node in nodes), "--node", "n1", *flags)
+        self.lockstep_alone(
+            "backup",
+            "restore",
+            folder,
+            "--config",
+            ",".join(str(node.config) for node in nodes),
+            "--node",
+            "n1",
+            *flags,
+        )
         for node in nodes:
             node.start(bootstrap=False)
         for number in numbers:
             self.shards[number].settled()
 
     def points(self, folder):
-        out = process.run([settings.PROGRAM, "backup", "verify", "--list", folder, "-o", "json"], settings.timeout(60))[1]
-        return {name: int(json.loads(out or "{}").get(name, 0)) for name in ("restore_points", "first_point_ns", "last_point_ns")}
+        out = process.run([settings.PROGRAM, "backup", "verify", "--list", folder, "-o", "json"], settings.timeout(60))[
+            1
+        ]
+        return {
+            name: int(json.loads(out or "{}").get(name, 0))
+            for name in ("restore_points", "first_point_ns", "last_point_ns")
+        }
 
     def test_a_bank_has_all_its_money_at_each_restore_point(self):  # SH10, BK8
         self.shards = Shards(self, nodes=1, machine=build(BANK, f"{self.directory}/bank.so"))
         folder, chance, stops = f"{self.directory}/backup", random.Random(settings.SEED), threading.Event()
-        follow = self.background([settings.PROGRAM, "backup", "follow", folder, "--from", self.shards[1].endpoints()[0], "--every", "50ms"])
+        follow = self.background(
+            [settings.PROGRAM, "backup", "follow", folder, "--from", self.shards[1].endpoints()[0], "--every", "50ms"]
+        )
         for _ in range(2):
             self.shards.add()
         for key in range(ACCOUNTS):
@@ -527,13 +652,19 @@ class Backups(ShardsCase):
 
         def pay():
             while not stops.is_set():
-                lines = (f'account/{random.randrange(ACCOUNTS)} pay {{"to":{random.randrange(ACCOUNTS)},"cents":{cents}}}\n' for cents in range(200))
+                lines = (
+                    f'account/{random.randrange(ACCOUNTS)} pay {{"to":{random.randrange(ACCOUNTS)},"cents":{cents}}}\n'
+                    for cents in range(200)
+                )
                 self.shards.run("propose", "-", stdin="".join(lines).encode())
+
         with futures.ThreadPoolExecutor() as pool:
             payer, began_ns = pool.submit(pay), time.time_ns()
             try:
                 for _ in range(RESTORES):
-                    self.shards.lockstep("shard", "move", bucket_of(f"account/{chance.randrange(ACCOUNTS)}"), chance.randint(1, 3))
+                    self.shards.lockstep(
+                        "shard", "move", bucket_of(f"account/{chance.randrange(ACCOUNTS)}"), chance.randint(1, 3)
+                    )
                     node = self.shards[chance.randint(1, 3)]["n1"]
                     node.kill()
                     node.start()
@@ -542,16 +673,28 @@ class Backups(ShardsCase):
             finally:
                 stops.set()
             payer.result()
-        self.wait(lambda: self.points(folder) == (time.sleep(1) or self.points(folder)), 60)  # an idle application gets no points
+        self.wait(
+            lambda: self.points(folder) == (time.sleep(1) or self.points(folder)), 60
+        )  # an idle application gets no points
         follow.terminate()
         self.assertEqual(follow.wait(settings.timeout(60)), 0)
 
         def balances():
             return [account["fields"]["cents"] for account in self.shards.objects("list", "account")]
+
         points = self.points(folder)
-        for until_ns in (chance.randint(max(began_ns, points["first_point_ns"]), points["last_point_ns"]) for _ in range(RESTORES)):
-            self.restore(folder, (1, 2, 3), "--until", datetime.datetime.fromtimestamp(until_ns / 1e9 + 0.001, datetime.timezone.utc).isoformat())
-            self.assertEqual(self.shards.lockstep("shard", "rejoin"), "the shards are consistent, and all of them serve\n")
+        for until_ns in (
+            chance.randint(max(began_ns, points["first_point_ns"]), points["last_point_ns"]) for _ in range(RESTORES)
+        ):
+            self.restore(
+                folder,
+                (1, 2, 3),
+                "--until",
+                datetime.datetime.fromtimestamp(until_ns / 1e9 + 0.001, datetime.timezone.utc).isoformat(),
+            )
+            self.assertEqual(
+                self.shards.lockstep("shard", "rejoin"), "the shards are consistent, and all of them serve\n"
+            )
             self.wait(lambda: not any(row["outbox"] for row in self.shards.objects("shard", "list")), 60)
             say(f"{until_ns}: {balances()}")
             self.assertEqual(sum(balances()), 0)
@@ -564,7 +707,14 @@ class Backups(ShardsCase):
 
         def pay(total):
             self.shards.lockstep("ask", "account/1", "pay", "to=2", "cents=1")
-            self.wait(lambda: [account["fields"]["cents"] for account in self.shards.objects("list", "account")] in ([-total, total], [total, -total]), 60)
+            self.wait(
+                lambda: (
+                    [account["fields"]["cents"] for account in self.shards.objects("list", "account")]
+                    in ([-total, total], [total, -total])
+                ),
+                60,
+            )
+
         pay(1)
         self.lockstep_alone("backup", "create", "--from", self.shards[2].endpoints()[0], "--to", folder + "/")
         self.assertEqual(self.lockstep_alone("backup", "verify", "--restore", folder).count("applied "), 2)
@@ -594,14 +744,22 @@ class Backups(ShardsCase):
         for address in "box/a", "box/b":
             self.shards.lockstep("ask", address, "order", "queue=q")
         self.assertEqual([job["address"] for job in self.shards.objects("jobs", "q", "--shard", 2)], ["box/b"])
-        self.lockstep_alone("backup", "create", "--alone", "--from", self.shards[1].endpoints()[0], "--to", f"{self.directory}/1.backup")
+        self.lockstep_alone(
+            "backup", "create", "--alone", "--from", self.shards[1].endpoints()[0], "--to", f"{self.directory}/1.backup"
+        )
         before = self.shards.objects("list", "box"), self.shards.objects("jobs", "q")
         cluster = self.cluster(directory=pathlib.Path(self.directory, "copy"), name="s1", **self.shards.options)
-        self.lockstep_alone("backup", "restore", f"{self.directory}/1.backup", "--config", cluster.config, "--node", "n1")
+        self.lockstep_alone(
+            "backup", "restore", f"{self.directory}/1.backup", "--config", cluster.config, "--node", "n1"
+        )
         copy = cluster.start().ready()
         self.shards.clusters["copy"] = cluster
         worker = self.start_at("copy", "work", "q", "--exec", "echo add", stderr=subprocess.STDOUT)
-        for words in ["ask", "box/a", "add"], ["ask", "box/b", "add"], ["shard", "add", self.shards.start_cluster("s3").endpoints()[0]]:
+        for words in (
+            ["ask", "box/a", "add"],
+            ["ask", "box/b", "add"],
+            ["shard", "add", self.shards.start_cluster("s3").endpoints()[0]],
+        ):
             self.assertIn("shard rejoin", self.shards.run(*words, shard="copy")[2])
         for target in "entities/box/a/add", "entities/box/b/add", "jobs/q/take":
             self.wait(lambda: b"shard rejoin" in self.request(copy.client_endpoint, "POST", f"/v1/{target}").read())
@@ -615,10 +773,16 @@ class Go(ShardsCase):
     def build_program(self):
         lines = (settings.SOURCE / "examples/go/README.md").read_text().split("```")[1]
         cache = settings.BUILD / "tests/system/go-cache"
-        subprocess.run(["sh", "-ec", lines], cwd=settings.SOURCE, env={"PATH": "/usr/bin:/bin", "HOME": self.directory, "GOCACHE": cache}, check=True)
+        subprocess.run(
+            ["sh", "-ec", lines],
+            cwd=settings.SOURCE,
+            env={"PATH": "/usr/bin:/bin", "HOME": self.directory, "GOCACHE": cache},
+            check=True,
+        )
         return f"{self.directory}/buy"
 
     if settings.FULL:
+
         def test_generated_stubs_and_one_address_buy_each_seat_once_while_leaders_die_and_buckets_move(self):  # SV18
             self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"))
             self.shards.add()
@@ -636,12 +800,14 @@ class Go(ShardsCase):
                     lines[verb].append(tuple(words))
                     if verb == "bought":
                         program.stdin.close() if ends.is_set() else want_seat()
+
             threading.Thread(target=buy, daemon=True).start()
 
             def buy_some():
                 count = len(lines["bought"]) + 2 * VISITORS
                 self.wait(lambda: len(lines["bought"]) > count or program.poll() is not None, 120)
                 self.assertIsNone(program.poll())
+
             for words in ["rebalance"], ["remove", "2"]:
                 buy_some()
                 moves = self.start_at(1, "shard", *words)
@@ -659,7 +825,11 @@ class Go(ShardsCase):
             self.assertEqual(lines["listed"], [(ticket, "sold") for ticket in tickets])
             self.assertCountEqual(lines["bought"], [(seat, '{"payment":1}') for seat in seats])
             self.assertCountEqual(lines["changed"], itertools.product(tickets, ("free", "held", "sold")))
-            self.assertCountEqual([cart for cart, _ in set(lines["charged"])], [f"cart/{seat}" for seat in seats], "one job for each payment")
+            self.assertCountEqual(
+                [cart for cart, _ in set(lines["charged"])],
+                [f"cart/{seat}" for seat in seats],
+                "one job for each payment",
+            )
             self.assertCountEqual([job["address"] for job in self.shards.objects("jobs", "printing")], tickets)
             self.assertEqual(self.shards.objects("dead-letters"), [])
             say(f"{len(seats)} tickets sold")

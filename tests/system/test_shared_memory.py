@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Nodes on one host use shared memory automatically, and fall back to TCP. A process that writes garbage costs the other
 nodes only a reconnect. test_kill.py and test_pause.py have the processes that die and pause."""
+
 import contextlib
 import os
 import re
@@ -36,8 +37,19 @@ class OfOneHost(SharedMemory):
         office = Office(leader)
         follower = cluster.followers(leader)[0]
         boots = {n.name: struct.unpack_from("<Q", (n.data / "boot").read_bytes(), 16)[0] for n in cluster.nodes}
-        handshake = struct.pack("<IIIIQQQQQQ", 0x4c48534c, peer.LOCAL_VERSION, 1, 0, status.cluster_id, follower.status_now().member_id,
-                            boots[follower.name], status.member_id, boots[leader.name], 0)
+        handshake = struct.pack(
+            "<IIIIQQQQQQ",
+            0x4C48534C,
+            peer.LOCAL_VERSION,
+            1,
+            0,
+            status.cluster_id,
+            follower.status_now().member_id,
+            boots[follower.name],
+            status.member_id,
+            boots[leader.name],
+            0,
+        )
 
         def attack():
             """Returns whether the leader granted its memory. The leader may hang up at any moment."""
@@ -52,8 +64,12 @@ class OfOneHost(SharedMemory):
                 if fds:
                     self.assertRaises(OSError, os.pwrite, fds[0], b"mine", 0)
                     goal = load.acknowledged + 200
-                    load.wait(lambda: os.pwrite(fds[1], self.random.randbytes(4096), 0) and load.acknowledged >= goal,
-                              settings.timeout(60), "acknowledgements beside the garbage", hurry=True)
+                    load.wait(
+                        lambda: os.pwrite(fds[1], self.random.randbytes(4096), 0) and load.acknowledged >= goal,
+                        settings.timeout(60),
+                        "acknowledgements beside the garbage",
+                        hurry=True,
+                    )
                     for size in (1, 1, 2, 300):
                         s.send(self.random.randbytes(size))
             return len(fds) == 2
@@ -70,7 +86,9 @@ class OfOneHost(SharedMemory):
 class WhereNot(SharedMemory):
     def shown(self, node):
         """Return the LINK column of `lockstep status --wide` at this node, by member name."""
-        _, out, _ = process.run([settings.PROGRAM, "status", "--wide", "--to", node.client_endpoint], seconds=settings.timeout(30))
+        _, out, _ = process.run(
+            [settings.PROGRAM, "status", "--wide", "--to", node.client_endpoint], seconds=settings.timeout(30)
+        )
         return dict(re.findall(r"^[* ] +(n\d) .* (memory|tcp|-) +\S+@\d+ +\S+@\d+$", out, re.M))
 
     def test_nodes_of_one_host_use_it_by_themselves_and_those_that_are_told_not_to_do_not(self):
@@ -83,12 +101,27 @@ class WhereNot(SharedMemory):
             self.assertEqual(cluster.leader().write(b"put a 1").code, 0)
         follower = cluster["n1"]
         until(lambda: follower.paths() == {"n2": SHARED, "n3": TCP}, settings.timeout(20), "a follower says the same")
-        until(lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"}, settings.timeout(30),
-              lambda: f"whoever is asked, what is shown is how the leader is followed: {self.shown(follower)}")
+        until(
+            lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"},
+            settings.timeout(30),
+            lambda: f"whoever is asked, what is shown is how the leader is followed: {self.shown(follower)}",
+        )
         cluster.wait_equal()
-        until(lambda: {value for name, value in cluster["n2"].metrics().items() if name.startswith(("peer_lapped", "peer_lag"))} == {0}, settings.timeout(20),
-              lambda: f"no member lags or was lapped: {cluster['n2'].status()}")
-        metrics = until(lambda: (answer := cluster["n2"].get("/metrics"))[0] == 200 and answer[1], settings.timeout(20), "/metrics")
+        until(
+            lambda: (
+                {
+                    value
+                    for name, value in cluster["n2"].metrics().items()
+                    if name.startswith(("peer_lapped", "peer_lag"))
+                }
+                == {0}
+            ),
+            settings.timeout(20),
+            lambda: f"no member lags or was lapped: {cluster['n2'].status()}",
+        )
+        metrics = until(
+            lambda: (answer := cluster["n2"].get("/metrics"))[0] == 200 and answer[1], settings.timeout(20), "/metrics"
+        )
         values = dict(line.rsplit(" ", 1) for line in metrics.splitlines() if not line.startswith("#"))
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n1"}'], "1")
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n3"}'], "0")
@@ -113,8 +146,11 @@ class WhereNot(SharedMemory):
             cluster.leader().write(b"put a 0")
             cluster.wait_equal()
             cluster.hand_over(node)
-            until(lambda: "another process has this node's local name" in node.tail(100), settings.timeout(20),
-                  lambda: f"it says so\n{node.tail()}")
+            until(
+                lambda: "another process has this node's local name" in node.tail(100),
+                settings.timeout(20),
+                lambda: f"it says so\n{node.tail()}",
+            )
             cluster.wait_paths(lambda leader, name: TCP if leader == "n2" else SHARED)
             self.assertEqual(cluster.leader().write(b"put a 1").code, 0)
         self.wait_shared(cluster)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a person meets in a terminal: the manual pages, the Tab key in three real shells, and tables in 80 columns."""
+
 import json
 import os
 import pathlib
@@ -34,8 +35,15 @@ class Terminal(Case):
 class Manual(Terminal):
     def page(self, name):
         self.require("man", "man-db")
-        return self.output("man", "--warnings=w", "-l", "-", stdin=self.lockstep("help", "--man", name), MANWIDTH="80",
-                           LC_ALL="C.UTF-8")
+        return self.output(
+            "man",
+            "--warnings=w",
+            "-l",
+            "-",
+            stdin=self.lockstep("help", "--man", name),
+            MANWIDTH="80",
+            LC_ALL="C.UTF-8",
+        )
 
     def test_the_program_s_page_has_every_command_flag_and_problem(self):
         page = " ".join(self.page("lockstep").split())
@@ -70,9 +78,14 @@ class Manual(Terminal):
         for table, keys in re.findall(r"(?m)^\[(\w+)\]\n((?:  .*\n)+)", self.lockstep("help", "settings")):
             defaults |= {f"{table}.{key}": value for key, value in re.findall(r'(?m)^  (\w+)(?: = "?([^"\n]*))?', keys)}
         self.assertEqual(defaults["limits.ring"], "64MiB")
-        texts = [path.read_text() for pattern in ("README.md", "docs/*.md", "*/README.md", "server/*/README.md")
-                 for path in settings.SOURCE.glob(pattern)] + [self.lockstep("explain", "-o", "json")]
-        mention = r"(?<![\w/.])((?:raft|limits|storage|transport|runner|tls)\.(?!yaml)[a-z_]{3,})\b`?(?:\s\((\d[^)]*)\))?"
+        texts = [
+            path.read_text()
+            for pattern in ("README.md", "docs/*.md", "*/README.md", "server/*/README.md")
+            for path in settings.SOURCE.glob(pattern)
+        ] + [self.lockstep("explain", "-o", "json")]
+        mention = (
+            r"(?<![\w/.])((?:raft|limits|storage|transport|runner|tls)\.(?!yaml)[a-z_]{3,})\b`?(?:\s\((\d[^)]*)\))?"
+        )
         for key, value in re.findall(mention, "\n".join(texts)):
             self.assertIn(key, defaults)
             if value:
@@ -85,14 +98,29 @@ class Completion(Terminal):
 
     def test_each_kind_of_word_is_offered(self):
         to = self.cluster(nodes=1).start().settled().client_endpoint
-        for line, wanted in [("me", "member"), ("explain disk_spa", "disk_space"),
-                             ("member re", "remove replace"), ("help state ", "list quota limits"), ("help k", "kv"),
-                             ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
-                             ("serve --node ", "n1"), ("serve --config ", ""), ("inspect ", ""), ("no such thing ", ""),
-                             ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", ""),
-                             (f"member remove --to={to} ", "n1")]:
+        for line, wanted in [
+            ("me", "member"),
+            ("explain disk_spa", "disk_space"),
+            ("member re", "remove replace"),
+            ("help state ", "list quota limits"),
+            ("help k", "kv"),
+            ("status --t", "--to --timeout"),
+            ("status -o ", "json table"),
+            ("serve --limits.r", "--limits.ring"),
+            ("serve --node ", "n1"),
+            ("serve --config ", ""),
+            ("inspect ", ""),
+            ("no such thing ", ""),
+            ("member remove --to 127.0.0.1:1 ", ""),
+            ("serve --config absent --node ", ""),
+            (f"member remove --to={to} ", "n1"),
+        ]:
             # On a busy host the program offers nothing rather than keep a person waiting.
-            until(lambda: self.offers(line) == wanted.split(), settings.timeout(30), lambda: f"{line}: {self.offers(line)}")
+            until(
+                lambda: self.offers(line) == wanted.split(),
+                settings.timeout(30),
+                lambda: f"{line}: {self.offers(line)}",
+            )
         self.assertEqual(json.loads(self.lockstep("complete", "-o", "json", "me")), {"word": "member"})
 
     def test_neither_a_silent_node_nor_a_blocking_file_makes_it_hang(self):
@@ -107,8 +135,14 @@ class Completion(Terminal):
         ours, theirs = pty.openpty()
         self.addCleanup(os.close, ours)
         environment = {"HOME": self.directory, "TERM": "xterm", "PATH": f"{settings.PROGRAM.parent}:/usr/bin:/bin"}
-        child = subprocess.Popen(process.dies_with_us(["setsid", "--ctty", *shell]), stdin=theirs, stdout=theirs, stderr=theirs,
-                                 cwd=self.directory, env=environment)
+        child = subprocess.Popen(
+            process.dies_with_us(["setsid", "--ctty", *shell]),
+            stdin=theirs,
+            stdout=theirs,
+            stderr=theirs,
+            cwd=self.directory,
+            env=environment,
+        )
         self.addCleanup(process.end, child)
         os.close(theirs)
         screen = bytearray()
@@ -117,9 +151,13 @@ class Completion(Terminal):
             while select.select([ours], [], [], 0)[0]:
                 screen.extend(os.read(ours, 4096))
             return text in screen
+
         os.write(ours, f"{setup}\rlockstep mem\tprom\t--to a:1 --time\t1s --ca some\t\x01printf %s, \r".encode())
-        until(lambda: shows(b"lockstep,member,promote,--to,a:1,--timeout,1s,--ca,some.pem,"), settings.timeout(30),
-              lambda: f"{shell}: {screen}")
+        until(
+            lambda: shows(b"lockstep,member,promote,--to,a:1,--timeout,1s,--ca,some.pem,"),
+            settings.timeout(30),
+            lambda: f"{shell}: {screen}",
+        )
 
     def test_the_tab_key_completes_commands_flags_and_files(self):
         home = pathlib.Path(self.directory)
@@ -142,15 +180,27 @@ class Tables(Terminal):
         node = cluster.settled()
         to = ("--to", node.client_endpoint, "--timeout", "2m")
         # A machine that is still starting takes no snapshot of the entries that wait for it.
-        until(lambda: node.write(b"put a " + 5000 * b"x") and node.metric("snapshot_index") > 0, settings.timeout(30), "a snapshot")
+        until(
+            lambda: node.write(b"put a " + 5000 * b"x") and node.metric("snapshot_index") > 0,
+            settings.timeout(30),
+            "a snapshot",
+        )
         self.fits("machine", "versions", *to)
         self.fits("config", "check", "--show")
         self.fits("config", "check")
         self.fits("bench", "--warmup", "0s", "--duration", "100ms", "--inflight", "1", *to)
         node.write(b"put b 1")
         node.kill()
-        for line in ("inspect n1 --from 1", "inspect n1", "backup create n1 --to copy", "cert ca",
-                     "cert node n1", "cert client ops", "cert show tls/n1.pem", "cert revoke ops"):
+        for line in (
+            "inspect n1 --from 1",
+            "inspect n1",
+            "backup create n1 --to copy",
+            "cert ca",
+            "cert node n1",
+            "cert client ops",
+            "cert show tls/n1.pem",
+            "cert revoke ops",
+        ):
             self.fits(*line.split())
 
 

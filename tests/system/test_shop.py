@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """examples/shop, copied as its README says: a campaign of orders while nodes and workers are killed."""
+
 import collections
 import pathlib
 import shutil
@@ -19,7 +20,9 @@ ORDERS, ROUNDS = settings.by_length((300, 2), (300, 2), (100000, 39))
 CUSTOMERS = 50
 # An order's price is its number. Every tenth order waits less than 2 s for its payment, and usually times out.
 PLACING = "order->cents = place->cents;"
-HURRY = "if (order->cents % 10 == 0) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_MILLISECONDS(order->cents % 2000));"
+HURRY = (
+    "if (order->cents % 10 == 0) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_MILLISECONDS(order->cents % 2000));"
+)
 
 # The example's workers. Each notes a job in the file `attempts` and pays. At the first attempt for an order whose price is a
 # multiple of $FATAL, the worker is killed before it answers.
@@ -48,8 +51,11 @@ echo "$JOB_ID $JOB_ENTITY $JOB_MESSAGE sh" >>attempts
 ./pay.sh || exit
 if [ $JOB_ATTEMPT = 1 ] && [ $((${FIELD_cents:-1} % FATAL)) = 0 ]; then kill -9 $PPID; fi
 """
-WORKERS = {"sh": [settings.PROGRAM, "work", "payments", "--lease", "2s", "--timeout", "60s", "--exec", SHELL],
-           "python": [*clients.PYTHON, "-c", PYTHON], "node": ["node", "-e", NODE]}
+WORKERS = {
+    "sh": [settings.PROGRAM, "work", "payments", "--lease", "2s", "--timeout", "60s", "--exec", SHELL],
+    "python": [*clients.PYTHON, "-c", PYTHON],
+    "node": ["node", "-e", NODE],
+}
 
 
 class Shop(EntityCase):
@@ -78,27 +84,44 @@ class Shop(EntityCase):
 
     def work_until(self, key, at_most):
         """Replace killed workers until so few jobs are left."""
+
         def is_reached():
             for kind, worker in self.workers.items():
                 if worker.poll() is not None:
-                    self.assertEqual(worker.returncode, -signal.SIGKILL, (self.shop / f"{kind}.log").read_text()[-2000:])
+                    self.assertEqual(
+                        worker.returncode, -signal.SIGKILL, (self.shop / f"{kind}.log").read_text()[-2000:]
+                    )
                     self.deaths += 1
                     self.start_worker(kind, fatal=997)
-            queue = again(lambda: self.nodes.leader().client.jobs.GetQueue(jobs_pb2.QueueName(queue="payments"), timeout=CALL_SECONDS))
+            queue = again(
+                lambda: self.nodes.leader().client.jobs.GetQueue(
+                    jobs_pb2.QueueName(queue="payments"), timeout=CALL_SECONDS
+                )
+            )
             return getattr(queue, key) <= at_most
+
         self.wait(is_reached, 100)
 
     def place_and_ship(self, numbers):
         """No command may be refused, as a command would that is applied twice."""
-        self.propose_all([*(f'order/{n} place {{"customer":{n % CUSTOMERS},"cents":{n}}}' for n in numbers),
-                          *(f"{order['address']} ship" for order in self.objects("list", "order", "--phase", "paid"))])
+        self.propose_all(
+            [
+                *(f'order/{n} place {{"customer":{n % CUSTOMERS},"cents":{n}}}' for n in numbers),
+                *(f"{order['address']} ship" for order in self.objects("list", "order", "--phase", "paid")),
+            ]
+        )
 
     def kill_during(self, numbers, victim):
         position = victim.status_now().applied_position
         with futures.ThreadPoolExecutor() as pool:
             placing = pool.submit(self.place_and_ship, numbers)
             position += self.random.randrange(len(numbers))
-            until(lambda: placing.done() or victim.status_now().applied_position > position, settings.timeout(60), "orders", 0.001)
+            until(
+                lambda: placing.done() or victim.status_now().applied_position > position,
+                settings.timeout(60),
+                "orders",
+                0.001,
+            )
             victim.kill()
             placing.result()
         victim.start()
@@ -120,11 +143,15 @@ class Shop(EntityCase):
             self.assertEqual(len(payments[address, "refund"]), int(phase == "cancelled"), order)
             if phase == "shipped":
                 bought[f"customer/{fields['customer']}"].update(orders=1, cents=fields["cents"])
-        self.assertEqual({customer["address"]: customer["fields"] for customer in self.objects("list", "customer")}, bought)
+        self.assertEqual(
+            {customer["address"]: customer["fields"] for customer in self.objects("list", "customer")}, bought
+        )
         self.assertEqual(self.objects("dead-letters"), [])
         self.assertGreaterEqual(len(attempts) - len(jobs), len(WORKERS))
-        say(f"orders {dict(collections.Counter(order['phase'] for order in orders))}; {len(jobs)} payments and refunds in "
-            f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}")
+        say(
+            f"orders {dict(collections.Counter(order['phase'] for order in orders))}; {len(jobs)} payments and refunds in "
+            f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}"
+        )
 
     def test_each_order_has_one_right_end_and_one_payment(self):  # Y11, Y16, Y17
         self.start(sections={"storage": {"snapshot_after": "4MiB"}})

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A node that needs compacted entries catches up by an install, even if that node or the leader is killed repeatedly
 during the install."""
+
 import random
 import shutil
 import time
@@ -25,7 +26,9 @@ class Snapshots(Case):
         lines = b"".join(b"put key%d %d %s\n" % (n, n, VALUE) for n in range(first, first + count))
         code, _, errors = process.run(
             [settings.PROGRAM, "propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-"],
-            seconds=settings.timeout(seconds), stdin=lines)
+            seconds=settings.timeout(seconds),
+            stdin=lines,
+        )
         self.assertEqual(code, 0, errors)
 
     def check_keys(self, cluster, count):
@@ -41,8 +44,11 @@ class Snapshots(Case):
         """Kill the node, and write until the other nodes have dropped log entries that the node lacks."""
         away.kill()
         last = max(node.status_now().last_index for node in cluster.running())
-        until(lambda: self.put(cluster, 0, 1000) or all(node.metric("base_index") > last for node in cluster.running()),
-              settings.timeout(60), lambda: f"logs that begin after index {last}\n{cluster.tails()}")
+        until(
+            lambda: self.put(cluster, 0, 1000) or all(node.metric("base_index") > last for node in cluster.running()),
+            settings.timeout(60),
+            lambda: f"logs that begin after index {last}\n{cluster.tails()}",
+        )
 
     def corrupt_snapshot(self, node):
         """Flip one bit in the middle of the node's newest snapshot."""
@@ -57,8 +63,11 @@ class Snapshots(Case):
     def test_corrupt_snapshots_end_neither_a_leader_nor_a_start(self):
         cluster = self.make()
         self.put(cluster, 0, KEYS)
-        until(lambda: all(n.metric("base_index") > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
-              settings.timeout(60), lambda: f"logs without their beginnings\n{cluster.tails()}")
+        until(
+            lambda: all(n.metric("base_index") > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
+            settings.timeout(60),
+            lambda: f"logs without their beginnings\n{cluster.tails()}",
+        )
         cluster.wait_equal()
         cluster.stop()  # from now on no regular snapshot may replace a corrupt snapshot before that is read
         for node in cluster.nodes:
@@ -73,14 +82,20 @@ class Snapshots(Case):
         lost.start()
         lost.status_now()
         cluster.change("replace", lost.name)
-        until(lambda: any("a snapshot has taken its place" in str(node.warnings()) for node in (leader, other)),
-              settings.timeout(30), cluster.tails)
+        until(
+            lambda: any("a snapshot has taken its place" in str(node.warnings()) for node in (leader, other)),
+            settings.timeout(30),
+            cluster.tails,
+        )
         self.check_equal(cluster)
         lost.kill()
         self.corrupt_snapshot(lost)
         lost.start()
-        until(lambda: b"repair: done" in lost.output.read_bytes(), settings.timeout(60),
-              lambda: f"a snapshot from another node\n{cluster.tails()}")
+        until(
+            lambda: b"repair: done" in lost.output.read_bytes(),
+            settings.timeout(60),
+            lambda: f"a snapshot from another node\n{cluster.tails()}",
+        )
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)
 
@@ -88,8 +103,11 @@ class Snapshots(Case):
         cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_age": "1s"}}).start()
         node = cluster.leader()
         first = node.write(b"put old kept").index
-        values = until(lambda: node.write(b"put new 1") and (found := node.metrics())["base_index"] >= first and found,
-                       settings.timeout(60), lambda: f"a log that begins after index {first}\n{node.tail()}")
+        values = until(
+            lambda: node.write(b"put new 1") and (found := node.metrics())["base_index"] >= first and found,
+            settings.timeout(60),
+            lambda: f"a log that begins after index {first}\n{node.tail()}",
+        )
         self.assertGreaterEqual(values["snapshot_index"], values["base_index"])
         cluster.stop()
         self.assertEqual(cluster.start().leader().read(b"get old").reply, b"kept")
@@ -102,8 +120,12 @@ class Snapshots(Case):
             self.kill_and_compact(cluster, away)
             begun = away.output.read_bytes().count(b"install: index=")
             away.start()
-            until(lambda: away.output.read_bytes().count(b"install: index=") > begun, settings.timeout(60),
-                  lambda: f"an install begins\n{cluster.tails()}", pause=0.005)
+            until(
+                lambda: away.output.read_bytes().count(b"install: index=") > begun,
+                settings.timeout(60),
+                lambda: f"an install begins\n{cluster.tails()}",
+                pause=0.005,
+            )
             time.sleep(self.random.uniform(0, KEYS / 100000))
             if number % 2 == 1:  # kill the snapshot's sender; the other two nodes elect a leader
                 leader = cluster.leader()
@@ -115,7 +137,9 @@ class Snapshots(Case):
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)
         text = away.output.read_bytes()
-        say(f"{ROUNDS} rounds: {text.count(b'installed: index=')} installs done, {text.count(b'install: index=')} begun")
+        say(
+            f"{ROUNDS} rounds: {text.count(b'installed: index=')} installs done, {text.count(b'install: index=')} begun"
+        )
         self.put(cluster, KEYS, 100)
         self.check_equal(cluster)
         self.assertIn(b"installed: index=", text)

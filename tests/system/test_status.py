@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The overview, as /status.json, `status` and `member list` show it."""
+
 import concurrent.futures
 import json
 import re
@@ -15,8 +16,11 @@ from harness.cluster import until
 
 
 def run(to, *words, **environment):
-    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.timeout(30)}s"],
-                       seconds=settings.timeout(60), environment=environment)
+    return process.run(
+        [settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.timeout(30)}s"],
+        seconds=settings.timeout(60),
+        environment=environment,
+    )
 
 
 def fetch(node, query=""):
@@ -38,9 +42,11 @@ def shape(value):
 class RealNodes(Case):
     def wait_status(self, to, code, *patterns):
         """Wait until `lockstep status` has this exit code and all these patterns."""
+
         def shown():
             found, out, _ = run(to, "status")
             return found == code and all(re.search(pattern, out) for pattern in patterns)
+
         wait(shown, lambda: f"exit {code} and {patterns}: {run(to, 'status')}")
 
     def test_all_say_how_many_nodes_may_fail_while_one_after_another_is_lost(self):  # O2
@@ -52,22 +58,42 @@ class RealNodes(Case):
         stopped.pause()
 
         def is_warning(status):
-            return ((status["health"]["level"], status["cluster"]["may_fail"]) == ("warn", 0) and
-                    status["cluster"]["leader"] == cluster.leader(among=[n1, n2]).name and
-                    ("member_unreachable", "n3") in [(p["code"], p["node"]) for p in status["problems"]])
+            return (
+                (status["health"]["level"], status["cluster"]["may_fail"]) == ("warn", 0)
+                and status["cluster"]["leader"] == cluster.leader(among=[n1, n2]).name
+                and ("member_unreachable", "n3") in [(p["code"], p["node"]) for p in status["problems"]]
+            )
 
         def both_warnings():
             served, printed = fetch(node), json.loads(run(node.client_endpoint, "status", "-o", "json")[1])
             return is_warning(served) and is_warning(printed) and shape(served) == shape(printed) and (served, printed)
+
         for node in (n1, n2):
-            self.wait_status(f"{stopped.client_endpoint},{node.client_endpoint}", 0, "If one more node fails, commands are refused.",
-                             r"(?m)^ +n3 +\S+ +unreachable$")
+            self.wait_status(
+                f"{stopped.client_endpoint},{node.client_endpoint}",
+                0,
+                "If one more node fails, commands are refused.",
+                r"(?m)^ +n3 +\S+ +unreachable$",
+            )
             for status in wait(both_warnings, lambda: fetch(node)):
                 self.assertEqual(list(status), [field.name for field in admin_pb2.OverviewResponse.DESCRIPTOR.fields])
                 self.assertEqual((status["node"], status["cluster"]["durability"]), (node.name, "fsync"))
                 self.assertEqual(status["cluster"]["id"], f"{node.status_now().cluster_id:016x}")
-                self.assertLessEqual({"name", "client", "role", "term", "commit", "applied", "durable", "state_hash", "reply_hash",
-                                      "reachable"}, status["nodes"][0].keys())
+                self.assertLessEqual(
+                    {
+                        "name",
+                        "client",
+                        "role",
+                        "term",
+                        "commit",
+                        "applied",
+                        "durable",
+                        "state_hash",
+                        "reply_hash",
+                        "reachable",
+                    },
+                    status["nodes"][0].keys(),
+                )
             wait(lambda: node.readyz()[0] == 200, node.readyz)
 
         n2.kill()  # that was one too many
@@ -75,8 +101,11 @@ class RealNodes(Case):
         wait(lambda: (fetch(n1)["health"]["level"], n1.readyz()[0]) == ("bad", 503), n1.readyz)
 
         def proposal_fails():
-            code, _, err = process.run([settings.PROGRAM, "propose", "put a 1", "--to", n1.client_endpoint, "--timeout", "1s"])
+            code, _, err = process.run(
+                [settings.PROGRAM, "propose", "put a 1", "--to", n1.client_endpoint, "--timeout", "1s"]
+            )
             return code == 3 and "no leader" in err
+
         wait(proposal_fails, "`propose` says that there is no leader")
 
     def test_history_goes_on_at_since_and_begins_anew_after_a_restart(self):  # O4
@@ -85,12 +114,13 @@ class RealNodes(Case):
         def rows(since, count):
             history = (fetch(node, f"?since={since}") or {}).get("history")
             return history if history and len(history["commands"]) >= count else None
+
         self.assertIsNone(fetch(node)["history"])
         self.assertEqual(node.get("/status.json?since=x")[0], 400)
         first = wait(lambda: rows(0, 1), "a row")
         second = wait(lambda: rows(first["next"], 1), "another row")
         self.assertEqual(second["first"], first["next"])
-        self.assertLess(second["next"], 2 ** 53)
+        self.assertLess(second["next"], 2**53)
         self.assertEqual({len(c) for c in second.values() if isinstance(c, list)}, {second["next"] - second["first"]})
         node.kill()
         node.start()
@@ -112,9 +142,16 @@ class RealNodes(Case):
     def test_member_list_has_ids_and_addresses(self):
         cluster = self.cluster().start()
         cluster.settled()
-        members = list(map(json.loads, run(cluster["n1"].client_endpoint, "member", "list", "-o", "json")[1].splitlines()))
-        self.assertEqual([[member[key] for key in ("name", "id", "client", "peer", "member", "priority")] for member in members],
-                         [[n.name, f"{n.status_now().member_id:016x}", n.client_endpoint, n.peer_endpoint, "voter", 0] for n in cluster.nodes])
+        members = list(
+            map(json.loads, run(cluster["n1"].client_endpoint, "member", "list", "-o", "json")[1].splitlines())
+        )
+        self.assertEqual(
+            [[member[key] for key in ("name", "id", "client", "peer", "member", "priority")] for member in members],
+            [
+                [n.name, f"{n.status_now().member_id:016x}", n.client_endpoint, n.peer_endpoint, "voter", 0]
+                for n in cluster.nodes
+            ],
+        )
 
 
 class FakeNode(Case):
@@ -131,15 +168,38 @@ class FakeNode(Case):
         return f"127.0.0.1:{port}"
 
     def overview(self, name="demo", **fields):
-        return self.serve(Overview=admin_pb2.OverviewResponse(time_ms=10 ** 10, node="n1", health={"text": "Working normally"},
-                                                       cluster={"name": name, "leader": "n1"}, **fields))
+        return self.serve(
+            Overview=admin_pb2.OverviewResponse(
+                time_ms=10**10,
+                node="n1",
+                health={"text": "Working normally"},
+                cluster={"name": name, "leader": "n1"},
+                **fields,
+            )
+        )
 
     def test_long_names_fit_into_80_columns(self):
         name, address = "n" * 62, "lockstep-0.lockstep.a-long-namespace.svc.cluster.local:7401"
         command = f"lockstep member move {name}1 --client {address} --peer {address}"
-        nodes = [{"name": f"{name}{i}", "client": address, "peer": address, "state": "machine degraded", "reachable": True, "same": True,
-                  "started_ms": 1, "apply_lag_us": 119_000_000, "note": "a note " * 20} for i in (1, 2)]
-        to = self.overview(name, nodes=nodes, problems=[{"text": f"{name}1 is at {address}.", "advice": "Move it. " * 20, "command": command}])
+        nodes = [
+            {
+                "name": f"{name}{i}",
+                "client": address,
+                "peer": address,
+                "state": "machine degraded",
+                "reachable": True,
+                "same": True,
+                "started_ms": 1,
+                "apply_lag_us": 119_000_000,
+                "note": "a note " * 20,
+            }
+            for i in (1, 2)
+        ]
+        to = self.overview(
+            name,
+            nodes=nodes,
+            problems=[{"text": f"{name}1 is at {address}.", "advice": "Move it. " * 20, "command": command}],
+        )
         status, members = (run(to, *words)[1] for words in (["status"], ["member", "list"]))
         self.assertLessEqual(max(map(len, (status + members).splitlines())), 80, status + members)
         self.assertRegex(status, r"\n +n+\.\.n+2 +machine degraded +119 s behind")
@@ -149,17 +209,29 @@ class FakeNode(Case):
 
     def test_control_characters_of_a_node_do_not_reach_the_terminal(self):
         text = "a\033]0;title\007\x9b2Jz"
-        to = self.overview(text, nodes=[{"name": text}], notes=[text], problems=[{"text": text, "command": text}],
-                           events=[{"text": text}])
+        to = self.overview(
+            text,
+            nodes=[{"name": text}],
+            notes=[text],
+            problems=[{"text": text, "command": text}],
+            events=[{"text": text}],
+        )
         for words in (["status"], ["member", "list"]):
             out = run(to, *words)[1]
             self.assertIn("a?]0;title???2Jz", out)
             self.assertTrue(out.replace("\n", "").isprintable(), out)
 
     def test_alike_problems_share_their_advice(self):
-        to = self.overview(problems=[{"code": "disk_space", "text": text, "advice": advice, "since_ms": 10 ** 10 - 5000}
-                                     for text, advice in [("A.", "Free."), ("B.", "Free."), ("C.", "Move.")]])
-        self.assertIn("\ndisk_space, for 5 s:\n   A.\n   B.\n   Free.\n\ndisk_space, for 5 s:\n   C.\n   Move.\n", run(to, "status")[1])
+        to = self.overview(
+            problems=[
+                {"code": "disk_space", "text": text, "advice": advice, "since_ms": 10**10 - 5000}
+                for text, advice in [("A.", "Free."), ("B.", "Free."), ("C.", "Move.")]
+            ]
+        )
+        self.assertIn(
+            "\ndisk_space, for 5 s:\n   A.\n   B.\n   Free.\n\ndisk_space, for 5 s:\n   C.\n   Move.\n",
+            run(to, "status")[1],
+        )
 
     def test_differing_states_are_exit_7(self):
         to = self.overview(nodes=[{"name": "n1", "reachable": True, "same": False}])

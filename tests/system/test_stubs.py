@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The bank of examples/service, called by programs that know nothing of lockstep: generated Python stubs, grpc-js and curl."""
+
 import importlib
 import itertools
 import json
@@ -42,10 +43,18 @@ for (const endpoints of process.argv.slice(1)) {
 class Bank(Case):
     def setUp(self):
         super().setUp()
-        self.folder = pathlib.Path(shutil.copytree(settings.SOURCE / "examples" / "service", f"{self.directory}/service"))
+        self.folder = pathlib.Path(
+            shutil.copytree(settings.SOURCE / "examples" / "service", f"{self.directory}/service")
+        )
         (self.folder / "node_modules").symlink_to(node.package() / "node_modules")
         self.command("make", f"LOCKSTEP={settings.PROGRAM}")
-        self.command("protoc", "--python_out=.", "--grpc_out=.", f"--plugin=protoc-gen-grpc={shutil.which('grpc_python_plugin')}", "bank.proto")
+        self.command(
+            "protoc",
+            "--python_out=.",
+            "--grpc_out=.",
+            f"--plugin=protoc-gen-grpc={shutil.which('grpc_python_plugin')}",
+            "bank.proto",
+        )
         sys.path.insert(0, str(self.folder))
         sys.modules.pop("client", None)
         self.client, self.pb = map(importlib.import_module, ("client", "bank_pb2"))
@@ -58,14 +67,20 @@ class Bank(Case):
         return out
 
     def curl(self, endpoint, method, request, *flags):
-        return json.loads(self.command("curl", "-sS", *flags, f"{endpoint}/bank.v1.Bank/{method}", "-d", json.dumps(request)))
+        return json.loads(
+            self.command("curl", "-sS", *flags, f"{endpoint}/bank.v1.Bank/{method}", "-d", json.dumps(request))
+        )
 
     def test_each_client_gets_responses_refusals_and_a_stream_from_a_follower(self):
         endpoint = self.nodes.followers(self.nodes.start_steady())[0].client_endpoint
         self.assertEqual(self.command("/usr/bin/python3", "client.py", endpoint), "ann has 5 cents\n")
         self.assertEqual(self.command("node", "client.js", endpoint), "ann has 10 cents\n")
-        self.assertEqual(self.command("node", "-e", NODE_CALLS, endpoint), "3 cents must be 1 or more\n0\n9007199254740993\n")
-        self.assertEqual(self.curl(endpoint, "Balance", {"name": "node"}), {"name": "node", "cents": "9007199254740993"})
+        self.assertEqual(
+            self.command("node", "-e", NODE_CALLS, endpoint), "3 cents must be 1 or more\n0\n9007199254740993\n"
+        )
+        self.assertEqual(
+            self.curl(endpoint, "Balance", {"name": "node"}), {"name": "node", "cents": "9007199254740993"}
+        )
         self.assertEqual(self.curl(endpoint, "Balance", {"name": "bob"})["code"], 5)
 
         bank = self.client.connect(endpoint)
@@ -76,7 +91,10 @@ class Bank(Case):
         stream.cancel()
         with self.assertRaises(grpc.RpcError) as refusal:
             self.client.deposit(bank, "ann", 2**63 - 1)
-        self.assertEqual((refusal.exception.code(), refusal.exception.details()), (grpc.StatusCode.OUT_OF_RANGE, "the balance would be too large"))
+        self.assertEqual(
+            (refusal.exception.code(), refusal.exception.details()),
+            (grpc.StatusCode.OUT_OF_RANGE, "the balance would be too large"),
+        )
 
     def test_with_keys_and_the_clients_own_retries_each_deposit_counts_once_while_leaders_are_killed(self):
         self.nodes.start().settled()
@@ -90,8 +108,19 @@ class Bank(Case):
 
         def by_curl():
             for endpoint in itertools.takewhile(lambda _: not stop.is_set(), itertools.cycle(endpoints)):
-                account = self.curl(endpoint, "Deposit", {"name": "curl", "cents": 1}, "-H", f"Idempotency-Key: {uuid.uuid4()}",
-                                    "--fail", "--retry", 50, "--retry-all-errors", "--retry-delay", 1)
+                account = self.curl(
+                    endpoint,
+                    "Deposit",
+                    {"name": "curl", "cents": 1},
+                    "-H",
+                    f"Idempotency-Key: {uuid.uuid4()}",
+                    "--fail",
+                    "--retry",
+                    50,
+                    "--retry-all-errors",
+                    "--retry-delay",
+                    1,
+                )
                 balances["curl"].append(int(account["cents"]))
 
         def counts():
@@ -102,13 +131,20 @@ class Bank(Case):
 
         def wait_for_deposits():
             before = counts()
-            until(lambda: all(now > then + 2 for now, then in zip(counts(), before)), settings.timeout(60), "deposits of all clients")
+            until(
+                lambda: all(now > then + 2 for now, then in zip(counts(), before)),
+                settings.timeout(60),
+                "deposits of all clients",
+            )
 
         javascript = process.start(["node", "-e", NODE_LOAD, *targets], printed, directory=self.folder)
         self.addCleanup(process.end, javascript)
         pool = self.enterContext(futures.ThreadPoolExecutor(16))
         self.addCleanup(stop.set)
-        workers = [pool.submit(by_curl), *(pool.submit(by_python, bank) for bank in 4 * [*map(self.client.connect, targets)])]
+        workers = [
+            pool.submit(by_curl),
+            *(pool.submit(by_python, bank) for bank in 4 * [*map(self.client.connect, targets)]),
+        ]
         kills = settings.by_length(1, 2, 20)
         for _ in range(kills):
             wait_for_deposits()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Observers are local processes that read committed commands from a node's memory. They see each command once. An
 observer that pauses, dies or misbehaves does not affect the node."""
+
 import base64
 import contextlib
 import json
@@ -50,8 +51,11 @@ class Tail:
         return json.loads(lines[-1])["position"] if lines else 0
 
     def reaches(self, position, seconds=60):
-        until(lambda: self.last() >= position or self.popen.poll() is not None, settings.timeout(seconds),
-              lambda: f"{self.output.name} sees position {position}: it is at {self.last()}: {self.errors.read_text()}")
+        until(
+            lambda: self.last() >= position or self.popen.poll() is not None,
+            settings.timeout(seconds),
+            lambda: f"{self.output.name} sees position {position}: it is at {self.last()}: {self.errors.read_text()}",
+        )
         assert self.last() >= position, f"ended with {self.popen.poll()}: {self.errors.read_text()}"
 
     def end(self, number=signal.SIGKILL):
@@ -75,13 +79,18 @@ class TailCase(Case):
 
     def run_tail(self, node, *arguments, seconds=60):
         """Run a tail to the end. Return exit code, standard output and standard error."""
-        return process.run([settings.PROGRAM, "tail", "--to", node.client_endpoint, *LONG_TIMEOUT, *arguments],
-                           seconds=settings.timeout(seconds))
+        return process.run(
+            [settings.PROGRAM, "tail", "--to", node.client_endpoint, *LONG_TIMEOUT, *arguments],
+            seconds=settings.timeout(seconds),
+        )
 
     def put(self, cluster, count, size=10, first=0):
         lines = b"".join(b"put key%d %s\n" % (n, b"v" * size) for n in range(first, first + count))
-        code, _, errors = process.run([settings.PROGRAM, "propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-"],
-                                      seconds=settings.timeout(120), stdin=lines)
+        code, _, errors = process.run(
+            [settings.PROGRAM, "propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-"],
+            seconds=settings.timeout(120),
+            stdin=lines,
+        )
         self.assertEqual(code, 0, errors)
 
     def check_gapless(self, records, first=1):
@@ -96,10 +105,16 @@ class Following(TailCase):
         environment = {"LD_LIBRARY_PATH": str(settings.BUILD / "clients/c")}
         node.write(b"put a 1")
         second = node.write(b"put b 2").position
-        self.addCleanup(process.end, process.start([*example, f"{node.status_now().cluster_id:x}", second], output, environment))
+        self.addCleanup(
+            process.end, process.start([*example, f"{node.status_now().cluster_id:x}", second], output, environment)
+        )
         until(output.read_text, settings.timeout(30), "a line")
         node.write(b"put c 3")
-        until(lambda: output.read_text() == f"{second} put b 2\n{second + 1} put c 3\n", settings.timeout(30), output.read_text)
+        until(
+            lambda: output.read_text() == f"{second} put b 2\n{second + 1} put c 3\n",
+            settings.timeout(30),
+            output.read_text,
+        )
         code, _, errors = process.run([*example, "abc", 2], settings.timeout(30), environment)
         self.assertEqual(code, 1)
         self.assertRegex(errors, "^follow.py: .*cluster")
@@ -150,12 +165,18 @@ class Following(TailCase):
         self.assertGreater(node.metric("appended_bytes_total") - before, 16 << 20, "twice round the ring")
         self.put(cluster, 10, first=100)
         last = node.status_now().applied_position
-        until(lambda: node.metric("observers") == 1 and node.metric("observer_lag_bytes") > 16 << 20, settings.timeout(20), "its lag")
+        until(
+            lambda: node.metric("observers") == 1 and node.metric("observer_lag_bytes") > 16 << 20,
+            settings.timeout(20),
+            "its lag",
+        )
         tail.popen.send_signal(signal.SIGCONT)
         tail.reaches(last)
         until(lambda: node.metric("observer_lag_bytes") == 0, settings.timeout(20), "it says that it is there")
         self.assertGreater(node.metric("observer_lapped_total"), 0)
-        _, out, _ = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.timeout(20))
+        _, out, _ = process.run(
+            [settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.timeout(20)
+        )
         self.assertRegex(out, r"\nn1: 1 observer, at most 0 bytes behind, lapped [1-9]\d* times\n")
         metrics = self.metrics(node)
         self.assertEqual(metrics["lockstep_observers"], 1)
@@ -163,15 +184,20 @@ class Following(TailCase):
         self.assertGreater(metrics["lockstep_observer_lapped_total"], 0)
         self.assertIn("lockstep_observer_lag_bytes", metrics)
         self.assertIn("lockstep_observer_doorbells_spared_total", metrics)
-        until(lambda: node.write(b"put doorbell 1") and self.metrics(node)["lockstep_observer_doorbells_total"] > 0, settings.timeout(20),
-              "it was rung")
+        until(
+            lambda: node.write(b"put doorbell 1") and self.metrics(node)["lockstep_observer_doorbells_total"] > 0,
+            settings.timeout(20),
+            "it was rung",
+        )
         tail.reaches(node.status_now().applied_position)
         tail.end()
         until(lambda: node.metric("observers") == 0, settings.timeout(20), "it is gone")
         self.assertGreater(node.metric("observer_lapped_total"), 0)
         records = tail.records()
         self.check_gapless(records)
-        puts = list({(r["session"], r["seq"]): payload(r) for r in records[:last] if r["kind"] == "machine"}.values())  # once each
+        puts = list(
+            {(r["session"], r["seq"]): payload(r) for r in records[:last] if r["kind"] == "machine"}.values()
+        )  # once each
         self.assertEqual(len(puts), 80)
         self.assertEqual(puts[10], b"put key10 " + b"v" * (300 << 10))
 
@@ -193,8 +219,17 @@ class Following(TailCase):
         for distance in (0, 1, 77):
             while True:
                 first = min(oldest + distance, last)
-                code, out, errors = self.run_tail(node, "--from", str(first), "--cluster-id", cluster_id,
-                                                  "--count", str(min(5, last - first + 1)), "-o", "json")
+                code, out, errors = self.run_tail(
+                    node,
+                    "--from",
+                    str(first),
+                    "--cluster-id",
+                    cluster_id,
+                    "--count",
+                    str(min(5, last - first + 1)),
+                    "-o",
+                    "json",
+                )
                 if code != 5:
                     break
                 newer = self.oldest_of(errors)  # the next snapshot was taken meanwhile
@@ -204,9 +239,16 @@ class Following(TailCase):
             self.check_gapless([json.loads(line) for line in out.splitlines()], first)
 
     def metrics(self, node):
-        text = urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=settings.timeout(20)).read().decode()
-        return {name: int(value) for name, value in (line.rsplit(" ", 1) for line in text.splitlines())
-                if name.startswith("lockstep_observer")}
+        text = (
+            urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=settings.timeout(20))
+            .read()
+            .decode()
+        )
+        return {
+            name: int(value)
+            for name, value in (line.rsplit(" ", 1) for line in text.splitlines())
+            if name.startswith("lockstep_observer")
+        }
 
     def oldest_of(self, errors):
         return int(re.search(r"the log now begins at position (\d+)", errors)[1])
@@ -233,7 +275,11 @@ class NoEffect(TailCase):
             load.wait_acknowledged(100)
             for tail in tails:
                 tail.end()
-            until(lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0, settings.timeout(30), "space again")
+            until(
+                lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0,
+                settings.timeout(30),
+                "space again",
+            )
         office.check_kept()
         self.judge(cluster, load)
 
@@ -246,7 +292,12 @@ class NoEffect(TailCase):
         with self.load(cluster, streams=0, readers=0) as load:
             load.wait_acknowledged(100)
             for _ in range(2 * EAGER):
-                for rave in (self.garbage_for_handshake, self.garbage_for_questions, self.flood_of_questions, self.deaf):
+                for rave in (
+                    self.garbage_for_handshake,
+                    self.garbage_for_questions,
+                    self.flood_of_questions,
+                    self.deaf,
+                ):
                     rave(status)
             load.wait_acknowledged(100)
         office.check_kept()
@@ -269,9 +320,14 @@ class NoEffect(TailCase):
             """The node hangs up if this process stalls before its first packet."""
             s = self.dial(status)
             with contextlib.suppress(ConnectionError):
-                s.send(struct.pack("<4I6Q", 0x4c48534c, peer.LOCAL_VERSION, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0))
+                s.send(
+                    struct.pack(
+                        "<4I6Q", 0x4C48534C, peer.LOCAL_VERSION, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0
+                    )
+                )
                 reply, fds, _, _ = socket.recv_fds(s, 4096, 4)
                 return reply and (s, reply, fds)
+
         s, reply, fds = until(answered, settings.timeout(20), "the node answers the handshake")
         self.assertEqual(struct.unpack_from("<i", reply, 8), (0,), reply)
         self.assertEqual(len(fds), 2)
@@ -302,7 +358,7 @@ class NoEffect(TailCase):
     def flood_of_questions(self, status):
         s, _, _ = self.greet(status)
         index = self.random.randrange(1, 1 << 40)
-        question = struct.pack("<2I3Q2I", 0x5141534c, peer.LOCAL_VERSION, 7, 0, index, 0, 0)
+        question = struct.pack("<2I3Q2I", 0x5141534C, peer.LOCAL_VERSION, 7, 0, index, 0, 0)
         s.setblocking(False)
 
         def is_closed():
@@ -313,6 +369,7 @@ class NoEffect(TailCase):
             except ConnectionError:
                 return True
             return False
+
         end = time.monotonic() + settings.timeout(20)
         while not is_closed():  # the unread answers fill the socket
             self.assertLess(time.monotonic(), end, "a flood ends the connection")
@@ -329,7 +386,7 @@ class NoEffect(TailCase):
             struct.pack_into("<Q", words, 48, 2 * number + 1)
             try:
                 if number % 20 == 0:
-                    s.send(struct.pack("<2I3Q2I", 0x5141534c, peer.LOCAL_VERSION, number, 1, 0, 0, 0))
+                    s.send(struct.pack("<2I3Q2I", 0x5141534C, peer.LOCAL_VERSION, number, 1, 0, 0, 0))
             except (BrokenPipeError, ConnectionError):
                 break
             time.sleep(0.0005)
@@ -346,8 +403,11 @@ class Ends(TailCase):
         tail.reaches(20)
         self.assertEqual(tail.end(signal.SIGINT), 0)
         self.check_got_over(tail.errors.read_text())
-        program = subprocess.Popen([settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1"],
-                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        program = subprocess.Popen(
+            [settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1"],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
         self.addCleanup(program.kill)
         self.assertIn(b"session open", program.stdout.readline())
         program.stdout.close()  # no further commit wakes the tail
@@ -374,7 +434,7 @@ class Ends(TailCase):
             self.assertEqual(program.wait(settings.timeout(20)), 0, number)
             if time.monotonic() < signalled + 1:  # the tail waits only one second for a reader
                 self.assertEqual(lines[-1:], b"\n")
-            lines = lines[:lines.rfind(b"\n") + 1]
+            lines = lines[: lines.rfind(b"\n") + 1]
             records = [json.loads(line) for line in lines.splitlines()]
             self.check_gapless(records)
             self.assertLess(len(records), last)
@@ -392,20 +452,26 @@ class Ends(TailCase):
         node = cluster.leader()
         words = "put k \x1b[1m\x9b1m\xe9\t\n9 machine index=9", "put k \udcff"
         for word in words:
-            process.run([settings.PROGRAM, "propose", "--to", node.client_endpoint, "--timeout", "60s", "--", word],
-                        seconds=settings.timeout(120))
+            process.run(
+                [settings.PROGRAM, "propose", "--to", node.client_endpoint, "--timeout", "60s", "--", word],
+                seconds=settings.timeout(120),
+            )
         last = node.status_now().applied_position
         code, out, errors = self.run_tail(node, "--from", "1", "--count", str(last))
         self.assertEqual(code, 0, errors)
         self.assertEqual(out[-1:], "\n")
-        form = re.compile(r" *(\d+)  (machine|session open|session close) index=\d+(?: session=[0-9a-f]{16})?(?: seq=\d+)? bytes=(\d+)"
-                          r"(?:  (.+))?")
+        form = re.compile(
+            r" *(\d+)  (machine|session open|session close) index=\d+(?: session=[0-9a-f]{16})?(?: seq=\d+)? bytes=(\d+)"
+            r"(?:  (.+))?"
+        )
         lines = [form.fullmatch(line) for line in out[:-1].split("\n")]
         self.assertNotIn(None, lines, out)
         self.assertEqual([int(line[1]) for line in lines], list(range(1, last + 1)))
         self.assertEqual({line[3] for line in lines if line[2] == "session open"}, {"0"})
         shown = dict.fromkeys((line[3], line[4]) for line in lines if line[2] == "machine")  # no repeats
-        self.assertEqual(list(shown), [("35", "put k \\x1b[1m\\xc2\\x9b1m\xe9\t\\x0a9 machine index=9"), ("7", "put k \\xff")])
+        self.assertEqual(
+            list(shown), [("35", "put k \\x1b[1m\\xc2\\x9b1m\xe9\t\\x0a9 machine index=9"), ("7", "put k \\xff")]
+        )
 
     def test_a_disk_that_takes_no_more_ends_it_and_is_no_success(self):
         cluster = self.make(nodes=1)
@@ -413,8 +479,12 @@ class Ends(TailCase):
         self.put(cluster, 20)
         for form in ("table", "json"):
             with open("/dev/full", "wb") as full:
-                done = subprocess.run([settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", "-o", form,
-                                       *LONG_TIMEOUT], stdout=full, stderr=subprocess.PIPE, timeout=settings.timeout(60))
+                done = subprocess.run(
+                    [settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", "-o", form, *LONG_TIMEOUT],
+                    stdout=full,
+                    stderr=subprocess.PIPE,
+                    timeout=settings.timeout(60),
+                )
             self.assertEqual(done.returncode, 1, (form, done.stderr))
             self.assertIn(b"standard output: cannot be written", done.stderr)
 
@@ -431,11 +501,17 @@ class Ends(TailCase):
         reader = self.enterContext(open(read_end, "rb"))
         errors = node.cluster.directory / "tail-piped.errors"
         with open(write_end, "wb") as writer, open(errors, "ab") as error_file:
-            program = subprocess.Popen([settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", *LONG_TIMEOUT,
-                                        *arguments], stdout=writer, stderr=error_file)
+            program = subprocess.Popen(
+                [settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", *LONG_TIMEOUT, *arguments],
+                stdout=writer,
+                stderr=error_file,
+            )
             self.addCleanup(process.end, program)
-            until(lambda: not select.select([], [writer], [], 0)[1] or program.poll() is not None, settings.timeout(60),
-                  lambda: f"it fills the pipe: {errors.read_text()}")
+            until(
+                lambda: not select.select([], [writer], [], 0)[1] or program.poll() is not None,
+                settings.timeout(60),
+                lambda: f"it fills the pipe: {errors.read_text()}",
+            )
             self.assertIsNone(program.poll(), errors.read_text())
         return program, reader
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The archive of `./dev package tarball`, as an ordinary user. `./dev test long tarball` runs this file."""
+
 import json
 import os
 import pathlib
@@ -73,10 +74,34 @@ class Archive(unittest.TestCase):
         return programs.run(*AS_USER, "bash", "-ec", self.exports + script, directory=self.home, env=environment)
 
     def bare_command(self, line):
-        return [*AS_USER, "bwrap", "--die-with-parent", "--unshare-user", "--unshare-pid", "--cap-drop", "ALL",
-                "--ro-bind", self.root, "/", "--bind", self.home, "/user", "--proc", "/proc", "--dev", "/dev",
-                "--tmpfs", "/tmp", "--chdir", "/user", "--clearenv", "--setenv", "PATH", "/user/opt/lockstep/bin",
-                *line.split()]
+        return [
+            *AS_USER,
+            "bwrap",
+            "--die-with-parent",
+            "--unshare-user",
+            "--unshare-pid",
+            "--cap-drop",
+            "ALL",
+            "--ro-bind",
+            self.root,
+            "/",
+            "--bind",
+            self.home,
+            "/user",
+            "--proc",
+            "/proc",
+            "--dev",
+            "/dev",
+            "--tmpfs",
+            "/tmp",
+            "--chdir",
+            "/user",
+            "--clearenv",
+            "--setenv",
+            "PATH",
+            "/user/opt/lockstep/bin",
+            *line.split(),
+        ]
 
     def in_bare_root(self, line):
         return programs.run(*self.bare_command(line)).strip()

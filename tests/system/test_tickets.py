@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """examples/tickets, started by its demo.js, with two visitors in Chromium. At full length, leaves screenshots in build/screenshots."""
+
 import json
 import os
 import pathlib
@@ -23,24 +24,52 @@ LAST = "C7"
 class Tickets(Case):
     def setUp(self):
         super().setUp()
-        self.base, self.output, self.temporary = ports.free_base(), pathlib.Path(self.directory, "out"), pathlib.Path(self.directory, "tmp")
+        self.base, self.output, self.temporary = (
+            ports.free_base(),
+            pathlib.Path(self.directory, "out"),
+            pathlib.Path(self.directory, "tmp"),
+        )
         self.temporary.mkdir()
-        environment = {"PATH": f"{settings.PROGRAM.parent}:{os.environ['PATH']}", "PORT": "0", "TMPDIR": str(self.temporary)}
-        command = ["setpriv", "--pdeathsig", "TERM", "node", node.program("examples/tickets") / "demo.js", "--port", str(self.base)]
+        environment = {
+            "PATH": f"{settings.PROGRAM.parent}:{os.environ['PATH']}",
+            "PORT": "0",
+            "TMPDIR": str(self.temporary),
+        }
+        command = [
+            "setpriv",
+            "--pdeathsig",
+            "TERM",
+            "node",
+            node.program("examples/tickets") / "demo.js",
+            "--port",
+            str(self.base),
+        ]
         with open(self.output, "wb") as output:
-            self.demo = self.enterContext(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=subprocess.STDOUT,
-                                                           bufsize=0, env=process.clean_environment(environment)))
+            self.demo = self.enterContext(
+                subprocess.Popen(
+                    command,
+                    stdin=subprocess.PIPE,
+                    stdout=output,
+                    stderr=subprocess.STDOUT,
+                    bufsize=0,
+                    env=process.clean_environment(environment),
+                )
+            )
         self.addCleanup(self.demo.terminate)
         self.browser, self.visitor = Browser(), None
         self.addCleanup(self.browser.close)
         self.url = self.printed(r"The shop is open: (\S+)\n")
 
     def printed(self, pattern):
-        return until(lambda: re.search(pattern, self.output.read_text()), settings.timeout(120), self.output.read_text)[1]
+        return until(lambda: re.search(pattern, self.output.read_text()), settings.timeout(120), self.output.read_text)[
+            1
+        ]
 
     def run_lockstep(self, *words, stdin=b""):
         to = ",".join(f"127.0.0.1:{self.base + number}" for number in range(3))
-        return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", "60s"], settings.timeout(90), stdin=stdin)
+        return process.run(
+            [settings.PROGRAM, *words, "--to", to, "--timeout", "60s"], settings.timeout(90), stdin=stdin
+        )
 
     def lockstep(self, *words, stdin=b""):
         code, out, err = self.run_lockstep(*words, stdin=stdin)
@@ -49,7 +78,9 @@ class Tickets(Case):
 
     def post(self, path, body):
         """Return the status and the body. Like the page, repeats the request with its key."""
-        request = urllib.request.Request(f"{self.url}carts/{path}", body.encode(), {"idempotency-key": os.urandom(8).hex()})
+        request = urllib.request.Request(
+            f"{self.url}carts/{path}", body.encode(), {"idempotency-key": os.urandom(8).hex()}
+        )
         while True:
             try:
                 with urllib.request.urlopen(request, timeout=settings.timeout(60)) as response:
@@ -70,7 +101,13 @@ class Tickets(Case):
     def see(self, selector, pattern, screenshot=None):
         def text():
             return " | ".join(self.browser.do("texts", selector))
-        found = until(lambda: re.search(pattern, text()), settings.timeout(60), lambda: f"{text()}\n{self.output.read_text()}", pause=0.2)
+
+        found = until(
+            lambda: re.search(pattern, text()),
+            settings.timeout(60),
+            lambda: f"{text()}\n{self.output.read_text()}",
+            pause=0.2,
+        )
         if screenshot:
             SCREENSHOTS.mkdir(exist_ok=True)
             self.browser.do("layOut", settings.FULL and str(SCREENSHOTS / f"tickets-{screenshot}"))
@@ -78,10 +115,12 @@ class Tickets(Case):
 
     def sell_all_seats_but_the_last(self):
         others = [seat for seat in SEATS if seat != LAST]
-        stock = "".join(f'ticket/{seat} stock {{"cents":6400,"hold_seconds":3600}}\n' for seat in SEATS)  # a slow host loses no reservation
+        stock = "".join(
+            f'ticket/{seat} stock {{"cents":6400,"hold_seconds":3600}}\n' for seat in SEATS
+        )  # a slow host loses no reservation
         self.lockstep("propose", "-", stdin=stock.encode())
         with futures.ThreadPoolExecutor(15) as pool:
-            list(pool.map(self.buy, (others[at:at + 4] for at in range(0, len(others), 4))))
+            list(pool.map(self.buy, (others[at : at + 4] for at in range(0, len(others), 4))))
         for visitor in ("ada", "bob"):
             self.be(visitor)
             self.browser.do("open", self.url)
@@ -90,7 +129,11 @@ class Tickets(Case):
     def race_while_the_leader_dies(self):
         """Returns the winner. The leader hangs until both visitors have asked, so it dies with their requests."""
         leader, pid = self.printed(r"and (n\d) leads"), int(self.printed(r"kill -9 (\d+)"))
-        until(lambda: "leads already" in self.run_lockstep("leader", "transfer", leader)[2], settings.timeout(60), f"{leader} still leads")
+        until(
+            lambda: "leads already" in self.run_lockstep("leader", "transfer", leader)[2],
+            settings.timeout(60),
+            f"{leader} still leads",
+        )
         self.see("#nodes .leader", leader)
         os.kill(pid, signal.SIGSTOP)
         for visitor in ("ada", "bob"):
@@ -108,7 +151,10 @@ class Tickets(Case):
 
     def pay_with_the_second_card(self):
         self.see("#clock", r"^\d+ s$")
-        for card, note in (("4000 0000 0000 0002", "You have not paid: the bank has declined this card"), ("4242 4242 4242 4242", "Thank you")):
+        for card, note in (
+            ("4000 0000 0000 0002", "You have not paid: the bank has declined this card"),
+            ("4242 4242 4242 4242", "Thank you"),
+        ):
             self.see("#cart:enabled #pay", "Pay €64.00")
             self.browser.do("fill", "#card", card)
             self.browser.do("click", "#pay")
@@ -124,15 +170,24 @@ class Tickets(Case):
 
     def check_the_books(self):
         def sold():
-            tickets = [json.loads(line) for line in self.lockstep("list", "ticket", "--phase", "sold", "-o", "json").splitlines()]
+            tickets = [
+                json.loads(line)
+                for line in self.lockstep("list", "ticket", "--phase", "sold", "-o", "json").splitlines()
+            ]
             return all(ticket["fields"]["token"] for ticket in tickets) and tickets
+
         tickets = until(sold, settings.timeout(120), "all tickets are printed")
-        self.assertEqual(len({ticket["fields"]["token"] for ticket in tickets}), len(SEATS), "each holder of the lock has its own token")
+        self.assertEqual(
+            len({ticket["fields"]["token"] for ticket in tickets}),
+            len(SEATS),
+            "each holder of the lock has its own token",
+        )
         self.assertEqual(self.lockstep("dead-letters", "-o", "json"), "")
 
     def check_the_fence(self):
         def acquire():
             return int(re.search(r"token=(\d+)", self.lockstep("ask", "lock/other", "acquire"))[1])
+
         first = acquire()
         self.run_lockstep("ask", "lock/other", "release", f"token={first}")
         second = acquire()
@@ -148,13 +203,26 @@ class Tickets(Case):
         self.let_a_reservation_expire()
         self.check_the_books()
         self.check_the_fence()
-        for body, status in (("{", 400), ("null", 400), (" " * 2000, 400), ('{"seat":7}', 409), ('{"seat":"Z9"}', 409),
-                             ('{"seat":"\\udc80"}', 409), ('{"__proto__":{"seat":"F6"}}', 409), ('{"seat":1e999}', 400), ("[" * 500 + "]" * 500, 400)):
+        for body, status in (
+            ("{", 400),
+            ("null", 400),
+            (" " * 2000, 400),
+            ('{"seat":7}', 409),
+            ('{"seat":"Z9"}', 409),
+            ('{"seat":"\\udc80"}', 409),
+            ('{"__proto__":{"seat":"F6"}}', 409),
+            ('{"seat":1e999}', 400),
+            ("[" * 500 + "]" * 500, 400),
+        ):
             self.assertEqual(self.post("eve/reserve", body)[0], status, body)
         self.assertEqual(self.post("eve/charged", "{}")[0], 404)
 
-        until(lambda: self.output.read_text().count("is dead") > 1 or not self.demo.stdin.write(b"\n"), settings.timeout(60),
-              "Enter kills the leader", pause=0.5)
+        until(
+            lambda: self.output.read_text().count("is dead") > 1 or not self.demo.stdin.write(b"\n"),
+            settings.timeout(60),
+            "Enter kills the leader",
+            pause=0.5,
+        )
         self.demo.send_signal(signal.SIGINT)
         self.assertEqual(self.demo.wait(settings.timeout(90)), 0, self.output.read_text())
         self.assertEqual(list(self.temporary.iterdir()), [])

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rules K1 to K4 of clients/c/README.md, for the C library, the command line, and the packages of clients/."""
+
 import copy
 import json
 import pathlib
@@ -28,8 +29,11 @@ DATE = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d UTC"
 
 
 def lockstep(identity, to, *words, stdin=b""):
-    return process.run([settings.PROGRAM, *words, "--to", to, *LONG_TIMEOUT, *(identity.flags() if identity else [])],
-                       settings.timeout(60), stdin=stdin)
+    return process.run(
+        [settings.PROGRAM, *words, "--to", to, *LONG_TIMEOUT, *(identity.flags() if identity else [])],
+        settings.timeout(60),
+        stdin=stdin,
+    )
 
 
 def files(identity):
@@ -44,9 +48,17 @@ def trusting(ca, identity):
 
 class ClientCase(Case):
     def spawn(self, command, identity=None):
-        child = self.enterContext(subprocess.Popen(
-            process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-            bufsize=1, env=process.clean_environment(identity and identity.environment())))
+        child = self.enterContext(
+            subprocess.Popen(
+                process.dies_with_us(command),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                bufsize=1,
+                env=process.clean_environment(identity and identity.environment()),
+            )
+        )
         self.addCleanup(process.end, child)
         return child
 
@@ -79,13 +91,18 @@ class Refusals(ClientCase):
             self.assertRegex(err, sentence, words)
             self.assertEqual(code, 5 if denied else 4, err)
         say(err.strip())
-        self.assertRegex(self.spawn([settings.IN_FLIGHT, to, *files(identity)]).stdout.readline(),
-                         f"^{'permission denied' if denied else 'the TLS handshake failed'}.*{sentence}")
+        self.assertRegex(
+            self.spawn([settings.IN_FLIGHT, to, *files(identity)]).stdout.readline(),
+            f"^{'permission denied' if denied else 'the TLS handshake failed'}.*{sentence}",
+        )
 
     def check_packages(self, identity, to, sentence, error):
         for client in open_clients(self, to.split(","), identity and identity.environment(), FOR_EVER_S):
-            for call in (client.start("propose", command="get a"), client.start("query", query="get a"),
-                         client.start("watch_events", name="watch", prefix="a")):
+            for call in (
+                client.start("propose", command="get a"),
+                client.start("query", query="get a"),
+                client.start("watch_events", name="watch", prefix="a"),
+            ):
                 with self.assertRaisesRegex(Failure, f"^{error}: .*{sentence}", msg=client.driver.language) as caught:
                     call.result(settings.timeout(60))
             say(f"{client.driver.language}: {caught.exception}")
@@ -100,7 +117,12 @@ class Refusals(ClientCase):
         time.sleep(max(0, expired.expires_s() + 1 - time.time()))
         for cause, identity, to, sentence in [
             ("wrong CA file", trusting(other.nobody.ca, cluster.identity), secure, "node.n1.*CA file"),
-            ("signed by another CA", trusting(ours.nobody.ca, other.client("eve")), secure, "does not trust.*client.eve"),
+            (
+                "signed by another CA",
+                trusting(ours.nobody.ca, other.client("eve")),
+                secure,
+                "does not trust.*client.eve",
+            ),
             ("expired", expired, secure, f"client.late(?=.*expired).*{DATE}"),
             ("another cluster", ours.client("guest", "--cluster", "elsewhere"), secure, "cluster.*elsewhere"),
             ("no permissions", ours.client("idle"), secure, "client idle lacks the permission"),
@@ -112,7 +134,9 @@ class Refusals(ClientCase):
                 self.check_c(identity, f"{DEAD},{to}", sentence, denied)
                 self.check_packages(identity, f"{DEAD},{to}", sentence, "Denied" if denied else "HandshakeFailed")
         with self.subTest("a host that the node's certificate does not name"):
-            self.check_packages(cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed")
+            self.check_packages(
+                cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed"
+            )
         with self.subTest("another endpoint works"):
             self.succeed(cluster.identity, f"{plain},{secure}", "propose", "put a 1")
             for client in open_clients(self, [plain, secure], cluster.identity.environment()):
@@ -142,24 +166,38 @@ class Renewal(ClientCase):
         to = server.client_endpoint
         in_c = self.spawn([settings.IN_FLIGHT, to, *files(app)])
         unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", *LONG_TIMEOUT, "--to", to], app)
-        watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "2", "--from", "1", *LONG_TIMEOUT, "--to", to], app)
+        watch = self.spawn(
+            [settings.PROGRAM, "watch", "last", "--count", "2", "--from", "1", *LONG_TIMEOUT, "--to", to], app
+        )
         pool = self.enterContext(futures.ThreadPoolExecutor())
-        in_packages = [pool.submit(self.count, client, stopped) for client in open_clients(self, [to], app.environment())]
+        in_packages = [
+            pool.submit(self.count, client, stopped) for client in open_clients(self, [to], app.environment())
+        ]
         self.addCleanup(stopped.set)
 
         def count_a_line():
             print("incr lines 1", file=unnumbered.stdin)
             self.assertRegex(unnumbered.stdout.readline(), r"^\d+$")
             return True
+
         count_a_line()
         self.assertEqual(in_c.stdout.readline(), "ready\n")
         self.succeed(app, to, "propose", "put last.but.one 1")
         self.assertIn("last.but.one", watch.stdout.readline())
-        until(lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node")), settings.timeout(60), "all clients count")
+        until(
+            lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node")),
+            settings.timeout(60),
+            "all clients count",
+        )
 
         def reload(count):
             server.popen.send_signal(signal.SIGHUP)
-            until(lambda: server.output.read_text().count("certificates reloaded") >= count, settings.timeout(30), server.tail)
+            until(
+                lambda: server.output.read_text().count("certificates reloaded") >= count,
+                settings.timeout(30),
+                server.tail,
+            )
+
         old = ports.accepted(server.client_port).keys()
         cluster.authority.cert("ca", "--rotate")
         reload(1)
@@ -167,8 +205,11 @@ class Renewal(ClientCase):
         cluster.authority.node(server.name, "--new-key")
         reload(2)
         cluster.authority.cert("ca", "--retire")
-        until(lambda: count_a_line() and not old & ports.accepted(server.client_port).keys(), settings.timeout(30),
-              "all connections are replaced")
+        until(
+            lambda: count_a_line() and not old & ports.accepted(server.client_port).keys(),
+            settings.timeout(30),
+            "all connections are replaced",
+        )
         count_a_line()
 
         stopped.set()
@@ -182,16 +223,22 @@ class Renewal(ClientCase):
 
 class Commands(ClientCase):
     def test_read_and_write_suffice_for_all_work_and_a_denial_ends_a_worker(self):
-        cluster = self.cluster(tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so")))
+        cluster = self.cluster(
+            tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so"))
+        )
         app, reader = cluster.grant("app", ["read", "write"]), cluster.grant("reader", ["read"])
         leader, to = cluster.start().settled(), ",".join(cluster.endpoints())
         self.succeed(app, to, "ask", "order/1", "place", "customer=7", "cents=1")
-        watch = self.spawn([settings.PROGRAM, "watch", "order/", "--from", "1", *LONG_TIMEOUT, "--to", leader.client_endpoint], reader)
+        watch = self.spawn(
+            [settings.PROGRAM, "watch", "order/", "--from", "1", *LONG_TIMEOUT, "--to", leader.client_endpoint], reader
+        )
         self.assertIn("order/1", watch.stdout.readline())
         reader.key.write_bytes(app.key.read_bytes())  # half replaced: the watch must keep its previous files
         leader.kill()
         self.succeed(app, to, "propose", "-", stdin=b'order/2 place {"customer":7,"cents":2}\n')
-        self.assertTrue(any("order/2" in line for line in watch.stdout), "the watch goes on at a member that it has learnt")
+        self.assertTrue(
+            any("order/2" in line for line in watch.stdout), "the watch goes on at a member that it has learnt"
+        )
         cluster.authority.client("reader", "--new-key")
         work = ["work", "payments", "--drain", "--exec", "echo charged payment=1"]
         for words in (work, ["propose", "-"], ["status"]):
@@ -203,7 +250,9 @@ class Commands(ClientCase):
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
     def test_the_permission_for_a_queue_suffices_for_the_workers_of_the_packages(self):
-        cluster = self.cluster(nodes=1, tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so")))
+        cluster = self.cluster(
+            nodes=1, tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so"))
+        )
         payer = cluster.grant("payer", ["work:payments"])
         server = cluster.start().settled()
         for client in open_clients(self, cluster.endpoints(), payer.environment()):
@@ -215,7 +264,11 @@ class Commands(ClientCase):
             self.assertEqual(server.show(order).phase, "paid")
 
     def test_the_workers_of_the_packages_take_and_give_the_bytes_of_a_managed_machine(self):
-        cluster = self.cluster(nodes=1, tls=True, machine=build(settings.SOURCE / "tests/system/careless.c", pathlib.Path(self.directory, "careless.so")))
+        cluster = self.cluster(
+            nodes=1,
+            tls=True,
+            machine=build(settings.SOURCE / "tests/system/careless.c", pathlib.Path(self.directory, "careless.so")),
+        )
         helper = cluster.grant("helper", ["work:chores"])
         server = cluster.start().settled()
         for client in open_clients(self, cluster.endpoints(), helper.environment()):
@@ -226,7 +279,10 @@ class Commands(ClientCase):
             worker.finish(job=job["id"], answer="done ü")
             worker.stop()
             worker.ended.result(settings.timeout(60))
-            self.assertEqual(server.client.state.ListKeys(entities_pb2.ListKeysRequest(prefix=key.encode())).pairs[0].value.decode(), "done ü")
+            self.assertEqual(
+                server.client.state.ListKeys(entities_pb2.ListKeysRequest(prefix=key.encode())).pairs[0].value.decode(),
+                "done ü",
+            )
 
     def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):
         for flags in (["--tls", "--nodes", 1, "--port", ports.free_base()], []):  # the directory remembers TLS
@@ -234,9 +290,21 @@ class Commands(ClientCase):
             with urllib.request.urlopen(next(line for line in local.stdout if "http://" in line).strip()) as page:
                 self.assertIn(b"<title>lockstep</title>", page.read())
             exports = filter(re.compile(" +export").match, local.stdout)
-            endpoints, identity, propose = next(exports), next(exports), f"{settings.PROGRAM} propose put a 1 --timeout 1h"
+            endpoints, identity, propose = (
+                next(exports),
+                next(exports),
+                f"{settings.PROGRAM} propose put a 1 --timeout 1h",
+            )
             self.finish(self.spawn(["sh", "-c", endpoints + identity + propose]))
-            self.finish(self.spawn(["sh", "-c", f"{endpoints}{identity}{settings.PROGRAM} tail --results --from 1 --count 1 --timeout 1h"]))
+            self.finish(
+                self.spawn(
+                    [
+                        "sh",
+                        "-c",
+                        f"{endpoints}{identity}{settings.PROGRAM} tail --results --from 1 --count 1 --timeout 1h",
+                    ]
+                )
+            )
             self.assertIn("requires TLS", self.finish(self.spawn(["sh", "-c", endpoints + propose]), 4))
             local.terminate()
             self.finish(local)
@@ -244,8 +312,29 @@ class Commands(ClientCase):
     def test_bench_ignores_the_certificates_of_another_cluster(self):
         stranger = Authority(f"{self.directory}/tls", "other").client("eve")
         for flags in (["--tls"], []):
-            bench = self.spawn([settings.PROGRAM, "bench", "--local", 1, "--durability", "os", "--inflight", 1, "--warmup", "0s",
-                                "--duration", "100ms", *LONG_TIMEOUT, "--dir", self.directory, "-o", "json", *flags], stranger)
+            bench = self.spawn(
+                [
+                    settings.PROGRAM,
+                    "bench",
+                    "--local",
+                    1,
+                    "--durability",
+                    "os",
+                    "--inflight",
+                    1,
+                    "--warmup",
+                    "0s",
+                    "--duration",
+                    "100ms",
+                    *LONG_TIMEOUT,
+                    "--dir",
+                    self.directory,
+                    "-o",
+                    "json",
+                    *flags,
+                ],
+                stranger,
+            )
             self.assertEqual(json.loads(self.finish(bench))["tls"], bool(flags))
 
     def test_unusable_files_are_an_error_of_usage(self):

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The user's own build systems, libraries and sanitizers, as docs/toolchain.md describes them."""
+
 import hashlib
 import json
 import os
@@ -26,16 +27,19 @@ def managed(body, declarations=""):
         LOCKSTEP_MANAGED("hall", "1", .apply = apply);\n"""
 
 
-USES_ZSTD = managed('return lockstep_printf(state, "%s", ZSTD_versionString());',
-                    "const char *ZSTD_versionString(void);")
+USES_ZSTD = managed(
+    'return lockstep_printf(state, "%s", ZSTD_versionString());', "const char *ZSTD_versionString(void);"
+)
 
 
 class ToolchainCase(Case):
     def setUp(self):
         super().setUp()
         self.root = pathlib.Path(self.directory)
-        self.environment = {"PATH": f"{settings.BUILD}:/usr/bin:{os.environ['PATH']}",
-                            "PKG_CONFIG_PATH": f"{settings.BUILD}/meson-uninstalled"}
+        self.environment = {
+            "PATH": f"{settings.BUILD}:/usr/bin:{os.environ['PATH']}",
+            "PKG_CONFIG_PATH": f"{settings.BUILD}/meson-uninstalled",
+        }
 
     def write(self, name, text):
         (self.root / name).write_text(text)
@@ -63,12 +67,19 @@ class BuildSystems(ToolchainCase):
         """Each project also gets a client, and a function that the server's zstd would replace."""
         self.write("hall.c", USES_ZSTD + '__attribute__((visibility("default")))' + OWN_ZSTD)
         self.write("client.c", CLIENT)
-        self.write("CMakeLists.txt", code_blocks(GUIDE, "cmake")[0] + """
+        self.write(
+            "CMakeLists.txt",
+            code_blocks(GUIDE, "cmake")[0]
+            + """
             pkg_check_modules(CLIENT REQUIRED IMPORTED_TARGET lockstep-client)
             add_executable(client client.c)
-            target_link_libraries(client PRIVATE PkgConfig::CLIENT)\n""")
-        self.write("meson.build", code_blocks(GUIDE, "meson")[0] +
-                   "executable('client', 'client.c', dependencies: dependency('lockstep-client'))\n")
+            target_link_libraries(client PRIVATE PkgConfig::CLIENT)\n""",
+        )
+        self.write(
+            "meson.build",
+            code_blocks(GUIDE, "meson")[0]
+            + "executable('client', 'client.c', dependencies: dependency('lockstep-client'))\n",
+        )
 
         self.shell(code_blocks(GUIDE, "sh")[0])
         self.shell("cmake -G Ninja -B by-cmake; ninja -C by-cmake; by-cmake/client")
@@ -95,13 +106,17 @@ class BuildSystems(ToolchainCase):
         manifest = (settings.SOURCE / "examples/bank/rust/Cargo.toml").read_text()
         self.write("Cargo.toml", manifest.replace("../../..", str(settings.SOURCE)))
         bank = (self.root / "bank.rs").read_text().replace("#![forbid(unsafe_code)]", "")
-        self.write("bank.rs", bank + """
+        self.write(
+            "bank.rs",
+            bank
+            + """
             #[link(name = "own", kind = "static")]
             extern "C" { fn ZSTD_versionString() -> usize; }
             #[no_mangle]
             pub unsafe extern "C" fn ZSTD_versionNumber() -> usize { ZSTD_versionString() }
             #[no_mangle]
-            pub static REFERENCE: unsafe extern "C" fn() -> usize = ZSTD_versionNumber;\n""")
+            pub static REFERENCE: unsafe extern "C" fn() -> usize = ZSTD_versionNumber;\n""",
+        )
 
         self.shell(f"HOME=$PWD LOCKSTEP_LIBDIR={settings.BUILD}/sdk cargo rustc --offline -- -L .")
 
@@ -124,9 +139,12 @@ class Libraries(ToolchainCase):
 
     def test_archives_may_be_in_any_order_in_cxx_and_compiled_for_executables(self):
         self.archive("lib one.a", 'char text[] = "nested"; char *inner(void) { return text; }', "cc -xc -fPIE")
-        self.archive("libtwo.a", """extern "C" char *inner();
+        self.archive(
+            "libtwo.a",
+            """extern "C" char *inner();
             extern "C" char *ZSTD_versionString() { try { throw inner(); } catch (char *text) { return text; } }""",
-                     "c++ -xc++ -fPIC")
+            "c++ -xc++ -fPIC",
+        )
 
         self.shell("lockstep machine build hall.c 'lib one.a' libtwo.a")
 
@@ -149,19 +167,26 @@ class Libraries(ToolchainCase):
         self.write("own.c", OWN_ZSTD)
 
         for inputs, code, expected in [
-                ("libown.a", 1, {"replaced": "ZSTD_versionString"}),
-                ("libown.a -fno-plt", 1, {"replaced": "ZSTD_versionString"}),
-                ("", 1, {"borrowed": "ZSTD_versionString"}),
-                ("own.c -DZSTD_versionString=helper", 0, {"unbound": "helper"}),
-                ("-lzstd", 0, {"library": "libzstd.so.1"})]:
+            ("libown.a", 1, {"replaced": "ZSTD_versionString"}),
+            ("libown.a -fno-plt", 1, {"replaced": "ZSTD_versionString"}),
+            ("", 1, {"borrowed": "ZSTD_versionString"}),
+            ("own.c -DZSTD_versionString=helper", 0, {"unbound": "helper"}),
+            ("-lzstd", 0, {"library": "libzstd.so.1"}),
+        ]:
             with self.subTest(inputs):
                 self.shell(f"cc -s hall.c {inputs} {LINK_BY_HAND} -o hall.so")
                 self.assertEqual(self.diagnostics("hall.so", code), expected)
 
     def test_an_ordinary_cxx_plugin_raises_no_alarm(self):
-        self.write("hall.cpp", managed('return lockstep_printf(state, "%s", name(1).c_str());', """#include <map>
+        self.write(
+            "hall.cpp",
+            managed(
+                'return lockstep_printf(state, "%s", name(1).c_str());',
+                """#include <map>
             #include <string>
-            std::string name(int key) { return std::map<int, std::string>{{1, std::to_string(key)}}.at(key); }"""))
+            std::string name(int key) { return std::map<int, std::string>{{1, std::to_string(key)}}.at(key); }""",
+            ),
+        )
 
         self.shell(f"c++ -std=c++20 hall.cpp {LINK_BY_HAND} -o hall.so")
 
@@ -205,15 +230,23 @@ class Libraries(ToolchainCase):
 
     def test_every_shared_library_besides_the_runtimes_is_named(self):  # SV15
         self.write("hall.c", managed("return 0;"))
-        self.shell("cc -shared -fPIC hall.c $(pkg-config --cflags --libs lockstep-machine) -o hall.so "
-                   "-Wl,--no-as-needed -lm -lprotobuf-c -lresolv -lzstd")
+        self.shell(
+            "cc -shared -fPIC hall.c $(pkg-config --cflags --libs lockstep-machine) -o hall.so "
+            "-Wl,--no-as-needed -lm -lprotobuf-c -lresolv -lzstd"
+        )
 
         self.assertEqual(self.diagnostics("hall.so"), {"library": "libresolv.so.2, libzstd.so.1"})
 
     def test_allowing_a_symbol_hides_no_other(self):
-        self.write("hall.c", managed("return 0;", """#include <time.h>
+        self.write(
+            "hall.c",
+            managed(
+                "return 0;",
+                """#include <time.h>
             long a_counter_with_a_name_of_more_than_32_characters;
-            long unused(void) { return time(NULL) + clock(); }"""))
+            long unused(void) { return time(NULL) + clock(); }""",
+            ),
+        )
         self.shell("lockstep machine build hall.c")
         test = "echo a | lockstep machine test hall.so - --rounds 1"
 
@@ -230,8 +263,9 @@ class Sanitizers(ToolchainCase):
 
     def test_a_finding_fails_the_test_and_run_shows_the_report(self):
         for sanitizer, mistake, report in [
-                ("address", "volatile char *volatile bytes = malloc(1); bytes[1] = 0;", "heap-buffer-overflow"),
-                ("undefined", "volatile int number = 2147483647; number++;", "signed integer overflow")]:
+            ("address", "volatile char *volatile bytes = malloc(1); bytes[1] = 0;", "heap-buffer-overflow"),
+            ("undefined", "volatile int number = 2147483647; number++;", "signed integer overflow"),
+        ]:
             with self.subTest(sanitizer):
                 self.write("hall.c", managed(f"{mistake} return 0;", "#include <stdlib.h>"))
                 self.shell(f"lockstep machine build hall.c --flags -fsanitize={sanitizer}")
@@ -245,14 +279,16 @@ class Sanitizers(ToolchainCase):
         self.shell(f"lockstep machine build {source} --flags '-fsanitize=thread {flags}'")
         self.assertIn("LD_PRELOAD=$(gcc -print-file-name=libtsan.so", self.shell("lockstep machine store racing.so", 2))
 
-        cluster = self.cluster(nodes=1, machine=str(self.root / "racing.so"),
-                               sections={"storage": {"snapshot_after": "4KiB"}})
+        cluster = self.cluster(
+            nodes=1, machine=str(self.root / "racing.so"), sections={"storage": {"snapshot_after": "4KiB"}}
+        )
         cluster["n1"].wrapper = ["env", "LD_PRELOAD=" + self.shell("gcc -print-file-name=libtsan.so").strip()]
         node = cluster.start().ready()
 
         def is_done():
             node.write(bytes(1000))
             return condition(node.output.read_text())
+
         until(is_done, settings.timeout(120), node.tail)
         return node
 

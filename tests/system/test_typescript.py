@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Machines in TypeScript: the engine, the build's refusals, the library, and the clients. The machines are in typescript/."""
+
 import json
 import pathlib
 import re
@@ -22,7 +23,9 @@ class Project(Case):
         node.npm_install(self.directory)
 
     def run_here(self, *command, stdin="", **environment):
-        code, out, errors = process.run(command, settings.timeout(120), environment, self.directory, stdin=stdin.encode())
+        code, out, errors = process.run(
+            command, settings.timeout(120), environment, self.directory, stdin=stdin.encode()
+        )
         return code, out + errors
 
     def succeed(self, *command, **options):
@@ -42,32 +45,52 @@ class Project(Case):
 
 class Engine(Project):
     def replies(self, file, *lines):
-        return re.findall(r"(?m)^> .*\n(.*)", self.machine("run", file, "--call-timeout", "60s", stdin="".join(f"{line}\n" for line in lines)))
+        return re.findall(
+            r"(?m)^> .*\n(.*)",
+            self.machine("run", file, "--call-timeout", "60s", stdin="".join(f"{line}\n" for line in lines)),
+        )
 
     def test_each_mistake_costs_one_command_and_nothing_comes_from_the_host(self):
         file = self.build("vandal")
         self.assertIn("log:     at vandal.ts:21", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
         self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
-        self.assertNotRegex(self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|sqrt|gettimeofday|localtime_r)\b")
+        self.assertNotRegex(
+            self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|sqrt|gettimeofday|localtime_r)\b"
+        )
 
     def test_the_limit_is_at_the_same_step_whatever_came_before(self):
         file, numbers = self.build("vandal"), range(985_000, 1_015_000, 500)
         lines = [f"spin {number}" for number in numbers]
         alone = self.replies(file, *lines)
         self.assertEqual(set(alone), {"ok", "refused (code 1002): the call takes too many steps"})
-        self.assertEqual(self.replies(file, *(line for spin in lines for line in (f"spin {self.random.randrange(9999)}", spin)))[1::2], alone)
+        self.assertEqual(
+            self.replies(file, *(line for spin in lines for line in (f"spin {self.random.randrange(9999)}", spin)))[
+                1::2
+            ],
+            alone,
+        )
 
     def test_no_variable_outlives_a_call_in_any_round_of_protected_pages(self):
-        self.assertEqual(set(self.replies(self.build("vandal"), *["? peek"] * 1030, *["variable"] * 1030)), {"1", "[1,1]"})
+        self.assertEqual(
+            set(self.replies(self.build("vandal"), *["? peek"] * 1030, *["variable"] * 1030)), {"1", "[1,1]"}
+        )
 
     def test_every_range_of_every_index_is_that_of_a_sorted_array(self):
         lines = [f'compare {{"seed":{self.seed() >> 2}}}' for _ in range(settings.by_length(3, 10, 300))]
         self.assertEqual(set(self.replies(self.build("model"), *lines)), {'"equal"'})
 
     def test_a_bigint_is_the_same_as_in_node(self):
-        in_node = self.succeed("node", "--import", "tsx", "--input-type=module", "-e",
-                               "import { arithmetic } from './model.js'; console.log(JSON.stringify(arithmetic.handler()))")
-        for found, expected in zip(json.loads(self.replies(self.build("model"), "? arithmetic")[0]), json.loads(in_node), strict=True):
+        in_node = self.succeed(
+            "node",
+            "--import",
+            "tsx",
+            "--input-type=module",
+            "-e",
+            "import { arithmetic } from './model.js'; console.log(JSON.stringify(arithmetic.handler()))",
+        )
+        for found, expected in zip(
+            json.loads(self.replies(self.build("model"), "? arithmetic")[0]), json.loads(in_node), strict=True
+        ):
             self.assertEqual(found, expected)
 
     def test_machine_test_finds_an_exception_of_a_command_or_a_timer(self):
@@ -85,10 +108,19 @@ class Builds(Project):
             ("export const wait = command(async () => {});", r"a handler cannot be async.*\n.* at wrong\.ts:2"),
             (f"{COMMAND}export const ring = timer(async () => {{}});", "a handler cannot be async"),
             (f"{COMMAND}export const migrations = {{ async 2() {{}} }};", "a handler cannot be async"),
-            ("import { readFileSync } from 'node:fs';\nexport const read = command(() => readFileSync('x'));", r"wrong\.ts:2 imports Node's module node:fs"),
-            ("import pg from 'pg';\nexport const connect = command(() => pg);", r"node_modules/pg\S+ imports Node's module"),
+            (
+                "import { readFileSync } from 'node:fs';\nexport const read = command(() => readFileSync('x'));",
+                r"wrong\.ts:2 imports Node's module node:fs",
+            ),
+            (
+                "import pg from 'pg';\nexport const connect = command(() => pg);",
+                r"node_modules/pg\S+ imports Node's module",
+            ),
             (f"{COMMAND}await 1;", "Top-level await"),
-            (f"{COMMAND}export const rows = table();\nrows.get(1);", r"only a handler can use a table\n.* at wrong\.ts:4"),
+            (
+                f"{COMMAND}export const rows = table();\nrows.get(1);",
+                r"only a handler can use a table\n.* at wrong\.ts:4",
+            ),
             (f"{COMMAND}for (;;);", "too many steps"),
             ("const forgotten = command(() => {});", "the machine has no command"),
             ("export const = 1;", r"wrong\.ts:2"),
@@ -111,7 +143,9 @@ class Builds(Project):
 class Library(Project):
     def test_the_types_fit_and_the_unit_tests_pass(self):
         self.succeed("node", "node_modules/typescript/bin/tsc")
-        self.succeed("node", "--import", "tsx", "--test", "library.test.ts", LOCKSTEP_SEED=str(settings.SEED), TZ="Asia/Tokyo")
+        self.succeed(
+            "node", "--import", "tsx", "--test", "library.test.ts", LOCKSTEP_SEED=str(settings.SEED), TZ="Asia/Tokyo"
+        )
 
     def test_projects_ask_for_the_versions_that_are_tested(self):
         tested = json.loads(pathlib.Path(self.directory, "package.json").read_text())["dependencies"]
@@ -136,11 +170,15 @@ class InACluster(Project):
         self.start(file, nodes=1)
         other_random = self.lockstep("query", 'get "init"')
         cluster = self.start(file)
-        self.assertNotEqual(self.lockstep("query", 'get "init"'), other_random, "only the secret tells the two clusters apart")
+        self.assertNotEqual(
+            self.lockstep("query", 'get "init"'), other_random, "only the secret tells the two clusters apart"
+        )
         self.succeed("node", "--import", "tsx", "client.ts", LOCKSTEP_ENDPOINTS=self.to)
 
         leader = cluster.ready()
-        with urllib.request.urlopen(f"http://{leader.client_endpoint}/v1/propose", json.dumps({"echo": {"a": [1]}}).encode()) as response:
+        with urllib.request.urlopen(
+            f"http://{leader.client_endpoint}/v1/propose", json.dumps({"echo": {"a": [1]}}).encode()
+        ) as response:
             self.assertEqual(json.load(response), {"a": [1]})
         self.assertEqual(self.lockstep("propose", "echo", '{"a": "b"}'), '{"a":"b"}\n')
         self.assertEqual(self.lockstep("propose", "echo", '"a"'), '"a"\n')
@@ -159,26 +197,36 @@ class InACluster(Project):
         cluster.wait_equal()
         cluster.wait_hashes()
         self.assertIn(b"at inner (vandal.ts:14)", leader.output.read_bytes())
-        self.assertRegex(self.machine("replay", "--from", self.to, "--query", 'get "math"'), r" math\n.*\n  after +\[-0\.852")
+        self.assertRegex(
+            self.machine("replay", "--from", self.to, "--query", 'get "math"'), r" math\n.*\n  after +\[-0\.852"
+        )
 
     def test_a_migration_may_take_more_steps_and_make_more_garbage_than_a_command(self):
-        first = HEAD + """import * as v from 'valibot';
+        first = (
+            HEAD
+            + """import * as v from 'valibot';
             import { query } from 'lockstep-machine';
             export const rows = table<{ id: number; half?: number }>();
             export const fill = command(() => { for (let at = 0; at < 1000; at++) rows.put({ id: rows.nextId() }); });
             export const count = query(v.number(), (half) => rows.count({ where: { half } }));"""
-        second = first.replace("}>();", "}>().index('half');") + """
+        )
+        second = (
+            first.replace("}>();", "}>().index('half');")
+            + """
             export const migrations = { 2() {
               for (const row of rows.scan()) {
                 const cycle: unknown[] = [new ArrayBuffer(20_000)];
                 cycle.push(cycle, rows.put({ ...row, half: row.id % 2 }));
               }
             } };"""
+        )
         cluster = self.start(self.build("rows", first))
         self.lockstep("propose", "-", stdin="fill\n" * 5)
         self.lockstep("machine", "upgrade", self.build("rows", second, "rows2.so"))
         self.assertEqual(self.lockstep("query", "count 1"), "2500\n")
-        code, out = self.run_here(settings.PROGRAM, "machine", "upgrade", "rows.so", "--to", self.to, "--timeout", "120s")
+        code, out = self.run_here(
+            settings.PROGRAM, "machine", "upgrade", "rows.so", "--to", self.to, "--timeout", "120s"
+        )
         self.assertEqual(code, 5, out)
         self.assertIn("undo it in a new migration 3", out)
         cluster.wait_equal()

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests the history checker: a good history passes, and each planted fault is reported with the right rule."""
+
 import unittest
 
 from harness.api import NOT_APPENDED, UNKNOWN
@@ -45,6 +46,7 @@ class Verifier(unittest.TestCase):
         def drop(log):
             del log[2]
             log[2].position = 3
+
         self.everywhere(drop)
         self.commands[3].position = 3
         self.assertIn("1 unknown", self.judge())
@@ -60,6 +62,7 @@ class Verifier(unittest.TestCase):
     def test_a_gap_in_the_positions_is_found(self):
         def shift(log):
             log[3].position = 5
+
         self.everywhere(shift)
         self.finds("V1")
 
@@ -71,6 +74,7 @@ class Verifier(unittest.TestCase):
     def test_a_lost_acknowledged_command_is_found(self):
         def lose(log):
             del log[3]
+
         self.everywhere(lose)
         self.finds("V2: acknowledged and lost")
 

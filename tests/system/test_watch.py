@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Watch with real processes: the three clients, `lockstep watch`, and `lockstep tail` over the client port."""
+
 import fcntl
 import itertools
 import json
@@ -57,7 +58,11 @@ class WatchCase(Case):
         return popen, output
 
     def wait_for(self, words, output):
-        until(lambda: words in output.read_text(), settings.timeout(30), lambda: f"{output.name}: {output.read_text()[-500:]}")
+        until(
+            lambda: words in output.read_text(),
+            settings.timeout(30),
+            lambda: f"{output.name}: {output.read_text()[-500:]}",
+        )
 
 
 class Clients(WatchCase):
@@ -141,7 +146,9 @@ class Clients(WatchCase):
                 return self.assertEqual(failure.kind, "Gap")
 
         for driver in start_drivers(self.addCleanup):
-            self.assertEqual(until(lambda: first_data(driver), settings.timeout(30), f"{driver.language} finds no gap"), "kept")
+            self.assertEqual(
+                until(lambda: first_data(driver), settings.timeout(30), f"{driver.language} finds no gap"), "kept"
+            )
 
 
 class LargeAndSkipped(WatchCase):
@@ -169,21 +176,38 @@ class LargeAndSkipped(WatchCase):
         self.leader.write(b"first")
         self.assertRaises(grpc.RpcError, self.leader.client.propose, b"return", timeout=settings.timeout(30))
         self.leader.write(b"last")
-        self.assertRegex(self.lockstep("tail", "--results", "--from", "1", "--count", "3"),
-                         r"first  -> applied\n.*return  -> skipped: apply\(\) returned -1\n.*last  -> applied\n")
+        self.assertRegex(
+            self.lockstep("tail", "--results", "--from", "1", "--count", "3"),
+            r"first  -> applied\n.*return  -> skipped: apply\(\) returned -1\n.*last  -> applied\n",
+        )
 
 
 class Commands(WatchCase):
     def test_kv_has_an_event_for_each_change(self):
         self.begin(nodes=1)
-        for command in (b"put a 1", b"get a", b"cas a 0 9", b"cas a 1 2", b"put ab 0", b"incr a 3", b"append a \xff", b"del a"):
+        for command in (
+            b"put a 1",
+            b"get a",
+            b"cas a 0 9",
+            b"cas a 1 2",
+            b"put ab 0",
+            b"incr a 3",
+            b"append a \xff",
+            b"del a",
+        ):
             self.leader.write(command)
-        self.assertEqual(self.lockstep("watch", "a", "--exact", "--from", "1", "--count", "5").split(),
-                         r"1.0 a put 1  4.0 a put 2  6.0 a put 5  7.0 a append \xff  8.0 a del".split())
+        self.assertEqual(
+            self.lockstep("watch", "a", "--exact", "--from", "1", "--count", "5").split(),
+            r"1.0 a put 1  4.0 a put 2  6.0 a put 5  7.0 a append \xff  8.0 a del".split(),
+        )
         cluster_id = f"{self.cluster_id:016x}"
-        self.assertEqual(self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
-                         [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0", "entity": None}])
-        self.assertIn(f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5))
+        self.assertEqual(
+            self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
+            [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0", "entity": None}],
+        )
+        self.assertIn(
+            f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5)
+        )
         self.assertIn("only entities have phases", self.lockstep("watch", "a", "--until", "paid", code=5))
 
     def test_until_waits_for_the_phase_of_one_entity(self):
@@ -202,8 +226,10 @@ class Commands(WatchCase):
         self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["entity"]["phase"], "cancelled")
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
         timeout = ("--timeout", f"{settings.timeout(3)}s")  # includes the time to connect
-        for popen, output in [self.spawn(words[1], self.command("watch", *words, *timeout))
-                              for words in (["order", "--count", "1"], ["order/42", "--until", "paid"])]:
+        for popen, output in [
+            self.spawn(words[1], self.command("watch", *words, *timeout))
+            for words in (["order", "--count", "1"], ["order/42", "--until", "paid"])
+        ]:
             self.assertEqual(popen.wait(settings.timeout(30)), 3, output.read_text())
 
     def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
@@ -213,19 +239,24 @@ class Commands(WatchCase):
         self.addCleanup(os.close, unread)
         self.addCleanup(os.close, full)
         os.write(full, bytes(fcntl.fcntl(full, fcntl.F_GETPIPE_SZ)))
-        popen = subprocess.Popen(process.dies_with_us(self.command("watch", "order/42", "--until", "paid")), stdout=full,
-                                 env=process.clean_environment())
+        popen = subprocess.Popen(
+            process.dies_with_us(self.command("watch", "order/42", "--until", "paid")),
+            stdout=full,
+            env=process.clean_environment(),
+        )
         self.addCleanup(process.end, popen)
         status = pathlib.Path(f"/proc/{popen.pid}/status")
-        until(lambda: int(re.search(r"SigCgt:\s*(\w+)", status.read_text())[1], 16) >> signal.SIGTERM - 1 & 1,
-              settings.timeout(30), "a handler for SIGTERM")
+        until(
+            lambda: int(re.search(r"SigCgt:\s*(\w+)", status.read_text())[1], 16) >> signal.SIGTERM - 1 & 1,
+            settings.timeout(30),
+            "a handler for SIGTERM",
+        )
         popen.terminate()
         self.assertEqual(popen.wait(settings.timeout(30)), 3)
 
     def test_until_ends_with_its_entity(self):
         self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
-        for last, code, words in (("end", 5, "has ended without becoming asleep"),
-                                  ("sleep end", 0, "asleep")):
+        for last, code, words in (("end", 5, "has ended without becoming asleep"), ("sleep end", 0, "asleep")):
             self.leader.ask("cat/1", "act")
             popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
             self.wait_for("awake", output)
@@ -254,8 +285,10 @@ class OtherHost(WatchCase):
         self.addCleanup(links.close)
         self.begin(nodes=1, network=links)
         self.leader.write(b"get a")
-        record, = self.records("tail", "--from", "1", "--count", "1")
-        self.assertEqual([record[key] for key in ("payload", "effect", "code", "reply")], ["get a", "applied", 1, "no such key"])
+        (record,) = self.records("tail", "--from", "1", "--count", "1")
+        self.assertEqual(
+            [record[key] for key in ("payload", "effect", "code", "reply")], ["get a", "applied", 1, "no such key"]
+        )
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 """Sends the requests of one client in one process, on the package's loop. Any node takes any request,
 so the client stays at one endpoint, and goes to the next after a failure. Every request here is safe to repeat: a command has a session and
 a number, or an idempotency key, or is about a job. An attempt was surely not applied only if the node says so."""
+
 import asyncio
 import atexit
 import base64
@@ -12,7 +13,18 @@ import time
 from collections.abc import AsyncIterator
 
 from . import _loop
-from ._errors import Denied, HandshakeFailed, Invalid, LockstepError, NotApplied, OutcomeUnknown, Refused, ReplyGone, Skipped, Unavailable
+from ._errors import (
+    Denied,
+    HandshakeFailed,
+    Invalid,
+    LockstepError,
+    NotApplied,
+    OutcomeUnknown,
+    Refused,
+    ReplyGone,
+    Skipped,
+    Unavailable,
+)
 from ._grpc import Connection, Failure, Status
 from ._tls import Identity
 from ._wire import Fixed64, Message, encode
@@ -35,8 +47,14 @@ class Stale(Invalid):
 
 
 FINAL: dict[int, type[NotApplied]] = {  # K2; RESOURCE_EXHAUSTED: too large; UNAUTHENTICATED: we have sent plain text
-    Status.INVALID_ARGUMENT: Invalid, Status.OUT_OF_RANGE: Invalid, Status.UNIMPLEMENTED: Invalid, Status.RESOURCE_EXHAUSTED: Invalid,
-    Status.NOT_FOUND: Stale, Status.PERMISSION_DENIED: Denied, Status.UNAUTHENTICATED: HandshakeFailed}
+    Status.INVALID_ARGUMENT: Invalid,
+    Status.OUT_OF_RANGE: Invalid,
+    Status.UNIMPLEMENTED: Invalid,
+    Status.RESOURCE_EXHAUSTED: Invalid,
+    Status.NOT_FOUND: Stale,
+    Status.PERMISSION_DENIED: Denied,
+    Status.UNAUTHENTICATED: HandshakeFailed,
+}
 
 
 class Attempts:
@@ -48,7 +66,9 @@ class Attempts:
         self.sent = 0.0  # when the first such attempt began; if there is none, the last attempt
         self.is_pending = False  # the command was applied, and its reply is deferred
         self.why = "no node has answered in time"
-        self.tls_causes: dict[str, str | None] = {}  # of the endpoints that could not be dialled since the last connection
+        self.tls_causes: dict[
+            str, str | None
+        ] = {}  # of the endpoints that could not be dialled since the last connection
         self._pause = PAUSE_SECONDS
 
     def note_command(self) -> None:
@@ -56,17 +76,28 @@ class Attempts:
         if not self.is_unsure:
             self.is_unsure, self.sent = True, time.monotonic()
         elif self.key and time.monotonic() >= self.sent + KEY_SECONDS:
-            raise OutcomeUnknown("no answer within 30 s; the command is not sent again, because the cluster may forget its key")
+            raise OutcomeUnknown(
+                "no answer within 30 s; the command is not sent again, because the cluster may forget its key"
+            )
 
     async def pause(self) -> None:
         """No attempt begins just before the end, because it could only make the outcome unknown."""
-        await asyncio.sleep(self._pause if time.monotonic() + 2 * self._pause + PAUSE_SECONDS_MAX < self.ends or not self.sent else math.inf)
+        await asyncio.sleep(
+            self._pause
+            if time.monotonic() + 2 * self._pause + PAUSE_SECONDS_MAX < self.ends or not self.sent
+            else math.inf
+        )
         self._pause = min(self._pause * 2, PAUSE_SECONDS_MAX)
 
 
 class Session:
     def __init__(self, response: Message) -> None:
-        self.id, self.expiry, self.window, self.seq = Fixed64(response.number(1)), response.number(2) / 1000, response.number(3), 0
+        self.id, self.expiry, self.window, self.seq = (
+            Fixed64(response.number(1)),
+            response.number(2) / 1000,
+            response.number(3),
+            0,
+        )
         self.running: dict[int, asyncio.Event] = {}  # by seq; set when the command has ended
 
 
@@ -159,7 +190,9 @@ class Cluster:
         if self._identity.renew(age=1.0):  # K3: new calls use the present certificate files
             self._retire_all()
         while True:
-            connections = self._connections[endpoint] = [connection for connection in self._connections[endpoint] if not connection.is_retired]
+            connections = self._connections[endpoint] = [
+                connection for connection in self._connections[endpoint] if not connection.is_retired
+            ]
             if not (connection := next(filter(Connection.has_space, connections), None)):
                 connections.append(connection := Connection(self._identity, endpoint, next(self._dials[endpoint])))
             if connection.is_ready:
@@ -202,7 +235,9 @@ class Cluster:
                 if method in ("Lockstep/Propose", "Entities/Ask"):
                     attempts.note_command()
                 pings = method.startswith(PINGED)
-                seconds = max(0.001, min(PINGED_SECONDS_MAX if pings else attempts.seconds, attempts.ends - time.monotonic()))
+                seconds = max(
+                    0.001, min(PINGED_SECONDS_MAX if pings else attempts.seconds, attempts.ends - time.monotonic())
+                )
                 headers = [("grpc-timeout", f"{math.ceil(seconds * 1000)}m"), *metadata]
                 if pings:
                     headers.append(("lockstep-retry", "no"))  # another node may have a leader
@@ -215,14 +250,24 @@ class Cluster:
                     connection.end(call)
                 attempts.why = f"{endpoint}: {failure}"
                 if failure.outcome == "pending" and not attempts.is_pending:
-                    attempts.is_pending, error_bytes = True, base64.b64decode(failure.trailers["lockstep-error-bin"] + "==")
+                    attempts.is_pending, error_bytes = (
+                        True,
+                        base64.b64decode(failure.trailers["lockstep-error-bin"] + "=="),
+                    )
                     method, request, metadata = "Entities/AwaitReply", Message(error_bytes).data(3), ()
                     continue
-                if failure.outcome in ("not-appended", "refused") or failure.status in (Status.NOT_FOUND, Status.UNIMPLEMENTED):
+                if failure.outcome in ("not-appended", "refused") or failure.status in (
+                    Status.NOT_FOUND,
+                    Status.UNIMPLEMENTED,
+                ):
                     attempts.is_unsure = was_unsure
                 if await judge(failure, attempts):
                     continue
-                lost += method == "Lockstep/Query" and failure.status in (Status.UNAVAILABLE, Status.ABORTED) and not failure.outcome
+                lost += (
+                    method == "Lockstep/Query"
+                    and failure.status in (Status.UNAVAILABLE, Status.ABORTED)
+                    and not failure.outcome
+                )
                 if lost == 2:
                     raise Unavailable("two nodes were lost while they had this query: it may be what ends them")
             self.leave(endpoint, connection)

@@ -2,6 +2,7 @@
 """gRPC on one connection, on the package's loop: the client's side of HTTP/2's frames (RFC 9113), with the library hpack for headers. grpcio
 would not survive a fork or gevent, and the library h2 doubles the cost of a call. A connection is dialled once, and resolves its name for
 that. It takes calls only after the node has greeted it, so a failure before that never makes an outcome unknown (K1)."""
+
 import asyncio
 import contextlib
 import enum
@@ -25,17 +26,45 @@ FRAME_HEAD_BYTES, FRAME_BYTES_MAX, MESSAGE_HEAD_BYTES, SILENCE_STEPS = 9, 1 << 1
 STEPS_BEFORE_PING = 2
 PING_SECONDS, PING_PAUSE_SECONDS = 2.0, 0.3  # for a ping's answer; between two pings
 DATA, HEADERS, _, RST_STREAM, SETTINGS, _, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY, NO_TABLE = 1, 1, 4, 8, 32, b"\x20"  # flags; and HPACK's table size 0, which every node accepts
-ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, REFUSED_STREAM, CANCEL = 2, 3, 4, 7, 8  # settings, and error codes
-UNSENT, FINAL_HTTP = {"lockstep-outcome": "not-appended"}, ("401", "403", "413")  # a proxy would give these statuses again
-Status = enum.IntEnum("Status", "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED "
-                      "FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED", start=0)
+END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY, NO_TABLE = (
+    1,
+    1,
+    4,
+    8,
+    32,
+    b"\x20",
+)  # flags; and HPACK's table size 0, which every node accepts
+ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, REFUSED_STREAM, CANCEL = (
+    2,
+    3,
+    4,
+    7,
+    8,
+)  # settings, and error codes
+UNSENT, FINAL_HTTP = (
+    {"lockstep-outcome": "not-appended"},
+    ("401", "403", "413"),
+)  # a proxy would give these statuses again
+Status = enum.IntEnum(
+    "Status",
+    "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED "
+    "FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED",
+    start=0,
+)
 
 
 def _literals(headers: Iterable[tuple[str, str]]) -> bytes:
     """Headers that are neither compressed nor indexed (RFC 7541, 6.2.2)."""
-    return b"".join(b"\0%c%b%b%b" % (len(name), name.encode(), b"\x7f" + varint(len(value) - 127) if len(value) >= 127 else varint(len(value)), value.encode())
-                    for name, value in headers)
+    return b"".join(
+        b"\0%c%b%b%b"
+        % (
+            len(name),
+            name.encode(),
+            b"\x7f" + varint(len(value) - 127) if len(value) >= 127 else varint(len(value)),
+            value.encode(),
+        )
+        for name, value in headers
+    )
 
 
 class Failure(Exception):
@@ -50,7 +79,11 @@ class Call:
     """A call with one request, and any number of responses."""
 
     def __init__(self, owner: "Connection", stream_id: int, request: bytes) -> None:
-        self._connection, self.id, self.window_bytes = owner, stream_id, 0  # the window is relative to the node's setting
+        self._connection, self.id, self.window_bytes = (
+            owner,
+            stream_id,
+            0,
+        )  # the window is relative to the node's setting
         self.unsent = memoryview(b"\0" + len(request).to_bytes(4) + request)
         self.received, self.unacknowledged_bytes, self.has_news = bytearray(), 0, asyncio.Event()
         self.headers: dict[str, str] = {}
@@ -69,9 +102,13 @@ class Call:
             self._connection.ping()
 
         if steps:
-            self._timer = self._connection.loop.call_later(seconds, self._note_silence, seconds, steps - 1, since, pings)
+            self._timer = self._connection.loop.call_later(
+                seconds, self._note_silence, seconds, steps - 1, since, pings
+            )
             return
-        if self._connection.heard_at <= since:  # TCP would keep a connection that a router has lost for a quarter of an hour
+        if (
+            self._connection.heard_at <= since
+        ):  # TCP would keep a connection that a router has lost for a quarter of an hour
             self._connection.retire()
         self.finish(Failure(Status.DEADLINE_EXCEEDED, "does not answer"))
 
@@ -80,7 +117,9 @@ class Call:
         With `pings`, that time starts again whenever the node confirms that it is serving (C11)."""
         self._note_silence(seconds / SILENCE_STEPS, SILENCE_STEPS, time.monotonic(), pings)
         try:
-            while len(self.received) < (size := MESSAGE_HEAD_BYTES + int.from_bytes(self.received[1:MESSAGE_HEAD_BYTES])):
+            while len(self.received) < (
+                size := MESSAGE_HEAD_BYTES + int.from_bytes(self.received[1:MESSAGE_HEAD_BYTES])
+            ):
                 if self.end:
                     raise self.end
                 if self.unacknowledged_bytes >= STREAM_WINDOW_BYTES // 2:  # so a reader that pauses holds the node back
@@ -98,14 +137,28 @@ class Call:
 class Connection(asyncio.Protocol):
     def __init__(self, identity: Identity, endpoint: str, turn: int) -> None:
         """turn: which of the name's addresses is tried first"""
-        self.loop, self.is_dialled = asyncio.get_running_loop(), asyncio.Event()  # the event is set after a failure, too
+        self.loop, self.is_dialled = (
+            asyncio.get_running_loop(),
+            asyncio.Event(),
+        )  # the event is set after a failure, too
         self.is_ready = self.is_retired = self.is_slow = False
         self.tls_cause: str | None = None
         self.dialled_at = self.heard_at = time.monotonic()
         self.serving_at = 0.0  # when a ping last succeeded
         self._is_pinging = False
-        self._head = _literals([(":method", "POST"), (":scheme", "https" if identity.ca else "http"), (":authority", endpoint), ("content-type", "application/grpc"), ("te", "trailers")])
-        self._decoder, self._settings = hpack.Decoder(), {MAX_CONCURRENT_STREAMS: CALLS_MAX, INITIAL_WINDOW_SIZE: FIRST_WINDOW_BYTES}  # the node's
+        self._head = _literals(
+            [
+                (":method", "POST"),
+                (":scheme", "https" if identity.ca else "http"),
+                (":authority", endpoint),
+                ("content-type", "application/grpc"),
+                ("te", "trailers"),
+            ]
+        )
+        self._decoder, self._settings = (
+            hpack.Decoder(),
+            {MAX_CONCURRENT_STREAMS: CALLS_MAX, INITIAL_WINDOW_SIZE: FIRST_WINDOW_BYTES},
+        )  # the node's
         self._last_id, self._window_bytes, self._unacknowledged_bytes = -1, FIRST_WINDOW_BYTES, 0
         self._calls: dict[int, Call] = {}
         self._input, self._output, self._header_block, self._header_flags = bytearray(), bytearray(), b"", 0
@@ -121,18 +174,26 @@ class Connection(asyncio.Protocol):
                 for left in reversed(range(len(addresses))):
                     family, _, _, _, address = addresses[(turn - 1 - left) % len(addresses)]
                     with contextlib.ExitStack() as failed, contextlib.suppress(*[OSError] if left else []):
-                        (plain := failed.enter_context(socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP))).setblocking(False)
+                        (
+                            plain := failed.enter_context(socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP))
+                        ).setblocking(False)
                         await asyncio.wait_for(self.loop.sock_connect(plain, address), CONNECT_SECONDS)
                         failed.pop_all()
                         break
-                transport, _ = await self.loop.create_connection(lambda: self, sock=plain, ssl=identity.context, server_hostname=host if identity.ca else None)
+                transport, _ = await self.loop.create_connection(
+                    lambda: self, sock=plain, ssl=identity.context, server_hostname=host if identity.ca else None
+                )
                 if error := await self._greeted:
                     raise error
                 identity.check_uris(transport.get_extra_info("peercert"))
                 self.is_ready = True
         except ssl.SSLError as error:
             self.tls_cause = await _loop.in_thread(identity.explain, error, host, port)
-        except (OSError, UnicodeError, RuntimeError) as error:  # also a name that cannot be encoded, and a thread that cannot start
+        except (
+            OSError,
+            UnicodeError,
+            RuntimeError,
+        ) as error:  # also a name that cannot be encoded, and a thread that cannot start
             self.is_slow = isinstance(error, TimeoutError)
         finally:
             self.is_dialled.set()
@@ -140,7 +201,9 @@ class Connection(asyncio.Protocol):
                 self._abort()
 
     def has_space(self) -> bool:
-        return len(self._calls) < min(CALLS_MAX, self._settings[MAX_CONCURRENT_STREAMS] or 1)  # at 0 the call is refused, and pauses
+        return len(self._calls) < min(
+            CALLS_MAX, self._settings[MAX_CONCURRENT_STREAMS] or 1
+        )  # at 0 the call is refused, and pauses
 
     def ping(self) -> None:
         """Ask the node whether it is serving. All calls of the connection share one ping."""
@@ -175,18 +238,37 @@ class Connection(asyncio.Protocol):
         self._last_id += 2
         self.is_retired |= self._last_id > 1 << 30
         call = self._calls[self._last_id] = Call(self, self._last_id, request)
-        self.send(HEADERS, END_HEADERS, call.id, NO_TABLE + _literals([(":path", f"/lockstep.v1.{method}")]) + self._head + _literals(metadata))
+        self.send(
+            HEADERS,
+            END_HEADERS,
+            call.id,
+            NO_TABLE + _literals([(":path", f"/lockstep.v1.{method}")]) + self._head + _literals(metadata),
+        )
         self._send_request(call)
         return call
 
     def end(self, call: Call) -> None:
-        if self._calls.pop(call.id, None) and (call.unsent or "grpc-status" not in call.headers):  # a call that was reset is gone already
+        if self._calls.pop(call.id, None) and (
+            call.unsent or "grpc-status" not in call.headers
+        ):  # a call that was reset is gone already
             self.send(RST_STREAM, 0, call.id, CANCEL.to_bytes(4))
         if self.is_retired:
             self.retire()
 
     def _send_request(self, call: Call) -> None:
-        while call.unsent and not call.end and (size := min(len(call.unsent), FRAME_BYTES_MAX, self._window_bytes, self._settings[INITIAL_WINDOW_SIZE] + call.window_bytes)) > 0:
+        while (
+            call.unsent
+            and not call.end
+            and (
+                size := min(
+                    len(call.unsent),
+                    FRAME_BYTES_MAX,
+                    self._window_bytes,
+                    self._settings[INITIAL_WINDOW_SIZE] + call.window_bytes,
+                )
+            )
+            > 0
+        ):
             chunk, call.unsent = call.unsent[:size], call.unsent[size:]
             self._window_bytes, call.window_bytes = self._window_bytes - size, call.window_bytes - size
             self.send(DATA, 0 if call.unsent else END_STREAM, call.id, bytes(chunk))
@@ -220,14 +302,19 @@ class Connection(asyncio.Protocol):
         self.heard_at = time.monotonic()
         self._input += data
         while len(self._input) >= (end := FRAME_HEAD_BYTES + int.from_bytes(self._input[:3])):
-            (kind, flags, stream_id), payload = struct.unpack_from(">BBI", self._input, 3), bytes(self._input[FRAME_HEAD_BYTES:end])
+            (kind, flags, stream_id), payload = (
+                struct.unpack_from(">BBI", self._input, 3),
+                bytes(self._input[FRAME_HEAD_BYTES:end]),
+            )
             del self._input[:end]
-            (self._take_response if kind in (DATA, HEADERS, CONTINUATION) else self._take_control)(kind, flags, self._calls.get(stream_id), stream_id, payload)
+            (self._take_response if kind in (DATA, HEADERS, CONTINUATION) else self._take_control)(
+                kind, flags, self._calls.get(stream_id), stream_id, payload
+            )
         if len(self._input) > 3 and end > FRAME_HEAD_BYTES + FRAME_BYTES_MAX:  # the other end does not speak HTTP/2
             self._abort()
 
     def _take_response(self, kind: int, flags: int, call: Call | None, _: int, payload: bytes) -> None:
-        content = payload[1:len(payload) - payload[0]] if flags & PADDED else payload
+        content = payload[1 : len(payload) - payload[0]] if flags & PADDED else payload
         if kind == DATA:
             self._unacknowledged_bytes += len(payload)
             if self._unacknowledged_bytes > CONNECTION_WINDOW_BYTES // 2:
@@ -238,19 +325,41 @@ class Connection(asyncio.Protocol):
                 call.unacknowledged_bytes += len(payload)
                 call.has_news.set()
         else:  # the headers of an ended call change the decoder's table, too
-            self._header_block, self._header_flags = self._header_block + content[5 if flags & PRIORITY else 0:], self._header_flags | flags
+            self._header_block, self._header_flags = (
+                self._header_block + content[5 if flags & PRIORITY else 0 :],
+                self._header_flags | flags,
+            )
             if not flags & END_HEADERS:
                 return
             (call.headers if call else {}).update(self._decoder.decode(self._header_block))
             flags, self._header_block, self._header_flags = self._header_flags, b"", 0
         if call and flags & END_STREAM:
-            why = urllib.parse.unquote(call.headers.get("grpc-message", f"the call has ended with the HTTP status {call.headers.get(':status')}"))
-            call.finish(Failure(int(call.headers.get("grpc-status", Status.INVALID_ARGUMENT if call.headers.get(":status") in FINAL_HTTP else Status.UNAVAILABLE)), why, call.headers))
+            why = urllib.parse.unquote(
+                call.headers.get(
+                    "grpc-message", f"the call has ended with the HTTP status {call.headers.get(':status')}"
+                )
+            )
+            call.finish(
+                Failure(
+                    int(
+                        call.headers.get(
+                            "grpc-status",
+                            Status.INVALID_ARGUMENT
+                            if call.headers.get(":status") in FINAL_HTTP
+                            else Status.UNAVAILABLE,
+                        )
+                    ),
+                    why,
+                    call.headers,
+                )
+            )
 
     def _take_control(self, kind: int, flags: int, call: Call | None, stream_id: int, payload: bytes) -> None:
         number = int.from_bytes(payload[:4])
         if kind in (SETTINGS, PING) and not flags & ACK:
-            self._settings |= {name: value for name, value in struct.iter_unpack(">HI", payload if kind == SETTINGS else b"")}
+            self._settings |= {
+                name: value for name, value in struct.iter_unpack(">HI", payload if kind == SETTINGS else b"")
+            }
             self.send(kind, ACK, 0, payload if kind == PING else b"")
             if not self._greeted.done():
                 self._greeted.set_result(None)
@@ -259,7 +368,9 @@ class Connection(asyncio.Protocol):
         elif kind == WINDOW_UPDATE and stream_id == 0:
             self._window_bytes += number
         elif kind == RST_STREAM and call:
-            self._calls.pop(stream_id).finish(Failure(Status.UNAVAILABLE, "the call was reset", UNSENT if number == REFUSED_STREAM else {}))
+            self._calls.pop(stream_id).finish(
+                Failure(Status.UNAVAILABLE, "the call was reset", UNSENT if number == REFUSED_STREAM else {})
+            )
         elif kind == GOAWAY:
             for refused in (call for call in self._calls.values() if call.id > number):
                 refused.finish(Failure(Status.UNAVAILABLE, "the node is closing the connection", UNSENT))

@@ -2,6 +2,7 @@
 """The package's own event loop, on one thread for the whole process. All connections, sessions and watches live on this loop, so
 they need no locks, and any thread or other loop may use a client. The thread starts at the first call. A forked process starts its
 own loop. Under gevent, the thread is a greenlet."""
+
 import asyncio
 import contextlib
 import functools
@@ -14,9 +15,13 @@ from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
-SIGNAL_SECONDS = 0.25  # A signal that reaches another thread, or comes just before a wait, is handled only when the wait ends.
+SIGNAL_SECONDS = (
+    0.25  # A signal that reaches another thread, or comes just before a wait, is handled only when the wait ends.
+)
 
-_loops: dict[int, asyncio.AbstractEventLoop] = {}  # by process id; the parent's loop is kept, so that nothing closes its connections
+_loops: dict[
+    int, asyncio.AbstractEventLoop
+] = {}  # by process id; the parent's loop is kept, so that nothing closes its connections
 _tasks: set[asyncio.Task[Any]] = set()
 _foreign: asyncio.AbstractEventLoop | None = None  # the running loop of other greenlets
 
@@ -70,11 +75,13 @@ def wait(coroutine: Coroutine[Any, Any, T]) -> T:
 
 def on_loop(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """The decorated function runs on the package's loop, whichever loop awaits it."""
+
     @functools.wraps(function)
     async def hop(*arguments: P.args, **options: P.kwargs) -> T:
         if asyncio.get_running_loop() is (loop := get()):
             return await function(*arguments, **options)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(*arguments, **options), loop))
+
     return hop
 
 
@@ -94,7 +101,12 @@ async def in_thread(function: Callable[..., T], *arguments: object) -> T:
         try:
             future.set_result(function(*arguments))
         except BaseException as error:  # asyncio would take these three for its own
-            future.set_exception(RuntimeError(repr(error)) if isinstance(error, (StopIteration, SystemExit, KeyboardInterrupt)) else error)
+            future.set_exception(
+                RuntimeError(repr(error))
+                if isinstance(error, (StopIteration, SystemExit, KeyboardInterrupt))
+                else error
+            )
+
     with _giving_way():
         threading.Thread(target=run, daemon=True).start()
     return await asyncio.wrap_future(future)

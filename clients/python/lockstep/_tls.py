@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads the certificate files, and words why a handshake has failed."""
+
 import os
 import pathlib
 import re
@@ -22,9 +23,11 @@ def describe(pem: str) -> str:
     """Return a certificate's name and dates, for messages only. The standard library has no parser, so this searches."""
     der = ssl.PEM_cert_to_DER_cert(re.findall("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", pem, re.S)[0])
     at = der.find(b"lockstep://")
-    name = der[at:at + der[at - 1]].decode(errors="replace") if at > 0 else "no lockstep name"
+    name = der[at : at + der[at - 1]].decode(errors="replace") if at > 0 else "no lockstep name"
     dates = re.findall(r"(?:\x17\x0d|\x18\x0f(\d\d))" + r"(\d\d)" * 6 + "Z", der.decode("latin-1"))[:2]
-    return f"{name}, valid " + " to ".join("{}{}-{}-{} {}:{}:{} UTC".format(century or 20, *rest) for century, *rest in dates)
+    return f"{name}, valid " + " to ".join(
+        "{}{}-{}-{} {}:{}:{} UTC".format(century or 20, *rest) for century, *rest in dates
+    )
 
 
 class Identity:
@@ -32,7 +35,9 @@ class Identity:
 
     def __init__(self, ca: Path, certificate: Path, key: Path, node_uris: str | None) -> None:
         given = {"LOCKSTEP_CA": ca, "LOCKSTEP_CERTIFICATE": certificate, "LOCKSTEP_KEY": key}
-        self.ca, self.certificate, self.key = (os.environ.get(name) if path is None else os.fspath(path) for name, path in given.items())
+        self.ca, self.certificate, self.key = (
+            os.environ.get(name) if path is None else os.fspath(path) for name, path in given.items()
+        )
         if (self.certificate or self.key) and not (self.ca and self.certificate and self.key):
             raise ValueError("TLS: a certificate needs its key and the CA; name all three files")
         self.node_uris = os.environ.get("LOCKSTEP_NODE_URIS", "") if node_uris is None else node_uris
@@ -47,7 +52,9 @@ class Identity:
 
     def _read(self) -> bool:
         self.read_at = time.monotonic()
-        content = tuple(pathlib.Path(path).read_bytes() if path else None for path in (self.ca, self.key, self.certificate))
+        content = tuple(
+            pathlib.Path(path).read_bytes() if path else None for path in (self.ca, self.key, self.certificate)
+        )
         if content == self.content:
             return False
         context = ssl.create_default_context(cafile=self.ca)
@@ -69,7 +76,9 @@ class Identity:
 
     def check_uris(self, certificate: Any) -> None:
         """K5: raises an SSLError unless the node's certificate has one of node_uris, if there are any."""
-        if self.node_uris and not any(kind == "URI" and name in self.node_uris.split(",") for kind, name in certificate.get("subjectAltName", ())):
+        if self.node_uris and not any(
+            kind == "URI" and name in self.node_uris.split(",") for kind, name in certificate.get("subjectAltName", ())
+        ):
             error = ssl.SSLCertVerificationError()
             error.verify_message = f"name mismatch: it has none of the URIs {self.node_uris}"
             raise error

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A watch. A task on the package's loop reads ahead, and goes on from its bookmark at the next endpoint after a failure. The watch's
 reader takes items from the left of the queue, on its own thread."""
+
 import asyncio
 import collections
 import time
@@ -20,8 +21,14 @@ READ_AHEAD = 256  # items; beyond that, flow control holds the node back
 
 
 class Stream(Generic[T]):
-    def __init__(self, cluster: Cluster, method: str, start: Bookmark, request_of: Callable[[Bookmark], bytes],
-                 items_of: Callable[[Message, Bookmark], tuple[list[tuple[Bookmark, T]], Bookmark]]) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        method: str,
+        start: Bookmark,
+        request_of: Callable[[Bookmark], bytes],
+        items_of: Callable[[Message, Bookmark], tuple[list[tuple[Bookmark, T]], Bookmark]],
+    ) -> None:
         """items_of(response, the place before it) returns the items, each with the place before it, and the place after the response."""
         self.items: collections.deque[tuple[Bookmark, T]] = collections.deque()
         self.next = start  # the place after the last of `items`; changes after `items` does
@@ -79,10 +86,16 @@ class Stream(Generic[T]):
                             failure, attempts.why = error, f"{endpoint}: {error}"
                         finally:
                             connection.end(call)
-                        if failure.status == Status.OUT_OF_RANGE:  # W1: another node may keep more events, so wait a while for that node
-                            refusals.append((endpoint, int(failure.trailers.get("lockstep-position", 0)), time.monotonic()))
+                        if (
+                            failure.status == Status.OUT_OF_RANGE
+                        ):  # W1: another node may keep more events, so wait a while for that node
+                            refusals.append(
+                                (endpoint, int(failure.trailers.get("lockstep-position", 0)), time.monotonic())
+                            )
                             (nodes, positions, times), count = zip(*refusals), len(cluster.endpoints)
-                            if len(set(nodes)) == count or (len(nodes) > count and times[-1] - times[0] >= SILENCE_SECONDS):
+                            if len(set(nodes)) == count or (
+                                len(nodes) > count and times[-1] - times[0] >= SILENCE_SECONDS
+                            ):
                                 raise Gap(min(positions), str(failure))
                         elif failure.status == Status.NOT_FOUND and failure.outcome != "refused":
                             raise Gap(0, str(failure))

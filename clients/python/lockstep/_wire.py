@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the calls take and return, and its protobuf. The messages are few and flat, and their field numbers are final, so they are encoded
 by hand: generated code would tie every program to protoc and to one release of protobuf."""
+
 import dataclasses
 import json
 import re
@@ -34,7 +35,7 @@ def json_of(fields: Fields | None) -> bytes:
 
 
 def varint(value: int) -> bytes:
-    return bytes([value]) if value < 0x80 else bytes([value & 0x7f | 0x80]) + varint(value >> 7)
+    return bytes([value]) if value < 0x80 else bytes([value & 0x7F | 0x80]) + varint(value >> 7)
 
 
 def encode(*values: str | bytes | int | None) -> bytes:
@@ -54,8 +55,8 @@ def encode(*values: str | bytes | int | None) -> bytes:
 
 
 def _read_varint(message: bytes, at: int) -> tuple[int, int]:
-    high, end = _read_varint(message, at + 1) if message[at] > 0x7f else (0, at + 1)
-    return high << 7 | message[at] & 0x7f, end
+    high, end = _read_varint(message, at + 1) if message[at] > 0x7F else (0, at + 1)
+    return high << 7 | message[at] & 0x7F, end
 
 
 class Message:
@@ -70,11 +71,13 @@ class Message:
             field, wire_type = divmod(tag, 8)
             if wire_type == BYTES:
                 size, at = _read_varint(message, at)
-                self._bytes.setdefault(field, []).append(message[at:(at := at + size)])
+                self._bytes.setdefault(field, []).append(message[at : (at := at + size)])
             elif wire_type == VARINT:
                 self._numbers[field], at = _read_varint(message, at)
             else:
-                self._numbers[field] = int.from_bytes(message[at:(at := at + (4 if wire_type == FIXED32 else 8))], "little")
+                self._numbers[field] = int.from_bytes(
+                    message[at : (at := at + (4 if wire_type == FIXED32 else 8))], "little"
+                )
 
     def number(self, field: int) -> int:
         return self._numbers.get(field, 0)
@@ -95,6 +98,7 @@ class Message:
 @dataclasses.dataclass(frozen=True)
 class Reply:
     """The entity's phase after the message, and the fields of the handler's answer."""
+
     phase: str
     answer: dict[str, Any]
 
@@ -103,6 +107,7 @@ class Reply:
 class Entity:
     """timer_ns is the time of the entity's timer since 1970, or None. Only a watch shows an entity that has ended.
     In a watch of a type on shards, the higher `epoch` tells the later of two changes of an entity that has moved."""
+
     address: str
     phase: str
     record: dict[str, Any]
@@ -123,6 +128,7 @@ class Entity:
 @dataclasses.dataclass(frozen=True)
 class Page:
     """`next` is the cursor of the following page, which is safe in a URL; None after the last page."""
+
     entities: list[Entity]
     next: str | None
 
@@ -130,6 +136,7 @@ class Page:
 @dataclasses.dataclass(frozen=True)
 class Result:
     """The machine's reply to a command or a query. A query has the position 0."""
+
     reply: bytes
     index: int
     position: int
@@ -140,6 +147,7 @@ class Result:
 class Bookmark:
     """A place among the events: before the event with this number of the command at this position.
     A watch of entities has only `text`, which is the node's own bookmark."""
+
     cluster_id: int = 0
     position: int = 0
     number: int = 0
@@ -149,6 +157,7 @@ class Bookmark:
 @dataclasses.dataclass(frozen=True)
 class Command:
     """What became of a command in the log: its effect is "applied", "repeated", "skipped" or "dropped". `kind` is a Kind of lockstep.proto."""
+
     time_ns: int
     client: str
     effect: str
@@ -160,6 +169,7 @@ class Command:
 @dataclasses.dataclass(frozen=True)
 class Event:
     """In a watch of commands, `data` is the command, and `command` is set."""
+
     name: bytes
     data: bytes
     position: int
@@ -172,11 +182,27 @@ def reply_of(response: Message) -> Reply:
 
 
 def entity_of(entity: Message) -> Entity:
-    return Entity(entity.text(1), entity.text(2), json.loads(entity.text(6) or "{}"), entity.number(5) or None, bool(entity.number(3)),
-                  bool(entity.number(4)), entity.number(7))
+    return Entity(
+        entity.text(1),
+        entity.text(2),
+        json.loads(entity.text(6) or "{}"),
+        entity.number(5) or None,
+        bool(entity.number(3)),
+        bool(entity.number(4)),
+        entity.number(7),
+    )
 
 
 def event_of(event: Message) -> Event:
-    commands = (Command(command.number(3), command.text(12), EFFECTS.get(command.number(8), ""), command.signed(9), command.data(10), command.number(7))
-                for command in event.messages(5))
+    commands = (
+        Command(
+            command.number(3),
+            command.text(12),
+            EFFECTS.get(command.number(8), ""),
+            command.signed(9),
+            command.data(10),
+            command.number(7),
+        )
+        for command in event.messages(5)
+    )
     return Event(event.data(3), event.data(4), event.number(1), event.number(2), next(commands, None))

@@ -2,6 +2,7 @@
 """Workers: they take the jobs of a queue, run a handler for each, and send the handler's answer. A worker outlives every outage.
 It keeps an answer until the cluster has taken it, which is safe because only the first answer counts (Y17). A job whose handler has
 succeeded is never reported as failed, because it would run again: an answer that the cluster cannot take becomes a dead letter."""
+
 import asyncio
 import contextlib
 import functools
@@ -20,7 +21,9 @@ from ._cluster import Attempts
 from ._errors import Invalid, LockstepError, Refused, Skipped, Unavailable
 from ._wire import Fields, Message, checked_name, encode, json_of
 
-Answer = tuple[str, Fields] | bytes | str | None  # a message for the job's entity, with its fields; or bytes for a managed machine
+Answer = (
+    tuple[str, Fields] | bytes | str | None
+)  # a message for the job's entity, with its fields; or bytes for a managed machine
 ABSENT = 1004  # LOCKSTEP_ABSENT
 TAKE_SECONDS = 4.0  # that a node may wait for a job
 LAST_TAKE_SECONDS = 0.3  # after stop(), for jobs that are on their way; they would wait for the end of their leases
@@ -34,6 +37,7 @@ E = TypeVar("E", threading.Event, asyncio.Event)
 class _Job(Generic[E]):
     """`id` is the same in every attempt. `lost` is set when the worker no longer has the job.
     `address` is the entity that asks, with `message` and `fields`. The job of a managed machine has `data` instead."""
+
     id: str
     attempt: int
     address: str
@@ -53,13 +57,29 @@ def _shortened(text: str, bytes_max: int) -> str:
 
 class _Worker(Generic[E]):
     """All but stop() runs on one event loop."""
-    _signalled: ClassVar[set["_Worker[Any]"]] = set()  # a signal has one handler, but the main thread may run several workers
+
+    _signalled: ClassVar[set["_Worker[Any]"]] = (
+        set()
+    )  # a signal has one handler, but the main thread may run several workers
     _earlier_handlers: ClassVar[dict[int, Any]] = {}
 
-    def __init__(self, client: AsyncClient, queue: str, event: type[E], handle: Callable[[_Job[E]], Awaitable[Answer]], concurrency: int, lease: float) -> None:
+    def __init__(
+        self,
+        client: AsyncClient,
+        queue: str,
+        event: type[E],
+        handle: Callable[[_Job[E]], Awaitable[Answer]],
+        concurrency: int,
+        lease: float,
+    ) -> None:
         if concurrency < 1 or not 1 <= lease <= 86400:
             raise ValueError("a worker needs a concurrency of 1 or more, and a lease of 1 second to 24 hours")
-        self._client, self._queue, self._concurrency, self._lease_ms = client, checked_name(queue), concurrency, int(lease * 1000)
+        self._client, self._queue, self._concurrency, self._lease_ms = (
+            client,
+            checked_name(queue),
+            concurrency,
+            int(lease * 1000),
+        )
         self._event: type[E] = event
         self._handle: Callable[[_Job[E]], Awaitable[Answer]] = handle
         self._jobs: dict[str, _Job[E]] = {}  # by id, until their answers are taken or their handlers have failed
@@ -73,7 +93,11 @@ class _Worker(Generic[E]):
         are given back to the queue. Returns at once; any thread and any signal handler may call this."""
         self._is_stopping = True
         if taking := self._taking:
-            for seconds, action in ((0, self._is_woken.set), (LAST_TAKE_SECONDS, taking.cancel), (grace, self._is_overdue.set)):
+            for seconds, action in (
+                (0, self._is_woken.set),
+                (LAST_TAKE_SECONDS, taking.cancel),
+                (grace, self._is_overdue.set),
+            ):
                 taking.get_loop().call_soon_threadsafe(functools.partial(taking.get_loop().call_later, seconds, action))
 
     @contextlib.contextmanager
@@ -81,6 +105,7 @@ class _Worker(Generic[E]):
         def stop_all(*_: object) -> None:
             for worker in self._signalled:
                 worker.stop(0 if worker._is_stopping else GRACE_SECONDS)
+
         if is_wanted := is_wanted and threading.current_thread() is threading.main_thread():
             self._signalled.add(self)
             for number in (signal.SIGINT, signal.SIGTERM):
@@ -105,7 +130,9 @@ class _Worker(Generic[E]):
             self._failure = self._failure or error
             return self.stop()
         if bool(error) != self._is_cut_off:
-            log.warning("the worker of %s %s", self._queue, f"is still trying: {error}" if error else "has an answer again")
+            log.warning(
+                "the worker of %s %s", self._queue, f"is still trying: {error}" if error else "has an answer again"
+            )
         self._is_cut_off = bool(error)
 
     async def _take(self, tasks: asyncio.TaskGroup) -> None:
@@ -117,15 +144,26 @@ class _Worker(Generic[E]):
                 continue
             attempts = Attempts(self._client.timeout + TAKE_SECONDS, seconds=TAKE_SECONDS)
             try:
-                response = await self._client._cluster.call("Jobs/Take", encode(self._queue, count, self._lease_ms), attempts)
+                response = await self._client._cluster.call(
+                    "Jobs/Take", encode(self._queue, count, self._lease_ms), attempts
+                )
             except LockstepError as error:
                 self._note(error)
                 continue
             self._note(None)
             for taken in response.messages(1):
-                job = _Job(taken.text(1), taken.number(2), taken.text(3), taken.text(4), json.loads(taken.text(5) or "{}"), self._event(),
-                           taken.data(6))
-                if self._jobs.setdefault(job.id, job) is job:  # a job whose lease has ended may come again while its handler runs
+                job = _Job(
+                    taken.text(1),
+                    taken.number(2),
+                    taken.text(3),
+                    taken.text(4),
+                    json.loads(taken.text(5) or "{}"),
+                    self._event(),
+                    taken.data(6),
+                )
+                if (
+                    self._jobs.setdefault(job.id, job) is job
+                ):  # a job whose lease has ended may come again while its handler runs
                     tasks.create_task(self._do(job))
                 self._jobs[job.id].attempt = job.attempt
 
@@ -167,7 +205,9 @@ class _Worker(Generic[E]):
                 return answer
             case bytes() | str() if not job.address:
                 return answer
-        raise TypeError(f"a handler returns {'(message, fields)' if job.address else 'bytes, a str'} or None, and not {answer!r}")
+        raise TypeError(
+            f"a handler returns {'(message, fields)' if job.address else 'bytes, a str'} or None, and not {answer!r}"
+        )
 
     async def _keep(self, job: _Job[E]) -> None:
         """A handler that has lost its lease may go on, because its answer can still be the first."""
@@ -199,12 +239,19 @@ class _Worker(Generic[E]):
         for form in forms:
             try:
                 if why := (await self._tell("Finish", job, *form)).text(1):
-                    log.error("the answer to job %s of %s is a dead letter: %s", job.id, job.address or self._queue, why)
+                    log.error(
+                        "the answer to job %s of %s is a dead letter: %s", job.id, job.address or self._queue, why
+                    )
                 return
             except (Refused, Invalid, Skipped) as error:
                 if isinstance(error, Refused) and error.code == ABSENT:
                     return  # another answer was the first
-                log.error("the cluster does not take the answer to job %s of %s: %s", job.id, job.address or self._queue, error)
+                log.error(
+                    "the cluster does not take the answer to job %s of %s: %s",
+                    job.id,
+                    job.address or self._queue,
+                    error,
+                )
 
     async def _tell(self, method: str, job: _Job[E], *values: str | bytes | int) -> Message:
         """Repeat a call about a job until the cluster has answered, or the time to stop is over."""
@@ -224,10 +271,20 @@ class Worker(_Worker[threading.Event]):
     After an exception or another result, the job is offered again later.
     lease: how many seconds a job stays with this worker if the worker dies. The worker renews it while the handler runs."""
 
-    def __init__(self, client: Client, queue: str, handler: Callable[[Job], Answer], *, concurrency: int = 16, lease: float = 30.0) -> None:
+    def __init__(
+        self,
+        client: Client,
+        queue: str,
+        handler: Callable[[Job], Answer],
+        *,
+        concurrency: int = 16,
+        lease: float = 30.0,
+    ) -> None:
         if inspect.iscoroutinefunction(handler):
             raise TypeError("an `async def` handler needs an AsyncWorker")
-        super().__init__(client._async, queue, threading.Event, lambda job: _loop.in_thread(handler, job), concurrency, lease)
+        super().__init__(
+            client._async, queue, threading.Event, lambda job: _loop.in_thread(handler, job), concurrency, lease
+        )
 
     def run(self, *, signals: bool = True) -> None:
         """Work until stop(). Raises an error that would come again, such as Denied.
@@ -239,7 +296,15 @@ class Worker(_Worker[threading.Event]):
 class AsyncWorker(_Worker[asyncio.Event]):
     """A Worker whose handlers are tasks of the loop that awaits run(). A handler whose job is given back is also cancelled."""
 
-    def __init__(self, client: AsyncClient, queue: str, handler: Callable[[AsyncJob], Awaitable[Answer]], *, concurrency: int = 16, lease: float = 30.0) -> None:
+    def __init__(
+        self,
+        client: AsyncClient,
+        queue: str,
+        handler: Callable[[AsyncJob], Awaitable[Answer]],
+        *,
+        concurrency: int = 16,
+        lease: float = 30.0,
+    ) -> None:
         super().__init__(client, queue, asyncio.Event, handler, concurrency, lease)
 
     async def run(self, *, signals: bool = True) -> None:

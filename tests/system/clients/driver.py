@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The driver of clients/python: driver.py blocking|asyncio. README.md has the protocol. Each request gets a thread. The main thread
 runs asyncio's loop, or else the blocking workers, because only it gets signals."""
+
 import asyncio
 import dataclasses
 import inspect
@@ -16,7 +17,9 @@ import lockstep
 IS_ASYNC = sys.argv[1] == "asyncio"
 loop, for_main_thread = asyncio.new_event_loop(), queue.SimpleQueue()
 opened, printing = {}, threading.Lock()
-output = open(1, "w", encoding="ascii")  # with PYTHONUNBUFFERED, sys.stdout drops the rest of a write that was interrupted
+output = open(
+    1, "w", encoding="ascii"
+)  # with PYTHONUNBUFFERED, sys.stdout drops the rest of a write that was interrupted
 
 
 def settled(value):
@@ -26,8 +29,11 @@ def settled(value):
 class Work:
     def __init__(self, client, **options):
         self.begun, self.jobs, self.ends = queue.SimpleQueue(), {}, {}
-        self.worker = (lockstep.AsyncWorker(client, handler=self.handle_async, **options) if IS_ASYNC else
-                       lockstep.Worker(client, handler=lambda job: self.begin(job).result(), **options))
+        self.worker = (
+            lockstep.AsyncWorker(client, handler=self.handle_async, **options)
+            if IS_ASYNC
+            else lockstep.Worker(client, handler=lambda job: self.begin(job).result(), **options)
+        )
 
     def begin(self, job):
         end = self.ends[job.id] = futures.Future()
@@ -59,6 +65,7 @@ def op_query(client, after=None, **options):
 def op_list(client, type, limit=None, **options):
     async def collect():
         return [entity async for entity in listing][:limit]
+
     listing = client.list(type, from_=options.pop("from", None), **options)
     return collect() if IS_ASYNC else list(itertools.islice(listing, limit))
 
@@ -72,7 +79,11 @@ def op_watch_events(client, name, position=None, **options):
 
 
 OPS = {
-    "open": op_open, "query": op_query, "list": op_list, "watch": op_watch, "watch_events": op_watch_events,
+    "open": op_open,
+    "query": op_query,
+    "list": op_list,
+    "watch": op_watch,
+    "watch_events": op_watch_events,
     "close": lambda client: client.close(),
     "propose": lambda client, **options: client.propose(**options),
     "ask": lambda client, **options: client.ask(**options),
@@ -93,7 +104,10 @@ def serve(id, op, **arguments):
         response = {"result": settled(OPS[op](**arguments))}
     except Exception as error:
         response = {"error": type(error).__name__, "text": str(error), **vars(error)}
-    line = json.dumps({"id": id, **response}, default=lambda value: value.decode() if isinstance(value, bytes) else dataclasses.asdict(value))
+    line = json.dumps(
+        {"id": id, **response},
+        default=lambda value: value.decode() if isinstance(value, bytes) else dataclasses.asdict(value),
+    )
     with printing:
         print(line, file=output, flush=True)
 
@@ -102,7 +116,9 @@ def read_requests():
     for request in map(json.loads, sys.stdin):
         request |= {kind: opened[request[kind]] for kind in ("client", "watch", "worker") if kind in request}
         if request["op"] == "work":
-            opened[request["name"]] = Work(**{name: request[name] for name in ("client", "queue", "concurrency", "lease")})
+            opened[request["name"]] = Work(
+                **{name: request[name] for name in ("client", "queue", "concurrency", "lease")}
+            )
         threading.Thread(target=serve, kwargs=request, daemon=True).start()
     loop.call_soon_threadsafe(loop.stop)
     for_main_thread.put(None)

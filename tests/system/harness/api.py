@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """grpcio as a client of lockstep: the stubs, channels without retries, and the outcome of a command."""
+
 import socket
 import time
 from unittest import mock
@@ -49,6 +50,7 @@ def aio_channels(endpoints, identity=None):
         for end in ends:
             end.setblocking(False)
         return ends
+
     with mock.patch("socket.socketpair", pair):
         return [channel(grpc.aio, endpoint, OPTIONS, identity) for endpoint in endpoints]
 
@@ -125,17 +127,23 @@ class Client:
         return self.lockstep.Locate(pb.LocateRequest(), timeout=timeout, wait_for_ready=True)
 
     def propose(self, command, timeout=CALL_SECONDS, forward=True, **fields):
-        return self.lockstep.Propose(pb.ProposeRequest(command=command, **fields), timeout=timeout,
-                                     metadata=NO_RETRY if forward else NO_FORWARD)
+        return self.lockstep.Propose(
+            pb.ProposeRequest(command=command, **fields), timeout=timeout, metadata=NO_RETRY if forward else NO_FORWARD
+        )
 
     def query(self, query, timeout=CALL_SECONDS, forward=True, **fields):
-        return self.lockstep.Query(pb.QueryRequest(query=query, **fields), timeout=timeout,
-                                   metadata=NO_RETRY if forward else NO_FORWARD)
+        return self.lockstep.Query(
+            pb.QueryRequest(query=query, **fields), timeout=timeout, metadata=NO_RETRY if forward else NO_FORWARD
+        )
 
     def ask(self, address, message, fields="", timeout=CALL_SECONDS, metadata=()):
-        return self.entities.Ask(entities_pb2.AskRequest(address=address, message=message, fields=fields), timeout=timeout, metadata=metadata)
+        return self.entities.Ask(
+            entities_pb2.AskRequest(address=address, message=message, fields=fields), timeout=timeout, metadata=metadata
+        )
 
     def transfer(self, target="", timeout=CALL_SECONDS):
         """Retries on UNAVAILABLE: the leader is not established yet, or has not heard from the target lately."""
-        return again(lambda: self.admin.TransferLeader(admin_pb2.TransferLeaderRequest(target=target), timeout=timeout),
-                     may_repeat=lambda error: error.code() == grpc.StatusCode.UNAVAILABLE)
+        return again(
+            lambda: self.admin.TransferLeader(admin_pb2.TransferLeaderRequest(target=target), timeout=timeout),
+            may_repeat=lambda error: error.code() == grpc.StatusCode.UNAVAILABLE,
+        )

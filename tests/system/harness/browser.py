@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A tab of Chromium. browser/driver.js has the actions."""
+
 import json
 import shutil
 import subprocess

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The base of the system tests: cleans up directories and processes, prints the seed, and shows logs on failure."""
+
 import faulthandler
 import os
 import random
@@ -72,6 +73,7 @@ class Case(unittest.TestCase):
 class SharedCase(Case):
     """All tests of the class share a cluster of three with a steady leader. Every node is ready and knows the leader when a
     test starts. No test may leave a node down."""
+
     shared = None
 
     def setUp(self):

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client packages, each behind its driver. clients/README.md has the protocol."""
+
 import functools
 import itertools
 import json
@@ -30,8 +31,12 @@ class Failure(Exception):
 class Driver:
     def __init__(self, language, environment=None, prefix=()):
         self.language = language
-        self.popen = subprocess.Popen(process.dies_with_us([*prefix, *DRIVERS[language]()]), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                      env=process.clean_environment(environment))
+        self.popen = subprocess.Popen(
+            process.dies_with_us([*prefix, *DRIVERS[language]()]),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env=process.clean_environment(environment),
+        )
         self._ids, self._pending, self._writing = itertools.count(1), {}, threading.Lock()
         threading.Thread(target=self._read, daemon=True).start()
 
@@ -39,7 +44,9 @@ class Driver:
         with self.popen.stdout:
             for response in map(json.loads, self.popen.stdout):
                 future = self._pending.pop(response.pop("id"))
-                future.set_exception(Failure(**response)) if "error" in response else future.set_result(response["result"])
+                future.set_exception(Failure(**response)) if "error" in response else future.set_result(
+                    response["result"]
+                )
         for future in list(self._pending.values()):
             future.set_exception(EOFError(f"the driver {self.language} has ended"))
 
@@ -96,12 +103,15 @@ def start_drivers(add_cleanup, environment=None, languages=tuple(DRIVERS), prefi
 
 def open_clients(case, endpoints, environment=None, timeout=SECONDS):
     """A client of each package, until the test ends. Python's two clients differ only in how they wait, so one is enough."""
-    return [driver.open(endpoints, timeout) for driver in start_drivers(case.addCleanup, environment, ("python", "node"))]
+    return [
+        driver.open(endpoints, timeout) for driver in start_drivers(case.addCleanup, environment, ("python", "node"))
+    ]
 
 
 def behaviour(test):
     """Run test(self, client) with each of self.clients, at the same time. Where the test yields a function, such as a fault,
     that function is called once, when all clients have come so far."""
+
     def steps(self, client):
         try:
             yield from test(self, client) or ()
@@ -115,4 +125,5 @@ def behaviour(test):
         with futures.ThreadPoolExecutor(len(runs)) as pool:
             while fault := list(pool.map(lambda run: next(run, None), runs))[0]:
                 fault()
+
     return run

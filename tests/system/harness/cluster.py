@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster of real processes in one directory: start, kill, pause and query nodes, and read their logs offline."""
+
 import contextlib
 import json
 import pathlib
@@ -142,9 +143,11 @@ class Node:
 
     def overview(self):
         """Return the node's overview; retry until the node answers."""
+
         def ask():
             with contextlib.suppress(grpc.RpcError):
                 return self.client.admin.Overview(admin_pb2.OverviewRequest(), timeout=1.0, wait_for_ready=True)
+
         return until(ask, settings.timeout(20), lambda: f"{self.name} gives its overview\n{self.tail()}")
 
     def view(self, name=None):
@@ -167,8 +170,14 @@ class Node:
         """Return the replication path to each peer by name: "shared memory", "tcp", or "" without a connection."""
         values = self.metrics()
         peers = [found[1] for name in values if (found := re.fullmatch(r'peer_connected{peer="(.*)"}', name))]
-        return {peer: "shared memory" if values[f'peer_shared_memory{{peer="{peer}"}}'] else
-                "tcp" if values[f'peer_connected{{peer="{peer}"}}'] else "" for peer in peers}
+        return {
+            peer: "shared memory"
+            if values[f'peer_shared_memory{{peer="{peer}"}}']
+            else "tcp"
+            if values[f'peer_connected{{peer="{peer}"}}']
+            else ""
+            for peer in peers
+        }
 
     def readyz(self):
         return self.get("/readyz")
@@ -178,7 +187,9 @@ class Node:
         identity = identity or self.cluster.identity
         url = f"{'https' if identity else 'http'}://{self.client_endpoint}{path}"
         try:
-            with urllib.request.urlopen(url, timeout=settings.timeout(10), context=identity and identity.ssl()) as answer:
+            with urllib.request.urlopen(
+                url, timeout=settings.timeout(10), context=identity and identity.ssl()
+            ) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -226,8 +237,10 @@ class Node:
         """Read the log of the stopped node."""
         assert not self.running()
         output = self.cluster.directory / f"{self.name}.dump"
-        code, _, errors = process.run([settings.DUMP_LOG, self.data, self.name, output, self.cluster.ring, 4 * self.cluster.ring],
-                                      seconds=settings.timeout(60))
+        code, _, errors = process.run(
+            [settings.DUMP_LOG, self.data, self.name, output, self.cluster.ring, 4 * self.cluster.ring],
+            seconds=settings.timeout(60),
+        )
         assert code == 0, f"dump_log of {self.name}: exit {code}: {errors}"
         return parse_dump(output.read_bytes())
 
@@ -240,7 +253,11 @@ class Node:
             self.popen.send_signal(signal.SIGKILL) if self.popen.poll() is None else None
             self.popen.wait(settings.timeout(15))
             self.popen = None
-        until(lambda: not process.machines(self.data), settings.timeout(15), f"the machine of {self.name} ends with its node")
+        until(
+            lambda: not process.machines(self.data),
+            settings.timeout(15),
+            f"the machine of {self.name} ends with its node",
+        )
 
 
 class Office:
@@ -255,7 +272,8 @@ class Office:
         still, status = self._stillness.end(), self.leader.status_now()
         assert (status.role, status.term) == ("leader", self.term), (
             f"{self.leader.name} led in term {self.term}, now it is {status.role} in term {status.term}; this host was paused "
-            f"for {still:.1f} s at a time\n{self.leader.cluster.tails()}")
+            f"for {still:.1f} s at a time\n{self.leader.cluster.tails()}"
+        )
 
 
 class Cluster:
@@ -263,7 +281,9 @@ class Cluster:
     network: a harness.network.Network that gives every node a separate address.
     tls: require TLS on both ports; the harness connects as self.identity."""
 
-    def __init__(self, directory, nodes=3, machine="kv", name="system", sections=None, network=None, ring=16 << 20, tls=False):
+    def __init__(
+        self, directory, nodes=3, machine="kv", name="system", sections=None, network=None, ring=16 << 20, tls=False
+    ):
         self.ring = ring
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -306,13 +326,19 @@ class Cluster:
         return self.authority.client(name, *flags)
 
     def write_config(self):
-        text = f'cluster = "{self.name}"\nmachine = "{self.machine}"\nallow_shards = true\n' + ("insecure = true\n" if self.insecure else "")
+        text = f'cluster = "{self.name}"\nmachine = "{self.machine}"\nallow_shards = true\n' + (
+            "insecure = true\n" if self.insecure else ""
+        )
         for node in self.nodes:
-            text += (f'[node.{node.name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
-                     f'data = "{node.name}"\n')
+            text += (
+                f'[node.{node.name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
+                f'data = "{node.name}"\n'
+            )
         for section, values in self.sections.items():
             if values:
-                text += f"[{section}]\n" + "".join(f"{k} = {json.dumps(v, ensure_ascii=False)}\n" for k, v in values.items())
+                text += f"[{section}]\n" + "".join(
+                    f"{k} = {json.dumps(v, ensure_ascii=False)}\n" for k, v in values.items()
+                )
         self.config.write_text(text)
 
     def __getitem__(self, name):
@@ -325,8 +351,7 @@ class Cluster:
         if self.authority:
             self.authority.node(name)
         node.config = self.directory / f"{name}.toml"
-        section = (f'[node.{name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
-                   f'data = "{name}"\n')
+        section = f'[node.{name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\ndata = "{name}"\n'
         text = self.config.read_text()
         at = text.index("[limits]")
         node.config.write_text(text[:at] + section + text[at:])
@@ -372,6 +397,7 @@ class Cluster:
 
     def leader(self, seconds=20, among=None):
         """Return the leader of the highest term, once a majority of the nodes know that leader."""
+
         def find():
             self.check_alive()
             seen = [(n, s) for n in (among or self.running()) if (s := n.status(0.5)) is not None]
@@ -381,21 +407,28 @@ class Cluster:
             term, leader = max(leaders, key=lambda pair: pair[0])
             agree = sum(1 for _, s in seen if s.term == term and s.leader == leader.name)
             return leader if agree * 2 > len(self.nodes) else None
+
         return until(find, settings.timeout(seconds), lambda: f"a leader\n{self.tails()}")
 
     def settled(self, seconds=20):
         """Return the leader, once every running node knows the leader and so can forward and redirect."""
+
         def find():
             self.check_alive()
             seen = [(n, n.status()) for n in self.running()]
             if any(s is None for _, s in seen) or len({(s.term, s.leader) for _, s in seen}) != 1:
                 return None
             return next((n for n, s in seen if s.role == "leader"), None)
+
         return until(find, settings.timeout(seconds), lambda: f"a leader that every node names\n{self.tails()}")
 
     def ready(self):
         """Return the leader, once every running node is ready, and so has a machine that has caught up."""
-        until(lambda: self.check_alive() or all(node.readyz()[0] == 200 for node in self.running()), settings.timeout(30), self.tails)
+        until(
+            lambda: self.check_alive() or all(node.readyz()[0] == 200 for node in self.running()),
+            settings.timeout(30),
+            self.tails,
+        )
         return self.settled()
 
     def followers(self, leader):
@@ -403,6 +436,7 @@ class Cluster:
 
     def hand_over(self, node, seconds=30):
         """Request leadership transfers until `node` leads."""
+
         def leads():
             leader = self.leader()
             if leader is not node:
@@ -411,6 +445,7 @@ class Cluster:
                 except grpc.RpcError:  # the next attempt checks which node leads
                     pass
             return leader is node
+
         until(leads, settings.timeout(seconds), lambda: f"{node.name} leads\n{self.tails()}")
 
     def member(self, *words, timeout=60):
@@ -418,22 +453,29 @@ class Cluster:
         endpoints = ",".join(n.client_endpoint for n in self.running())
         seconds = settings.timeout(timeout)
         flags = self.identity.flags() if self.identity else []
-        return process.run([settings.PROGRAM, "member", *words, *flags, "--to", endpoints, "--timeout", f"{seconds}s"],
-                           seconds=seconds + 20)
+        return process.run(
+            [settings.PROGRAM, "member", *words, *flags, "--to", endpoints, "--timeout", f"{seconds}s"],
+            seconds=seconds + 20,
+        )
 
     def change(self, *words):
         """Run a `lockstep member` command that must succeed, and return its output. A leader refuses a change while a
         stalled member is not heard, so wait until that refusal ends."""
+
         def decided():
             code, out, errors = self.member(*words)
             return None if code == 5 and "is unreachable" in errors else (code, out, errors)
-        code, out, errors = until(decided, settings.timeout(60), lambda: f"every member is heard for {words}\n{self.tails()}")
+
+        code, out, errors = until(
+            decided, settings.timeout(60), lambda: f"every member is heard for {words}\n{self.tails()}"
+        )
         assert code == 0, f"{words}: exit {code}: {out}{errors}\n{self.tails()}"
         return out
 
     def wait_equal(self, seconds=30):
         """Wait until every node has applied the leader's whole log. Returns the statuses by name. No client may propose
         meanwhile."""
+
         def equal():
             self.check_alive()
             seen = {n.name: n.status() for n in self.nodes}
@@ -446,26 +488,38 @@ class Cluster:
             return seen if last == commit == index else None
 
         def shown():
-            lines = [f"{n.name}: {s and (s.role, s.term, s.last_index, s.commit_index, s.applied_index)}"
-                     for n in self.nodes for s in [n.status()]]
+            lines = [
+                f"{n.name}: {s and (s.role, s.term, s.last_index, s.commit_index, s.applied_index)}"
+                for n in self.nodes
+                for s in [n.status()]
+            ]
             return "all nodes equal\n" + "\n".join(lines) + "\n" + self.tails()
+
         return until(equal, settings.timeout(seconds), shown)
 
     def wait_paths(self, expected):
         """Wait until the leader replicates to each peer by the path expected(leader's name, peer's name)."""
+
         def so():
             leader = self.leader()
             paths = leader.paths()
             return paths is not None and all(path == expected(leader.name, name) for name, path in paths.items())
-        until(so, settings.timeout(30), lambda: f"other paths than {[(n.name, n.paths()) for n in self.nodes]}\n{self.tails()}")
+
+        until(
+            so,
+            settings.timeout(30),
+            lambda: f"other paths than {[(n.name, n.paths()) for n in self.nodes]}\n{self.tails()}",
+        )
 
     def wait_hashes(self, seconds=15):
         """Check that state and reply hashes are equal at an equal index. No client may propose meanwhile."""
+
         def equal():
             seen = [n.view() for n in self.nodes]
             if len({s.hash_index for s in seen}) != 1:
                 return None
             return seen if seen[0].hash_index >= max(1, *(n.status_now().applied_index for n in self.nodes)) else None
+
         seen = until(equal, settings.timeout(seconds), "hashes at an equal index")
         for what in ("state_hash", "reply_hash"):
             values = {s.name: getattr(s, what) for s in seen}
@@ -485,8 +539,11 @@ class Cluster:
 
     def close(self):
         """Kill all nodes. Raises if a node or a machine failed unexpectedly, or printed a sanitizer or assertion report."""
-        trouble = [f"{n.name} ended by itself with {n.popen.poll()}\n{n.tail()}" for n in self.nodes
-                   if n.popen is not None and n.popen.poll() is not None]
+        trouble = [
+            f"{n.name} ended by itself with {n.popen.poll()}\n{n.tail()}"
+            for n in self.nodes
+            if n.popen is not None and n.popen.poll() is not None
+        ]
         for node in self.nodes:
             node.close()
         for node in self.nodes:
@@ -497,6 +554,6 @@ class Cluster:
                 for report in process.REPORTS:
                     if report in data:
                         at = data.index(report)
-                        trouble.append(f"{node.name} reports:\n" + data[at:at + 6000].decode("utf-8", "replace"))
+                        trouble.append(f"{node.name} reports:\n" + data[at : at + 6000].decode("utf-8", "replace"))
         if trouble:
             raise AssertionError("\n".join(trouble))

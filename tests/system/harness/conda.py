@@ -1,9 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """The programs that Debian lacks. micromamba installs them from conda-forge, once for each build folder."""
+
 from harness import process, settings
 
-PACKAGES = ["kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-node=1.34", "kubernetes-helm=4", "etcd", "coredns",
-            "grpcurl=1", "traefik=3"]
+PACKAGES = [
+    "kubernetes-server=1.34",
+    "kubernetes-client=1.34",
+    "kubernetes-node=1.34",
+    "kubernetes-helm=4",
+    "etcd",
+    "coredns",
+    "grpcurl=1",
+    "traefik=3",
+]
 FOLDER = settings.BUILD / "tests" / "system" / "conda"
 
 
@@ -15,6 +24,20 @@ def program(name):
 
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     verb = "install" if (FOLDER / "conda-meta").exists() else "create"
-    code, out, errors = process.run(["micromamba", verb, "--yes", "--root-prefix", f"{FOLDER}-cache", "--prefix", FOLDER,
-                                     "--override-channels", "--channel", "conda-forge", *PACKAGES], seconds=1800)
+    code, out, errors = process.run(
+        [
+            "micromamba",
+            verb,
+            "--yes",
+            "--root-prefix",
+            f"{FOLDER}-cache",
+            "--prefix",
+            FOLDER,
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+            *PACKAGES,
+        ],
+        seconds=1800,
+    )
     assert code == 0, f"micromamba cannot install {PACKAGES}: {out}{errors}"

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Debian's packages of servers, unpacked into the build folder, because installing them would start a service."""
+
 import fcntl
 import pathlib
 import shutil
@@ -44,10 +45,15 @@ def download(folder, packages, release):
 
     if release:
         hosts = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
-        (folder / "sources.list").write_text("deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
-                                             f"{hosts[0] if hosts else 'http://deb.debian.org/debian'} {release} main\n")
-        download_by_private_lists(f"Dir::Etc::SourceList={folder}/sources.list", "Dir::Etc::SourceParts=/dev/null",
-                                  "Dir::State::Status=/dev/null")
+        (folder / "sources.list").write_text(
+            "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
+            f"{hosts[0] if hosts else 'http://deb.debian.org/debian'} {release} main\n"
+        )
+        download_by_private_lists(
+            f"Dir::Etc::SourceList={folder}/sources.list",
+            "Dir::Etc::SourceParts=/dev/null",
+            "Dir::State::Status=/dev/null",
+        )
     else:
         try:
             run("apt-get", "download", packages)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A real etcd, and a client of the etcd API for both that etcd and a Cluster(machine="etcd-api")."""
+
 import collections
 import functools
 import itertools
@@ -36,14 +37,20 @@ def restore_command(version=None):
 class Etcd:
     """A running etcd cluster that has a leader, and the data of `snapshot` if that is given. The caller must call close()."""
 
-    def __init__(self, directory, version=None, members=1, flags=(), snapshot=None, relay=None, identity=None, wrapper=()):
+    def __init__(
+        self, directory, version=None, members=1, flags=(), snapshot=None, relay=None, identity=None, wrapper=()
+    ):
         """relay: a function that gets the peer ports, and returns the host through which the members reach them.
         identity: the certificate of all members, with which both ports require mutual TLS.
         wrapper: a command that runs each member."""
         scheme = "https" if identity else "http"
         if identity:
-            tls = (f"cert-file={identity.certificate}", f"key-file={identity.key}", f"trusted-ca-file={identity.ca}",
-                   "client-cert-auth")
+            tls = (
+                f"cert-file={identity.certificate}",
+                f"key-file={identity.key}",
+                f"trusted-ca-file={identity.ca}",
+                "client-cert-auth",
+            )
             flags = [*flags, *(prefix + flag for prefix in ("--", "--peer-") for flag in tls)]
 
         directory = pathlib.Path(directory)
@@ -54,13 +61,26 @@ class Etcd:
         self.endpoints = [f"127.0.0.1:{free_port()}" for _ in peers]
         self.endpoint, self.output, self.commands = self.endpoints[0], directory / "etcd.log", []
         for (name, peer), endpoint in zip(peers.items(), self.endpoints):
-            member = [f"--name={name}", f"--data-dir={directory / name}", f"--initial-advertise-peer-urls={peer}",
-                      "--initial-cluster=" + ",".join(map("=".join, peers.items()))]
+            member = [
+                f"--name={name}",
+                f"--data-dir={directory / name}",
+                f"--initial-advertise-peer-urls={peer}",
+                "--initial-cluster=" + ",".join(map("=".join, peers.items())),
+            ]
             if snapshot:
                 code, _, errors = process.run([*restore_command(version), snapshot, *member], settings.timeout(300))
                 assert code == 0, errors
-            self.commands.append([*wrapper, program(version), *member, f"--listen-client-urls={scheme}://{endpoint}",
-                                  f"--advertise-client-urls={scheme}://{endpoint}", f"--listen-peer-urls={peer.replace(host, '127.0.0.1')}", *flags])
+            self.commands.append(
+                [
+                    *wrapper,
+                    program(version),
+                    *member,
+                    f"--listen-client-urls={scheme}://{endpoint}",
+                    f"--advertise-client-urls={scheme}://{endpoint}",
+                    f"--listen-peer-urls={peer.replace(host, '127.0.0.1')}",
+                    *flags,
+                ]
+            )
         self.start()
 
     def start(self):
@@ -71,6 +91,7 @@ class Etcd:
         def ready():
             assert all(popen.poll() is None for popen in self.popens), self.output.read_text()
             return self.output.read_text().count("ready to serve client requests") >= len(self.popens)
+
         until(ready, settings.timeout(120), self.output.read_text)
 
     def members(self):
@@ -85,8 +106,9 @@ class Etcd:
 @functools.cache
 def _factory():
     """The messages of the machine's .proto files. They have a pool of their own, because python3-etcd3 uses the same names."""
-    files = subprocess.check_output(["protoc", f"-I{PROTOS}", f"-I{settings.SOURCE}", "--include_imports", "-o/dev/stdout",
-                                     *PROTOS.glob("*.proto")])
+    files = subprocess.check_output(
+        ["protoc", f"-I{PROTOS}", f"-I{settings.SOURCE}", "--include_imports", "-o/dev/stdout", *PROTOS.glob("*.proto")]
+    )
     pool = descriptor_pool.DescriptorPool()
     for file in descriptor_pb2.FileDescriptorSet.FromString(files).file:
         pool.Add(file)
@@ -134,8 +156,10 @@ class Probe:
         self._threads = [threading.Thread(target=target, daemon=True) for target in (self._look, self._call)]
 
     def memory(self):
-        return {name: max(sum(process.resident_bytes(pid, with_files) for pid in pids) for pids in self.members.values())
-                for name, with_files in (("memory", False), ("memory with files", True))}
+        return {
+            name: max(sum(process.resident_bytes(pid, with_files) for pid in pids) for pids in self.members.values())
+            for name, with_files in (("memory", False), ("memory with files", True))
+        }
 
     def _look(self):
         while not self._ending.wait(0.02):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks what concurrent clients of the etcd API saw (V7 to V9). Every response has a revision, so the order of the calls
 is known, and the checker needs no search: it runs the calls through a model in that order."""
+
 import collections
 import dataclasses
 import math
@@ -19,6 +20,7 @@ def key_value(message):
 @dataclasses.dataclass
 class Call:
     """Every value that a call puts is unique."""
+
     method: str
     request: dict
     began: float
@@ -30,8 +32,11 @@ class Call:
 @dataclasses.dataclass
 class Watch:
     """A watch with prev_kv from revision 2 on, through all its streams."""
+
     keys: dict
-    responses: list = dataclasses.field(default_factory=list)  # each is (revision of the header, [Event]); progress has no events
+    responses: list = dataclasses.field(
+        default_factory=list
+    )  # each is (revision of the header, [Event]); progress has no events
     next_revision: int = 2
 
 
@@ -54,7 +59,11 @@ class Model:
         self.states.append({key: kv for key, kv in state.items() if kv.version})
 
     def range(self, request, _):
-        kvs = [kv._asdict() for key, kv in sorted(self.states[request.get("revision") or -1].items()) if covers(request, key)]
+        kvs = [
+            kv._asdict()
+            for key, kv in sorted(self.states[request.get("revision") or -1].items())
+            if covers(request, key)
+        ]
         return {"kvs": kvs, "count": len(kvs)}
 
     def put(self, request, events):
@@ -74,11 +83,18 @@ class Model:
         old = self.states[-1].get(compare["key"])
         if (old.mod_revision if old else 0) != compare["mod_revision"]:
             return {"responses": [{"response_range": self.range(read["request_range"], events)}]}
-        return {"succeeded": True, "responses": [{"response_put": self.put(put["request_put"], events)} for put in request["success"]]}
+        return {
+            "succeeded": True,
+            "responses": [{"response_put": self.put(put["request_put"], events)} for put in request["success"]],
+        }
 
 
 def has_written(call):
-    return call.method == "KV/Put" or getattr(call.response, "succeeded", False) or getattr(call.response, "deleted", 0) > 0
+    return (
+        call.method == "KV/Put"
+        or getattr(call.response, "succeeded", False)
+        or getattr(call.response, "deleted", 0) > 0
+    )
 
 
 def without_headers(response):
@@ -119,8 +135,10 @@ def replay(calls, last_revision, whole):
 
     def run(call):
         response, events = model.run(call)
-        require(call.response is None or without_headers(call.response) == response,
-                lambda: f"V7: after revision {len(model.states) - 1}, the model answers\n{response}to {call}")
+        require(
+            call.response is None or without_headers(call.response) == response,
+            lambda: f"V7: after revision {len(model.states) - 1}, the model answers\n{response}to {call}",
+        )
         order.append(call)
         return events
 
@@ -131,7 +149,9 @@ def replay(calls, last_revision, whole):
                 require(kv and unknown[kv.value or kv.key], lambda: f"V7: no call explains revision {revision}: {kv}")
                 writes[revision] = unknown[kv.value or kv.key].pop(0)  # of equal deletions, the earliest fits best
             events = run(writes[revision])
-            require(events, lambda: f"V7: the write of revision {revision} should have changed nothing: {writes[revision]}")
+            require(
+                events, lambda: f"V7: the write of revision {revision} should have changed nothing: {writes[revision]}"
+            )
             model.commit(events)
             all_events += events
         for call in reads[revision]:
@@ -153,8 +173,10 @@ def check_watch(watch, all_events):
             expected = due.popleft() if due else None
             require(event == expected, lambda: f"V9: the watch of {watch.keys} got {event} instead of {expected}")
         complete = events[-1].kv.mod_revision if events else revision
-        require(not due or due[0].kv.mod_revision > complete,
-                lambda: f"V9: the watch of {watch.keys} is said to be at revision {complete}, and lacks {due[0]}")
+        require(
+            not due or due[0].kv.mod_revision > complete,
+            lambda: f"V9: the watch of {watch.keys} is said to be at revision {complete}, and lacks {due[0]}",
+        )
     require(not due, lambda: f"V9: the watch of {watch.keys} lacks {due[0]}")
 
 
@@ -164,6 +186,8 @@ def judge(calls, watches, last_revision):
     check_real_time(order)
     for watch in watches:
         check_watch(watch, all_events)
-    return (f"{len(calls)} calls, {last_revision} revisions, {sum(call.response is None for call in calls)} calls without a "
-            f"response, of which {sum(call.response is None for call in order)} took effect; "
-            f"{sum(len(events) for watch in watches for _, events in watch.responses)} events in {len(watches)} watches")
+    return (
+        f"{len(calls)} calls, {last_revision} revisions, {sum(call.response is None for call in calls)} calls without a "
+        f"response, of which {sum(call.response is None for call in order)} took effect; "
+        f"{sum(len(events) for watch in watches for _, events in watch.responses)} events in {len(watches)} watches"
+    )

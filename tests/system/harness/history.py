@@ -6,6 +6,7 @@ the index that every node had applied. Up to that index it checks the rules of t
 acknowledged-once, V3 unknown-at-most-once, V4 nothing-invented, V5 true-replies (against Machine, a model of kv) and V6
 fresh-reads.
 """
+
 import struct
 
 from harness.api import APPLIED, NOT_APPENDED, UNKNOWN
@@ -13,6 +14,7 @@ from harness.api import APPLIED, NOT_APPENDED, UNKNOWN
 
 class Command:
     """One command as a client saw it. Times are time.monotonic()."""
+
     __slots__ = ("payload", "worker", "began", "ended", "outcome", "index", "position", "code", "reply", "why")
 
     def __init__(self, payload, began, worker=None):
@@ -36,6 +38,7 @@ class Command:
 
 class Read:
     """One linearizable query for the register REGISTER."""
+
     __slots__ = ("began", "ended", "index", "code", "reply")
 
     def __init__(self, began, ended, response):
@@ -65,7 +68,7 @@ def parse_dump(data):
         at += RECORD.size
         if at + count > len(data):
             raise ValueError("the dump ends inside a command")
-        log.append(Logged(index, position, data[at:at + count]))
+        log.append(Logged(index, position, data[at : at + count]))
         at += count
     return log
 
@@ -107,8 +110,10 @@ def judge(commands, reads, logs, applied_index):
     by_payload = {}
     for logged in log:
         if logged.payload in by_payload:
-            raise Violation(f"V2, V3: {shown(logged.payload)} was applied twice: positions "
-                            f"{by_payload[logged.payload].position} and {logged.position}")
+            raise Violation(
+                f"V2, V3: {shown(logged.payload)} was applied twice: positions "
+                f"{by_payload[logged.payload].position} and {logged.position}"
+            )
         by_payload[logged.payload] = logged
     counts = _commands(commands, by_payload)
     sent = {command.payload for command in commands}
@@ -117,8 +122,10 @@ def judge(commands, reads, logs, applied_index):
             raise Violation(f"V4: position {logged.position} holds what nobody sent: {shown(logged.payload)}")
     _replies(commands, log)
     _reads(commands, reads, log)
-    return (f"{counts[APPLIED]} acknowledged, {counts[UNKNOWN]} unknown, {counts[NOT_APPENDED]} not appended, "
-            f"{len(reads)} reads; {len(log)} in each of {len(logs)} logs")
+    return (
+        f"{counts[APPLIED]} acknowledged, {counts[UNKNOWN]} unknown, {counts[NOT_APPENDED]} not appended, "
+        f"{len(reads)} reads; {len(log)} in each of {len(logs)} logs"
+    )
 
 
 def _same_logs(logs, reference):
@@ -131,12 +138,16 @@ def _same_logs(logs, reference):
     for name, other in logs.items():
         for mine, theirs in zip(log, other):
             if (mine.index, mine.position, mine.payload) != (theirs.index, theirs.position, theirs.payload):
-                raise Violation(f"V1: {reference} and {name} differ: index {mine.index}, position {mine.position}, "
-                                f"{shown(mine.payload)} against index {theirs.index}, position {theirs.position}, "
-                                f"{shown(theirs.payload)}")
+                raise Violation(
+                    f"V1: {reference} and {name} differ: index {mine.index}, position {mine.position}, "
+                    f"{shown(mine.payload)} against index {theirs.index}, position {theirs.position}, "
+                    f"{shown(theirs.payload)}"
+                )
         if len(other) != len(log):
-            raise Violation(f"V1: {name} holds {len(other)} commands, {reference} holds {len(log)}; the first that "
-                            f"is missing: position {log[len(other)].position}, {shown(log[len(other)].payload)}")
+            raise Violation(
+                f"V1: {name} holds {len(other)} commands, {reference} holds {len(log)}; the first that "
+                f"is missing: position {log[len(other)].position}, {shown(log[len(other)].payload)}"
+            )
 
 
 def _commands(commands, by_payload):
@@ -146,14 +157,20 @@ def _commands(commands, by_payload):
         logged = by_payload.get(command.payload)
         if command.outcome == APPLIED:
             if logged is None:
-                raise Violation(f"V2: acknowledged and lost: {shown(command.payload)}, index {command.index}, "
-                                f"position {command.position}")
+                raise Violation(
+                    f"V2: acknowledged and lost: {shown(command.payload)}, index {command.index}, "
+                    f"position {command.position}"
+                )
             if (logged.index, logged.position) != (command.index, command.position):
-                raise Violation(f"V2: {shown(command.payload)} was acknowledged at index {command.index}, position "
-                                f"{command.position}, but is at {logged.index}, {logged.position}")
+                raise Violation(
+                    f"V2: {shown(command.payload)} was acknowledged at index {command.index}, position "
+                    f"{command.position}, but is at {logged.index}, {logged.position}"
+                )
         elif command.outcome == NOT_APPENDED and logged is not None:
-            raise Violation(f"V3: said to be not appended, but is at position {logged.position}: "
-                            f"{shown(command.payload)}: {command.why}")
+            raise Violation(
+                f"V3: said to be not appended, but is at position {logged.position}: "
+                f"{shown(command.payload)}: {command.why}"
+            )
     return counts
 
 
@@ -164,14 +181,19 @@ def _replies(commands, log):
         reply = machine.apply(logged.payload)
         command = answered.get(logged.position)
         if command is not None and (command.code, command.reply) != (0, reply):
-            raise Violation(f"V5: position {logged.position}, {shown(logged.payload)}: the answer was "
-                            f"{command.code} {shown(command.reply)}, the log gives 0 {shown(reply)}")
+            raise Violation(
+                f"V5: position {logged.position}, {shown(logged.payload)}: the answer was "
+                f"{command.code} {shown(command.reply)}, the log gives 0 {shown(reply)}"
+            )
 
 
 def _reads(commands, reads, log):
     """Check V6 in two sweeps. A read must cover every write and read that ended before the read began."""
-    writes = [(command.ended, command.index) for command in commands
-              if command.outcome == APPLIED and command.payload.startswith(b"put " + REGISTER + b" ")]
+    writes = [
+        (command.ended, command.index)
+        for command in commands
+        if command.outcome == APPLIED and command.payload.startswith(b"put " + REGISTER + b" ")
+    ]
     known = sorted(writes + [(read.ended, read.index) for read in reads])
     values, indexes = [None], [0]
     for logged in log:
@@ -191,11 +213,14 @@ def _reads(commands, reads, log):
             newest = max(newest, known[at][1])
             at += 1
         if read.index < newest:
-            raise Violation(f"V6: a read that began at {read.began:.6f} shows index {read.index}; index {newest} was "
-                            f"known before")
+            raise Violation(
+                f"V6: a read that began at {read.began:.6f} shows index {read.index}; index {newest} was known before"
+            )
         expected = state[id(read)]
         if expected is None and read.code != NO_SUCH_KEY:
             raise Violation(f"V6: a read at index {read.index} shows {shown(read.reply)} before any write")
         if expected is not None and (read.code, read.reply) != (0, expected):
-            raise Violation(f"V6: a read at index {read.index} shows {read.code} {shown(read.reply)}, the log gives "
-                            f"{shown(expected)}")
+            raise Violation(
+                f"V6: a read at index {read.index} shows {read.code} {shown(read.reply)}, the log gives "
+                f"{shown(expected)}"
+            )

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hand-made HTTP/2 frames over a plain socket, just enough to break the protocol."""
+
 import ctypes
 import socket
 import struct
@@ -24,12 +25,19 @@ def field(name, value):
 
 
 def request(path, *more):
-    fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", path), (b":authority", b"x"),
-              (b"content-type", b"application/grpc"), (b"te", b"trailers"), *more]
+    fields = [
+        (b":method", b"POST"),
+        (b":scheme", b"http"),
+        (b":path", path),
+        (b":authority", b"x"),
+        (b"content-type", b"application/grpc"),
+        (b"te", b"trailers"),
+        *more,
+    ]
     return b"".join(field(n, v) for n, v in fields)
 
 
-def window(stream, bytes_more=0x7fff0000):
+def window(stream, bytes_more=0x7FFF0000):
     return frame(WINDOW_UPDATE, 0, stream, struct.pack(">I", bytes_more))
 
 

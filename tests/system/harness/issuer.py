@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A company's CA, played by the program openssl, and files that are replaced as Kubernetes replaces them."""
+
 import os
 import pathlib
 import tempfile
@@ -22,8 +23,27 @@ class Issuer:
         return ["-CA", f"{name}.pem", "-CAkey", f"{name}.key"]
 
     def _make(self, file, common_name, signer, *extensions):
-        command = ["openssl", "req", "-config", "/dev/null", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256",
-                   "-nodes", "-days", "1", "-subj", f"/CN={common_name}", "-keyout", f"{file}.key", "-out", f"{file}.pem", *signer]
+        command = [
+            "openssl",
+            "req",
+            "-config",
+            "/dev/null",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+            "-nodes",
+            "-days",
+            "1",
+            "-subj",
+            f"/CN={common_name}",
+            "-keyout",
+            f"{file}.key",
+            "-out",
+            f"{file}.pem",
+            *signer,
+        ]
         for extension in extensions:
             command += ["-addext", extension]
         code, _, errors = process.run(command, settings.timeout(30), directory=self.folder)
@@ -31,8 +51,13 @@ class Issuer:
 
     def issue(self, file, *names, common_name="service", usages="serverAuth,clientAuth"):
         """Make or renew a certificate, with a new key. names: such as "DNS:localhost"."""
-        self._make(file, common_name, self._signer("ca"), f"extendedKeyUsage={usages}",
-                   *(["subjectAltName=" + ",".join(names)] if names else []))
+        self._make(
+            file,
+            common_name,
+            self._signer("ca"),
+            f"extendedKeyUsage={usages}",
+            *(["subjectAltName=" + ",".join(names)] if names else []),
+        )
         return Identity(self.folder, file)
 
 

@@ -3,6 +3,7 @@
 
 The control plane and CoreDNS run beside the test, at the bridge of network.py. Each host has its own namespaces and cgroups, in
 which kubernetes_host.sh runs containerd, a kubelet and kube-proxy. A volume is a folder that every host can mount."""
+
 import contextlib
 import hashlib
 import io
@@ -35,7 +36,7 @@ def image_derive(base, path, tag, files, **changes):
         for name, content in files.items():
             archive_add(archive, name, content)
     with tarfile.open(base) as old, tarfile.open(path, "w") as new:
-        manifest, = json.load(old.extractfile("manifest.json"))
+        (manifest,) = json.load(old.extractfile("manifest.json"))
         config = json.load(old.extractfile(manifest["Config"]))
         config["config"].update(changes)
         config["rootfs"]["diff_ids"].append("sha256:" + hashlib.sha256(layer.getvalue()).hexdigest())
@@ -54,17 +55,30 @@ class Kubernetes(contextlib.ExitStack):
         super().__init__()
         self.folder = pathlib.Path(folder)
         self.config, self.daemons = self.folder / "kubeconfig", {}
-        self.environment = {"PATH": f"{conda.FOLDER}/bin:{os.environ['PATH']}", "KUBECONFIG": str(self.config), "HOME": str(self.folder),
-                            "no_proxy": "*", "NO_PROXY": "*"}
+        self.environment = {
+            "PATH": f"{conda.FOLDER}/bin:{os.environ['PATH']}",
+            "KUBECONFIG": str(self.config),
+            "HOME": str(self.folder),
+            "no_proxy": "*",
+            "NO_PROXY": "*",
+        }
 
     def run(self, *words, stdin="", check=True):
         """Run kubectl or helm. Returns the standard output; None if the command has failed, and `check` is false."""
-        code, out, errors = process.run(words, settings.timeout(400), self.environment, self.folder, stdin=stdin.encode())
+        code, out, errors = process.run(
+            words, settings.timeout(400), self.environment, self.folder, stdin=stdin.encode()
+        )
         assert code == 0 or not check, f"{words}: exit {code}\n{out}{errors}"
         return out if code == 0 else None
 
     def apply(self, *objects):
-        self.run("kubectl", "apply", "--filename", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+        self.run(
+            "kubectl",
+            "apply",
+            "--filename",
+            "-",
+            stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}),
+        )
 
     def _start(self, log, *words, prefix=()):
         self.daemons[log] = process.start(words, self.folder / f"{log}.log", self.environment, self.folder, prefix)
@@ -75,6 +89,7 @@ class Kubernetes(contextlib.ExitStack):
             for log, popen in self.daemons.items():
                 assert popen.poll() is None, f"{log} has ended:\n" + (self.folder / f"{log}.log").read_text()[-2000:]
             return self.run("kubectl", *words, check=False) is not None
+
         until(succeeds, settings.timeout(300), f"kubectl {words}", pause=1)
 
     def start(self, hosts, images):
@@ -83,7 +98,9 @@ class Kubernetes(contextlib.ExitStack):
         with contextlib.suppress(FileNotFoundError):
             pathlib.Path("/proc/sys/net/bridge/bridge-nf-call-iptables").write_text("0")
         self._start_control_plane()
-        sandbox = image_derive(images[0], self.folder / "sandbox.tar", "sandbox:1", {}, Entrypoint=["sleep", "infinity"], Cmd=[])
+        sandbox = image_derive(
+            images[0], self.folder / "sandbox.tar", "sandbox:1", {}, Entrypoint=["sleep", "infinity"], Cmd=[]
+        )
         routes = {f"10.78.{number}.0/24": self.network.address(host) for number, host in enumerate(hosts)}
         for host, (pods, address) in zip(hosts, routes.items()):
             for prefix in ((), *(self.network.prefix(other) for other in hosts if other != host)):
@@ -94,27 +111,58 @@ class Kubernetes(contextlib.ExitStack):
         self._wait("get", "serviceaccount", "default")
 
     def _start_control_plane(self):
-        server, token = Issuer(self.folder / "issuer").issue("api", f"IP:{network.CLIENT}", f"IP:{API_SERVICE}"), secrets.token_hex()
+        server, token = (
+            Issuer(self.folder / "issuer").issue("api", f"IP:{network.CLIENT}", f"IP:{API_SERVICE}"),
+            secrets.token_hex(),
+        )
         (self.folder / "tokens").write_text(f"{token},test,test,system:masters\n")
-        self.config.write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "users": [{"name": "test", "user": {"token": token}}],
-            "clusters": [{"name": "test", "cluster": {"server": f"https://{network.CLIENT}:6443", "certificate-authority": str(server.ca)}}]}))
+        self.config.write_text(
+            json.dumps(
+                {
+                    "apiVersion": "v1",
+                    "kind": "Config",
+                    "current-context": "test",
+                    "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                    "users": [{"name": "test", "user": {"token": token}}],
+                    "clusters": [
+                        {
+                            "name": "test",
+                            "cluster": {
+                                "server": f"https://{network.CLIENT}:6443",
+                                "certificate-authority": str(server.ca),
+                            },
+                        }
+                    ],
+                }
+            )
+        )
         self.config.chmod(0o600)
         self.run("openssl", "genrsa", "-out", "accounts.key")
         self._start("etcd", "etcd", "--data-dir=etcd", "--unsafe-no-fsync")
-        self._start("api", "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--advertise-address={network.CLIENT}",
-                    f"--tls-cert-file={server.certificate}", f"--tls-private-key-file={server.key}", "--token-auth-file=tokens",
-                    "--authorization-mode=RBAC", f"--service-cluster-ip-range={SERVICES}", "--service-account-issuer=https://test",
-                    "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
-                    "--kubelet-preferred-address-types=InternalIP")
+        self._start(
+            "api",
+            "kube-apiserver",
+            "--etcd-servers=http://127.0.0.1:2379",
+            f"--advertise-address={network.CLIENT}",
+            f"--tls-cert-file={server.certificate}",
+            f"--tls-private-key-file={server.key}",
+            "--token-auth-file=tokens",
+            "--authorization-mode=RBAC",
+            f"--service-cluster-ip-range={SERVICES}",
+            "--service-account-issuer=https://test",
+            "--service-account-key-file=accounts.key",
+            "--service-account-signing-key-file=accounts.key",
+            "--kubelet-preferred-address-types=InternalIP",
+        )
         self._wait("get", "--raw", "/readyz")
         common = (f"--kubeconfig={self.config}", "--leader-elect=false")
         self._start("scheduler", "kube-scheduler", *common)
-        self._start("controllers", "kube-controller-manager", *common, f"--flex-volume-plugin-dir={self.folder}/plugins")
+        self._start(
+            "controllers", "kube-controller-manager", *common, f"--flex-volume-plugin-dir={self.folder}/plugins"
+        )
         (self.folder / "Corefile").write_text(  # names are cached for as long as in a cluster of kubeadm
-            f". {{\nbind {network.CLIENT}\ncache 30\nkubernetes cluster.local {{\nttl 30\nkubeconfig {self.config}\n}}\n}}\n")
+            f". {{\nbind {network.CLIENT}\ncache 30\nkubernetes cluster.local {{\nttl 30\nkubeconfig {self.config}\n}}\n}}\n"
+        )
         self._start("dns", "coredns")
 
     def _cgroups(self, host):
@@ -124,40 +172,103 @@ class Kubernetes(contextlib.ExitStack):
             _, controllers, path = line.split(":", 2)
             own.update({controller.removeprefix("name="): path for controller in controllers.split(",")})
         is_unified = (CGROUPS / "cgroup.controllers").exists()
-        groups = {CGROUPS / name} if is_unified else {pathlib.Path(f"{CGROUPS}/{c}{own[c]}", name).resolve() for c in CONTROLLERS}
+        groups = (
+            {CGROUPS / name}
+            if is_unified
+            else {pathlib.Path(f"{CGROUPS}/{c}{own[c]}", name).resolve() for c in CONTROLLERS}
+        )
         for group in groups:
             group.mkdir()
-            self.callback(until, lambda group=group: process.run(["find", group, "-depth", "-type", "d", "-delete"])[0] == 0,
-                          settings.timeout(60), f"{group} is empty", pause=0.5)
-            for file in () if is_unified else (file for file in ("cpuset.cpus", "cpuset.mems") if (group / file).exists()):
+            self.callback(
+                until,
+                lambda group=group: process.run(["find", group, "-depth", "-type", "d", "-delete"])[0] == 0,
+                settings.timeout(60),
+                f"{group} is empty",
+                pause=0.5,
+            )
+            for file in (
+                () if is_unified else (file for file in ("cpuset.cpus", "cpuset.mems") if (group / file).exists())
+            ):
                 (group / file).write_text((group.parent / file).read_text())
         return groups
 
     def _start_host(self, host, pods, images):
         home = self.folder / host
         (home / "cni").mkdir(parents=True)
-        (home / "cni/pods.conflist").write_text(json.dumps({"cniVersion": "0.4.0", "name": "pods", "plugins": [
-            {"type": "ptp", "ipam": {"type": "host-local", "subnet": pods, "routes": [{"dst": "0.0.0.0/0"}]}}]}))
+        (home / "cni/pods.conflist").write_text(
+            json.dumps(
+                {
+                    "cniVersion": "0.4.0",
+                    "name": "pods",
+                    "plugins": [
+                        {
+                            "type": "ptp",
+                            "ipam": {"type": "host-local", "subnet": pods, "routes": [{"dst": "0.0.0.0/0"}]},
+                        }
+                    ],
+                }
+            )
+        )
         (home / "containerd.toml").write_text(
             'version = 2\n[plugins."io.containerd.grpc.v1.cri"]\nsandbox_image = "sandbox:1"\n'
             "restrict_oom_score_adj = true\ndisable_apparmor = true\ndisable_hugetlb_controller = true\n"
             f'cni = {{bin_dir = "/usr/lib/cni", conf_dir = "{home}/cni"}}\n'
-            f'[plugins."io.containerd.internal.v1.opt"]\npath = "{home}/opt"\n')
-        (home / "kubelet.json").write_text(json.dumps({
-            "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
-            "clusterDomain": "cluster.local", "clusterDNS": [network.CLIENT], "resolvConf": "",
-            "authorization": {"mode": "AlwaysAllow"}, "authentication": {"webhook": {"enabled": False}, "anonymous": {"enabled": True}},
-            "failSwapOn": False, "failCgroupV1": False, "oomScoreAdj": 0, "volumePluginDir": str(home / "plugins"),
-            "imageGCHighThresholdPercent": 100, "evictionHard": {"memory.available": "1Mi"}}))
+            f'[plugins."io.containerd.internal.v1.opt"]\npath = "{home}/opt"\n'
+        )
+        (home / "kubelet.json").write_text(
+            json.dumps(
+                {
+                    "apiVersion": "kubelet.config.k8s.io/v1beta1",
+                    "kind": "KubeletConfiguration",
+                    "clusterDomain": "cluster.local",
+                    "clusterDNS": [network.CLIENT],
+                    "resolvConf": "",
+                    "authorization": {"mode": "AlwaysAllow"},
+                    "authentication": {"webhook": {"enabled": False}, "anonymous": {"enabled": True}},
+                    "failSwapOn": False,
+                    "failCgroupV1": False,
+                    "oomScoreAdj": 0,
+                    "volumePluginDir": str(home / "plugins"),
+                    "imageGCHighThresholdPercent": 100,
+                    "evictionHard": {"memory.available": "1Mi"},
+                }
+            )
+        )
         enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self._cgroups(host))
-        self._start(host, "unshare", "--mount", "--uts", "--ipc", "--cgroup", "--pid", "--mount-proc", "--kill-child", "bash",
-                    pathlib.Path(__file__).with_name("kubernetes_host.sh"), home, self.network.address(host), network.CLIENT,
-                    " ".join(CONTROLLERS), *images, prefix=(*self.network.prefix(host), "sh", "-ec", enter + 'exec "$@"', "sh"))
+        self._start(
+            host,
+            "unshare",
+            "--mount",
+            "--uts",
+            "--ipc",
+            "--cgroup",
+            "--pid",
+            "--mount-proc",
+            "--kill-child",
+            "bash",
+            pathlib.Path(__file__).with_name("kubernetes_host.sh"),
+            home,
+            self.network.address(host),
+            network.CLIENT,
+            " ".join(CONTROLLERS),
+            *images,
+            prefix=(*self.network.prefix(host), "sh", "-ec", enter + 'exec "$@"', "sh"),
+        )
 
     def _volume(self, number):
         folder = self.folder / f"volume{number}"
         folder.mkdir()
-        anywhere = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
-        return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": folder.name},
-                "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Ti"}, "local": {"path": str(folder)},
-                         "nodeAffinity": {"required": anywhere}}}
+        anywhere = {
+            "nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]
+        }
+        return {
+            "apiVersion": "v1",
+            "kind": "PersistentVolume",
+            "metadata": {"name": folder.name},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"],
+                "capacity": {"storage": "1Ti"},
+                "local": {"path": str(folder)},
+                "nodeAffinity": {"required": anywhere},
+            },
+        }

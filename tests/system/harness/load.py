@@ -10,6 +10,7 @@ a failure the worker records the outcome and sends a new command.
 A load at full speed takes a whole core. So the workers rest between calls, except at full length and while the test waits
 for commands in flight or for a number of acknowledgements.
 """
+
 import asyncio
 import collections
 import itertools
@@ -35,8 +36,22 @@ PAUSE_SECONDS = 0.005  # after a failure, to avoid a busy loop while there is no
 class Load:
     """with Load(cluster.endpoints(), seed) as load: ...; afterwards the caller owns load.commands and load.reads."""
 
-    def __init__(self, endpoints, seed, unary=4, streams=2, messages=3, per_message=16, readers=2, bytes_min=0,
-                 bytes_max=512, forward=True, tag=b"", deadline=COMMAND_SECONDS, identity=None):
+    def __init__(
+        self,
+        endpoints,
+        seed,
+        unary=4,
+        streams=2,
+        messages=3,
+        per_message=16,
+        readers=2,
+        bytes_min=0,
+        bytes_max=512,
+        forward=True,
+        tag=b"",
+        deadline=COMMAND_SECONDS,
+        identity=None,
+    ):
         self.identity = identity
         self.endpoints = list(endpoints)
         self.seed = seed
@@ -84,13 +99,26 @@ class Load:
             if hurry:
                 self._hurry_until = time.monotonic() + HURRY_SECONDS
             return condition()
-        until(so, seconds, lambda: f"{what}; in flight {self.in_flight}, acknowledged {self.acknowledged}, last trouble: "
-                                   f"{self.last_trouble}", pause=0.005)
+
+        until(
+            so,
+            seconds,
+            lambda: (
+                f"{what}; in flight {self.in_flight}, acknowledged {self.acknowledged}, last trouble: "
+                f"{self.last_trouble}"
+            ),
+            pause=0.005,
+        )
 
     def wait_in_flight(self, count=64, seconds=WAIT_SECONDS):
         """Wait until `count` commands are in flight and acknowledgements are arriving."""
         before = self.acknowledged
-        self.wait(lambda: self.in_flight >= count and self.acknowledged > before, seconds, f"{count} commands in flight", hurry=True)
+        self.wait(
+            lambda: self.in_flight >= count and self.acknowledged > before,
+            seconds,
+            f"{count} commands in flight",
+            hurry=True,
+        )
 
     def wait_found(self, seconds=WAIT_SECONDS):
         """Wait until every proposing worker has had an acknowledgement, and so has found the leader."""
@@ -175,8 +203,9 @@ class Load:
 
     async def _propose(self, at, command, metadata):
         try:
-            response = await self._stubs[at].Propose(pb.ProposeRequest(command=command.payload),
-                                                     timeout=self.deadline, metadata=metadata)
+            response = await self._stubs[at].Propose(
+                pb.ProposeRequest(command=command.payload), timeout=self.deadline, metadata=metadata
+            )
         except grpc.aio.AioRpcError as error:
             self._failed(command, api.fate(error), f"{self.endpoints[at]}: {error.code().name}: {error.details()}")
             await asyncio.sleep(PAUSE_SECONDS)
@@ -240,9 +269,11 @@ class Load:
                         return
                     batch = [self._command(worker, next(numbers), rng) for _ in range(per_message)]
                     waiting.append(batch)
-                    await call.write(pb.ProposeStreamRequest(
-                        commands=[pb.ProposeRequest(command=c.payload) for c in batch]))
+                    await call.write(
+                        pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=c.payload) for c in batch])
+                    )
                     await self._rest()
+
             writer = asyncio.create_task(write())
             error = None
             try:

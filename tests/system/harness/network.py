@@ -9,6 +9,7 @@ Nothing outside is touched.
                                  -- veth -- [n2 10.77.0.2] ...
 A partition n1 -> n2 is a rule in n2 that drops all packets from n1, including TCP's acknowledgements.
 """
+
 import subprocess
 
 from harness import privileges, process
@@ -28,6 +29,7 @@ def enter():
 
 class Network:
     """Create only after enter(). names: the names of the nodes."""
+
     made = 0
 
     def __init__(self, names):
@@ -45,8 +47,11 @@ class Network:
         _command("ip", "address", "add", CLIENT + "/24", "dev", "bridge")
         _command("ip", "link", "set", "bridge", "up")
         for name in self.names:
-            holder = subprocess.Popen(["unshare", "--net", "--", *process.dies_with_us(["cat"])],
-                                      stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            holder = subprocess.Popen(
+                ["unshare", "--net", "--", *process.dies_with_us(["cat"])],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+            )
             self._holders[name] = holder
             holder.stdin.write(b"ready\n")
             holder.stdin.flush()

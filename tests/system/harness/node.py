@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Installs the programs in JavaScript with their dependencies: clients/node, the browser's driver, a client of etcd."""
+
 import contextlib
 import fcntl
 import filecmp
@@ -86,8 +87,13 @@ def installed(program, *needs):
     with open(root / "lock", "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run beside each other
         for folder in (program, *needs):
-            shutil.copytree(settings.SOURCE / folder, root / folder, dirs_exist_ok=True, copy_function=copy_if_changed,
-                            ignore=shutil.ignore_patterns("node_modules"))
+            shutil.copytree(
+                settings.SOURCE / folder,
+                root / folder,
+                dirs_exist_ok=True,
+                copy_function=copy_if_changed,
+                ignore=shutil.ignore_patterns("node_modules"),
+            )
         if not (tree / "node_modules" / ".package-lock.json").exists():
             install(tree)
     return tree
@@ -95,7 +101,9 @@ def installed(program, *needs):
 
 def install(tree):
     """Install from npm's registry, once per build folder. No test itself needs a network beyond loopback."""
-    code, _, err = process.run(["npm", "ci", "--include=dev", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=600, directory=tree)
+    code, _, err = process.run(
+        ["npm", "ci", "--include=dev", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=600, directory=tree
+    )
     assert code == 0, f"`npm ci` failed in {tree}: {err}"
 
 

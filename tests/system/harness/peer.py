@@ -1,51 +1,81 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hand-made peer messages, just enough to break the protocol (proto/peer/header.h, transport/peer_message.h)."""
+
 import contextlib
 import socket
 import struct
 
 HANDSHAKE, HANDSHAKE_REPLY, RAFT, FETCH, FETCH_REPLY, REPORT = 1, 2, 3, 7, 8, 9  # enum transport_message_type
-PRE_VOTE, PRE_VOTE_RESPONSE, REQUEST_VOTE, REQUEST_VOTE_RESPONSE, APPEND_ENTRIES, HEARTBEAT, APPEND_ENTRIES_RESPONSE, TIMEOUT_NOW, INSTALL_SNAPSHOT = range(1, 10)  # enum raft_message_type
-NUMBERS = {PRE_VOTE: 3, PRE_VOTE_RESPONSE: 1, REQUEST_VOTE: 3, REQUEST_VOTE_RESPONSE: 1, APPEND_ENTRIES: 5, HEARTBEAT: 4, APPEND_ENTRIES_RESPONSE: 6, TIMEOUT_NOW: 0,
-           INSTALL_SNAPSHOT: 4}
+(
+    PRE_VOTE,
+    PRE_VOTE_RESPONSE,
+    REQUEST_VOTE,
+    REQUEST_VOTE_RESPONSE,
+    APPEND_ENTRIES,
+    HEARTBEAT,
+    APPEND_ENTRIES_RESPONSE,
+    TIMEOUT_NOW,
+    INSTALL_SNAPSHOT,
+) = range(1, 10)  # enum raft_message_type
+NUMBERS = {
+    PRE_VOTE: 3,
+    PRE_VOTE_RESPONSE: 1,
+    REQUEST_VOTE: 3,
+    REQUEST_VOTE_RESPONSE: 1,
+    APPEND_ENTRIES: 5,
+    HEARTBEAT: 4,
+    APPEND_ENTRIES_RESPONSE: 6,
+    TIMEOUT_NOW: 0,
+    INSTALL_SNAPSHOT: 4,
+}
 HIGHEST_TERM = (1 << 62) - 1
 
-FIELDS = ("format_level format_level_min format_level_max level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
-          "machine machine_version address client commit").split()
+FIELDS = (
+    "format_level format_level_min format_level_max level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
+    "machine machine_version address client commit"
+).split()
 HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s16x16s")
 HEADER_BYTES, REASON_BYTES = 32, 256
-REASON_AT = HANDSHAKE_FORM.size + 40  # in a reply, after a handshake and {accepted, code, known start, index and term, the member that knows them}
+REASON_AT = (
+    HANDSHAKE_FORM.size + 40
+)  # in a reply, after a handshake and {accepted, code, known start, index and term, the member that knows them}
 REPLY_BYTES = HEADER_BYTES + REASON_AT + REASON_BYTES
 HEADER_VERSION = 200
 LOCAL_VERSION = 200  # of the packets between processes of one host (proto/peer/local_packet.h)
 REPORT_BYTES, HEALTH_BYTES = 896, 528  # struct report, and the struct member_health that follows it
 HEALTH_HEAD = struct.pack("<II", HEALTH_BYTES, 0)  # no problems follow
-FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
+FETCH_REQUEST = struct.Struct(
+    "<IIQQQ32s"
+)  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
 FETCH_ENTRY, FETCH_FILE, FETCH_KINDS = 0, 2, 3  # enum fetch_kind
 
 
 def crc32c(data):
-    crc = 0xffffffff
+    crc = 0xFFFFFFFF
     for byte in data:
         crc ^= byte
         for _ in range(8):
-            crc = crc >> 1 ^ (0x82f63b78 if crc & 1 else 0)
-    return crc ^ 0xffffffff
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
 
 
 def frame(kind, fields=b"", body=b""):
-    rest = struct.pack("<HHIIIII", HEADER_VERSION, kind, 0, HEADER_BYTES + len(fields) + len(body), len(fields), crc32c(body), 0)
-    return struct.pack("<II", 0x4650534c, crc32c(rest + fields)) + rest + fields + body
+    rest = struct.pack(
+        "<HHIIIII", HEADER_VERSION, kind, 0, HEADER_BYTES + len(fields) + len(body), len(fields), crc32c(body), 0
+    )
+    return struct.pack("<II", 0x4650534C, crc32c(rest + fields)) + rest + fields + body
 
 
 def message(kind, sender, to, term, numbers=()):
-    numbers = (tuple(numbers) + (0,) * 8)[:NUMBERS[kind]]
+    numbers = (tuple(numbers) + (0,) * 8)[: NUMBERS[kind]]
     return frame(RAFT, struct.pack("<BB6xQQQ", kind, 0, sender, to, term) + struct.pack(f"<{len(numbers)}Q", *numbers))
 
 
 def handshake_write(handshake):
-    return HANDSHAKE_FORM.pack(*[handshake[field].encode() if isinstance(handshake[field], str) else handshake[field] for field in FIELDS])
+    return HANDSHAKE_FORM.pack(
+        *[handshake[field].encode() if isinstance(handshake[field], str) else handshake[field] for field in FIELDS]
+    )
 
 
 def handshake_read(data):
@@ -77,7 +107,7 @@ def greet(node, handshake, seconds, identity=None):
         raise
     accepted = struct.unpack_from("<I", reply, HANDSHAKE_FORM.size)[0] == 1
     reason = reply[REASON_AT:].rstrip(b"\0").decode()
-    return connection, accepted, reason, handshake_read(reply[:HANDSHAKE_FORM.size])
+    return connection, accepted, reason, handshake_read(reply[: HANDSHAKE_FORM.size])
 
 
 def overhear(host, port, seconds):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mounts and networks for tests. Root makes the namespaces directly; an ordinary user first becomes root of a user
 namespace. If the host allows neither, the test is skipped with a reason that says what to do."""
+
 import ctypes
 import functools
 import os
@@ -26,9 +27,11 @@ def _refusal():
 
 def require_namespaces():
     if _refusal():
-        raise unittest.SkipTest(f"this test needs namespaces ({_refusal()}): run it as root outside a container, or allow "
-                                "user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, "
-                                "kernel.apparmor_restrict_unprivileged_userns)")
+        raise unittest.SkipTest(
+            f"this test needs namespaces ({_refusal()}): run it as root outside a container, or allow "
+            "user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, "
+            "kernel.apparmor_restrict_unprivileged_userns)"
+        )
 
 
 def require_root(purpose):

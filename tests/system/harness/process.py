@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Processes that end with the test: killed by pid on every way out, and by the kernel if the test itself is killed."""
+
 import os
 import pathlib
 import signal
@@ -9,8 +10,14 @@ from harness import settings
 from harness.waiting import until
 
 # Sanitizers and lk_assert write these texts. No output may contain them.
-REPORTS = (b"ERROR: AddressSanitizer", b"ERROR: LeakSanitizer", b"WARNING: ThreadSanitizer", b"runtime error:",
-           b"assertion failed", b"lk_assert")
+REPORTS = (
+    b"ERROR: AddressSanitizer",
+    b"ERROR: LeakSanitizer",
+    b"WARNING: ThreadSanitizer",
+    b"runtime error:",
+    b"assertion failed",
+    b"lk_assert",
+)
 
 
 def clean_environment(extra=None):
@@ -28,28 +35,48 @@ def dies_with_us(command):
 def start(command, output, environment=None, directory=None, prefix=()):
     """Start the command in the background. output: file that gets both stdout and stderr, appended."""
     with open(output, "ab") as file:
-        return subprocess.Popen([*map(str, prefix), *dies_with_us(command)], stdin=subprocess.DEVNULL, stdout=file,
-                                stderr=subprocess.STDOUT, env=clean_environment(environment), cwd=directory)
+        return subprocess.Popen(
+            [*map(str, prefix), *dies_with_us(command)],
+            stdin=subprocess.DEVNULL,
+            stdout=file,
+            stderr=subprocess.STDOUT,
+            env=clean_environment(environment),
+            cwd=directory,
+        )
 
 
 def start_on(command, descriptor, environment=None):
     """Start the command in the background, without a wrapper, with `descriptor` as standard error."""
-    return subprocess.Popen([*map(str, command)], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
-                            stderr=descriptor, env=clean_environment(environment))
+    return subprocess.Popen(
+        [*map(str, command)],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=descriptor,
+        env=clean_environment(environment),
+    )
 
 
 def run(command, seconds=settings.timeout(30), environment=None, directory=None, prefix=(), stdin=b""):
     """Run the command with a time limit. Returns (exit code, stdout text, stderr text)."""
-    done = subprocess.run([*map(str, prefix), *dies_with_us(command)], input=stdin, capture_output=True,
-                          timeout=seconds, env=clean_environment(environment), cwd=directory, check=False)
+    done = subprocess.run(
+        [*map(str, prefix), *dies_with_us(command)],
+        input=stdin,
+        capture_output=True,
+        timeout=seconds,
+        env=clean_environment(environment),
+        cwd=directory,
+        check=False,
+    )
     return done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace")
 
 
 def run_through_stalls(command, *arguments, **options):
     """Like run(), but `lockstep status` outlasts a stall of the host: it gets a long timeout, and runs again during an election."""
+
     def status():
         code, out, _ = ended = run([*command[:2], *timeout, *command[2:]], *arguments, **options)
         return None if code == 3 and "electing a leader" in out.lower() else ended
+
     if command[1] != "status":
         return run(command, *arguments, **options)
     timeout = [] if "--timeout" in command else ["--timeout", f"{settings.timeout(10)}s"]
@@ -69,7 +96,10 @@ def machines(directory):
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
         try:
-            if pathlib.Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1:3] == [b"--machine-process", bytes(directory)]:
+            if pathlib.Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1:3] == [
+                b"--machine-process",
+                bytes(directory),
+            ]:
                 found.append(int(pid))
         except OSError:  # the process has just ended
             pass
@@ -79,7 +109,11 @@ def machines(directory):
 def resident_bytes(pid, with_files=True):
     """with_files: whether the pages of mapped files count, which the kernel may take back."""
     fields = ("VmRSS:",) if with_files else ("RssAnon:", "RssShmem:")
-    found = [int(line.split()[1]) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines() if line.startswith(fields)]
+    found = [
+        int(line.split()[1])
+        for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines()
+        if line.startswith(fields)
+    ]
     if not found:
         raise ProcessLookupError(pid)
     return sum(found) * 1024

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Other builds of lockstep: those of the recorded releases, and one with a format level that exists only in tests.
 Each is built once, in build/programs. `python3 -m harness.programs` builds those that the tests need."""
+
 import contextlib
 import dataclasses
 import fcntl
@@ -21,7 +22,9 @@ MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a devel
 
 
 def run(*command, directory=None, **options):
-    done = subprocess.run(list(map(str, command)), cwd=directory, capture_output=True, text=True, check=False, **options)
+    done = subprocess.run(
+        list(map(str, command)), cwd=directory, capture_output=True, text=True, check=False, **options
+    )
     assert done.returncode == 0, f"{command}: exit {done.returncode}\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
     return done.stdout
 
@@ -87,7 +90,14 @@ def of_commit(commit):
     with alone():
         if not source.exists():
             with tempfile.TemporaryDirectory(dir=FOLDER) as work:
-                git(settings.SOURCE, "archive", f"--add-virtual-file=.commit:{commit}", "--output", f"{work}/source.tar", commit)
+                git(
+                    settings.SOURCE,
+                    "archive",
+                    f"--add-virtual-file=.commit:{commit}",
+                    "--output",
+                    f"{work}/source.tar",
+                    commit,
+                )
                 shutil.unpack_archive(f"{work}/source.tar", f"{work}/source")
                 os.rename(f"{work}/source", source)
         return compiled(source)
@@ -99,9 +109,15 @@ def raise_level(tree):
     major, minor, _ = TODAY.facts["version"].split(".")
     new = 10000 * int(major) + 100 * (int(minor) + 1)
     run(tree / "dist/version.py", f"{major}.{int(minor) + 1}.0")
-    for name, before, after in (("base/formats.h", r"FORMAT_LEVEL_MIN = \d+, FORMAT_LEVEL = \d+", f"FORMAT_LEVEL_MIN = {old}, FORMAT_LEVEL = {new}"),
-                                ("base/formats.h", r"FORMAT\(SNAPSHOT_STATE, (\d+), \d+\)", rf"FORMAT(SNAPSHOT_STATE, {new}, \1)"),
-                                ("sdk/include/lockstep/machine.h", r"(LOCKSTEP_MACHINE_ABI +)\d+", rf"\g<1>{new}")):
+    for name, before, after in (
+        (
+            "base/formats.h",
+            r"FORMAT_LEVEL_MIN = \d+, FORMAT_LEVEL = \d+",
+            f"FORMAT_LEVEL_MIN = {old}, FORMAT_LEVEL = {new}",
+        ),
+        ("base/formats.h", r"FORMAT\(SNAPSHOT_STATE, (\d+), \d+\)", rf"FORMAT(SNAPSHOT_STATE, {new}, \1)"),
+        ("sdk/include/lockstep/machine.h", r"(LOCKSTEP_MACHINE_ABI +)\d+", rf"\g<1>{new}"),
+    ):
         text, count = re.subn(before, after, (tree / name).read_text())
         assert count == 1, f"{name} lacks {before}"
         (tree / name).write_text(text)
@@ -121,8 +137,18 @@ def next_level_source():
         raise_level(pathlib.Path(work))
         git(work, "add", "--all")
         date = git(settings.SOURCE, "log", "-1", "--format=%cI").strip()  # so equal sources give an equal commit
-        git(work, "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "--no-gpg-sign", "--message", "the next level",
-            env={"PATH": os.environ["PATH"], "GIT_AUTHOR_DATE": date, "GIT_COMMITTER_DATE": date})
+        git(
+            work,
+            "-c",
+            "user.name=test",
+            "-c",
+            "user.email=test@example.org",
+            "commit",
+            "--no-gpg-sign",
+            "--message",
+            "the next level",
+            env={"PATH": os.environ["PATH"], "GIT_AUTHOR_DATE": date, "GIT_COMMITTER_DATE": date},
+        )
         git(FOLDER, "init", source)
         git(source, "fetch", work)
         git(source, "reset", "--hard", "FETCH_HEAD")

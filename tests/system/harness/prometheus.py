@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A real Prometheus."""
+
 import json
 import re
 import shutil
@@ -37,9 +38,18 @@ class Prometheus:
         shutil.copy(DIST / "alerts.yml", folder)
         self.endpoint, self.output = f"127.0.0.1:{free_port()}", folder / "prometheus.log"
         self.output.unlink(missing_ok=True)
-        self.popen = process.start([program("prometheus"), f"--config.file={folder}/prometheus.yml",
-                                    f"--storage.tsdb.path={folder}/tsdb", f"--web.listen-address={self.endpoint}"], self.output)
-        until(lambda: "Server is ready" in self.output.read_text(), settings.timeout(30), self.output.read_text, pause=0.1)
+        self.popen = process.start(
+            [
+                program("prometheus"),
+                f"--config.file={folder}/prometheus.yml",
+                f"--storage.tsdb.path={folder}/tsdb",
+                f"--web.listen-address={self.endpoint}",
+            ],
+            self.output,
+        )
+        until(
+            lambda: "Server is ready" in self.output.read_text(), settings.timeout(30), self.output.read_text, pause=0.1
+        )
 
     def get(self, path, **fields):
         url = f"http://{self.endpoint}/api/v1/{path}?{urllib.parse.urlencode(fields)}"
@@ -52,7 +62,9 @@ class Prometheus:
 
     def labels(self, expression):
         """The labels of each series for which the expression has a number now."""
-        return [series["metric"] for series in self.get("query", query=expression)["result"] if series["value"][1] != "NaN"]
+        return [
+            series["metric"] for series in self.get("query", query=expression)["result"] if series["value"][1] != "NaN"
+        ]
 
     def wait(self, expression):
         return until(lambda: self.labels(expression), settings.timeout(30), f"a result of {expression}", pause=0.2)

@@ -7,6 +7,7 @@ LOCKSTEP_FULL=1    every loop at full length: 20 kill rounds
 LOCKSTEP_SHORT=1   every loop at minimum length, for sanitizer builds: 1 round
 LOCKSTEP_TRANSPORT_SHARED_MEMORY=off   all nodes replicate by TCP alone (test_shared_memory and test_tail then fail)
 """
+
 import os
 import pathlib
 import random
@@ -15,8 +16,16 @@ import sys
 SOURCE = pathlib.Path(__file__).resolve().parents[3]
 BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve()
 # For cc, after a machine's sources.
-MACHINE_FLAGS = ["-shared", "-fPIC", f"-I{SOURCE}", f"-I{BUILD}", f"-I{SOURCE}/sdk/include", f"-L{BUILD}/sdk", "-llockstep-machine",
-                 "-Wl,-Bsymbolic"]
+MACHINE_FLAGS = [
+    "-shared",
+    "-fPIC",
+    f"-I{SOURCE}",
+    f"-I{BUILD}",
+    f"-I{SOURCE}/sdk/include",
+    f"-L{BUILD}/sdk",
+    "-llockstep-machine",
+    "-Wl,-Bsymbolic",
+]
 PROGRAM = BUILD / "lockstep"
 DEMO = BUILD / "lockstep-demo"
 PROGRAM_WITH_FAULTS = BUILD / "tests" / "support" / "lockstep-faults"  # applies the rules in LOCKSTEP_FAULTS

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several clusters that are the shards of one application."""
+
 import json
 import pathlib
 import uuid
@@ -20,7 +21,9 @@ def relays_of(node):
     """The pids of the node's relays: one while the node leads a shard."""
     found = []
     try:
-        for pid in " ".join(file.read_text() for file in pathlib.Path(f"/proc/{node.pid}/task").glob("*/children")).split():
+        for pid in " ".join(
+            file.read_text() for file in pathlib.Path(f"/proc/{node.pid}/task").glob("*/children")
+        ).split():
             if pathlib.Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1:3] == [b"shard", b"relay"]:
                 found.append(int(pid))
     except OSError:  # a process has just ended
@@ -40,7 +43,9 @@ class Shards:
         return self.clusters[number]
 
     def start_cluster(self, name, **options):
-        cluster = self.case.cluster(directory=pathlib.Path(self.case.directory, name), name=name, **{**self.options, **options})
+        cluster = self.case.cluster(
+            directory=pathlib.Path(self.case.directory, name), name=name, **{**self.options, **options}
+        )
         cluster.machine_may_fail = False
         cluster.start().settled()
         return cluster
@@ -74,7 +79,9 @@ class Shards:
 
     def give(self, address, epoch, to, shard=1):
         """Begin to move this entity's bucket, which `shard` has in this epoch."""
-        request = shards_pb2.GiveRequest(moves=[shards_pb2.BucketOwner(bucket=bucket_of(address), epoch=epoch, shard=to)])
+        request = shards_pb2.GiveRequest(
+            moves=[shards_pb2.BucketOwner(bucket=bucket_of(address), epoch=epoch, shard=to)]
+        )
         key = [("idempotency-key", uuid.uuid4().hex)]
         again(lambda: self[shard].leader().client.shards.Give(request, timeout=CALL_SECONDS, metadata=key))
 

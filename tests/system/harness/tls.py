@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Certificates for the system tests, made by `lockstep cert`, in the form that each kind of client needs."""
+
 import json
 import pathlib
 import ssl
@@ -19,7 +20,9 @@ class Identity:
         self.certificate, self.key = (name and folder / f"{name}.{ending}" for ending in ("pem", "key"))
 
     def grpc(self):
-        return grpc.ssl_channel_credentials(*(file and file.read_bytes() for file in (self.ca, self.key, self.certificate)))
+        return grpc.ssl_channel_credentials(
+            *(file and file.read_bytes() for file in (self.ca, self.key, self.certificate))
+        )
 
     def ssl(self, protocols=("http/1.1",)):
         context = ssl.create_default_context(cafile=self.ca)

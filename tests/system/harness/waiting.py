@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests wait for a condition, never for a fixed time."""
+
 import threading
 import time
 

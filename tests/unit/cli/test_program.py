@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests the program without a cluster: help, version, and starts that fail."""
+
 import json
 import os
 import pathlib
@@ -31,8 +32,21 @@ class Program(unittest.TestCase):
         directory = tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, directory, ignore_errors=True)
         output = os.path.join(directory, "local.out")
-        local = process.start([program, "local", "--dir", os.path.join(directory, "data"), "--port", ports.free_base(), "-o",
-                               "json", *words], output, {**os.environ, **(environment or {})})
+        local = process.start(
+            [
+                program,
+                "local",
+                "--dir",
+                os.path.join(directory, "data"),
+                "--port",
+                ports.free_base(),
+                "-o",
+                "json",
+                *words,
+            ],
+            output,
+            {**os.environ, **(environment or {})},
+        )
 
         def end():  # SIGINT lets `local` stop its nodes before exiting.
             if local.poll() is None:
@@ -41,11 +55,13 @@ class Program(unittest.TestCase):
                 local.wait(WAIT_SECONDS)
             finally:
                 process.end(local)
+
         self.addCleanup(end)
 
         def events():
             with open(output, encoding="utf-8") as file:
                 return [json.loads(line) for line in file.read().splitlines(keepends=True) if line.endswith("}\n")]
+
         return local, events
 
     def test_flags_in_the_place_of_a_command_are_help_and_version(self):
@@ -56,15 +72,35 @@ class Program(unittest.TestCase):
         self.assertEqual(run("help")[0], 0)
 
     def test_help_of_a_noun_lists_its_commands(self):
-        for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move", "set-priority")),
-                            ("backup", ("create", "follow", "verify", "restore")),
-                            ("machine", ("new", "build", "run", "check", "test", "replay", "schema",
-                                         "try", "upgrade", "store", "versions", "skip"))):
+        for noun, verbs in (
+            ("member", ("list", "add", "promote", "remove", "replace", "move", "set-priority")),
+            ("backup", ("create", "follow", "verify", "restore")),
+            (
+                "machine",
+                (
+                    "new",
+                    "build",
+                    "run",
+                    "check",
+                    "test",
+                    "replay",
+                    "schema",
+                    "try",
+                    "upgrade",
+                    "store",
+                    "versions",
+                    "skip",
+                ),
+            ),
+        ):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))
             self.assertEqual(re.findall(rf"^  {noun} ([\w-]+)", out, re.MULTILINE), list(verbs))
             self.assertEqual(run(noun, "--help")[:2], (0, out))
-            self.assertEqual([json.loads(c)["name"] for c in run("help", noun, "-o", "json")[1].splitlines()], [f"{noun} {v}" for v in verbs])
+            self.assertEqual(
+                [json.loads(c)["name"] for c in run("help", noun, "-o", "json")[1].splitlines()],
+                [f"{noun} {v}" for v in verbs],
+            )
 
     def test_every_help_text_fits_into_80_columns(self):
         names = [json.loads(command)["name"].split() for command in run("help", "-o", "json")[1].splitlines()]
@@ -75,8 +111,10 @@ class Program(unittest.TestCase):
 
     def test_an_error_has_its_advice_on_a_second_line(self):
         self.assertEqual(run("statsu")[2], "lockstep: statsu: there is no such command\n  did you mean 'status'?\n")
-        self.assertRegex(run("status", "--to", "127.0.0.1:1,127.0.0.1:2")[2],
-                         r"\Alockstep: status: .*:1: .*:2: .*\n  is it running\?.*\n\Z")
+        self.assertRegex(
+            run("status", "--to", "127.0.0.1:1,127.0.0.1:2")[2],
+            r"\Alockstep: status: .*:1: .*:2: .*\n  is it running\?.*\n\Z",
+        )
 
     def test_a_wrong_file_or_position_is_refused_before_a_node_is_asked(self):
         for words in (("upgrade", __file__), ("try", "/nowhere/bank.so"), ("skip", "last")):
@@ -102,8 +140,10 @@ class Program(unittest.TestCase):
     def test_local_exits_as_the_node_whose_file_is_wrong(self):
         with tempfile.TemporaryDirectory() as directory:
             with open(os.path.join(directory, "lockstep.toml"), "w", encoding="utf-8") as out:
-                out.write('cluster = "c"\nmachine = "kv"\ndurability = "fast"\n[node.n1]\n'
-                          f'client = "127.0.0.1:{ports.free_port()}"\npeer = "127.0.0.1:{ports.free_port()}"\ndata = "n1"\n')
+                out.write(
+                    'cluster = "c"\nmachine = "kv"\ndurability = "fast"\n[node.n1]\n'
+                    f'client = "127.0.0.1:{ports.free_port()}"\npeer = "127.0.0.1:{ports.free_port()}"\ndata = "n1"\n'
+                )
             code, _, err = run("local", "--dir", directory)
             self.assertEqual(code, 2, err)
             self.assertIn("lockstep.toml:3:14", err)
@@ -111,8 +151,12 @@ class Program(unittest.TestCase):
     def test_what_could_not_be_written_is_an_error_in_every_form(self):
         for words in (("version",), ("version", "-o", "json"), ("help", "status")):
             with open("/dev/full", "w", encoding="utf-8") as full:
-                done = subprocess.run([LOCKSTEP, *words], stdout=full, stderr=subprocess.PIPE, text=True, timeout=WAIT_SECONDS)
-            self.assertEqual((done.returncode, done.stderr), (1, "lockstep: standard output: cannot be written\n"), words)
+                done = subprocess.run(
+                    [LOCKSTEP, *words], stdout=full, stderr=subprocess.PIPE, text=True, timeout=WAIT_SECONDS
+                )
+            self.assertEqual(
+                (done.returncode, done.stderr), (1, "lockstep: standard output: cannot be written\n"), words
+            )
 
     def test_closed_standard_descriptors_are_taken_by_nothing_else(self):
         """The signal pipe must not take stderr's descriptor and receive log lines: SIGTERM still stops the node."""
@@ -120,10 +164,15 @@ class Program(unittest.TestCase):
             client = f"127.0.0.1:{ports.free_port()}"
             config = os.path.join(directory, "lockstep.toml")
             with open(config, "w", encoding="utf-8") as out:
-                out.write(f'cluster = "c"\nmachine = "kv"\n[node.n1]\nclient = "{client}"\n'
-                          f'peer = "127.0.0.1:{ports.free_port()}"\ndata = "n1"\n')
-            node = subprocess.Popen(process.dies_with_us(
-                ["sh", "-c", 'exec "$0" serve --config "$1" --node n1 <&- >&- 2>&-', LOCKSTEP, config]))
+                out.write(
+                    f'cluster = "c"\nmachine = "kv"\n[node.n1]\nclient = "{client}"\n'
+                    f'peer = "127.0.0.1:{ports.free_port()}"\ndata = "n1"\n'
+                )
+            node = subprocess.Popen(
+                process.dies_with_us(
+                    ["sh", "-c", 'exec "$0" serve --config "$1" --node n1 <&- >&- 2>&-', LOCKSTEP, config]
+                )
+            )
             self.addCleanup(process.end, node)
             self.assertEqual(run("cluster", "init", "--at-once", "--to", client)[0], 0)
             until(lambda: run("status", "--to", client)[0] == 0 or node.poll() is not None, WAIT_SECONDS, "it leads")
@@ -134,14 +183,24 @@ class Program(unittest.TestCase):
 
     def test_a_line_that_is_too_long_does_not_hide_an_unknown_outcome(self):
         _, events = self.start_local("--nodes", "1")
-        until(lambda: [e["event"] for e in events()] == ["started", "writable"], WAIT_SECONDS, lambda: f"it leads: {events()}")
+        until(
+            lambda: [e["event"] for e in events()] == ["started", "writable"],
+            WAIT_SECONDS,
+            lambda: f"it leads: {events()}",
+        )
         node = events()[0]
-        with subprocess.Popen([LOCKSTEP, "propose", "-", "--to", node["client"], "--no-session", "--timeout", "10m"],
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as propose:
+        with subprocess.Popen(
+            [LOCKSTEP, "propose", "-", "--to", node["client"], "--no-session", "--timeout", "10m"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        ) as propose:
             self.addCleanup(process.end, propose)
             propose.stdin.write(b"put a 1\n")
             propose.stdin.flush()
-            self.assertTrue(select.select([propose.stdout], [], [], WAIT_SECONDS)[0], "no answer while the input is open")
+            self.assertTrue(
+                select.select([propose.stdout], [], [], WAIT_SECONDS)[0], "no answer while the input is open"
+            )
             self.assertEqual(propose.stdout.readline(), b"ok\n")
             os.kill(node["pid"], signal.SIGSTOP)
             try:
@@ -149,7 +208,9 @@ class Program(unittest.TestCase):
                 propose.stdin.write(b"put b 2\n")  # The program sends this line before reading more.
                 propose.stdin.write(b"x" * ((2 << 20) + 4096))  # The pipe takes what the program does not read.
                 propose.stdin.flush()
-                self.assertTrue(select.select([propose.stderr], [], [], WAIT_SECONDS)[0], "the long line is not refused")
+                self.assertTrue(
+                    select.select([propose.stderr], [], [], WAIT_SECONDS)[0], "the long line is not refused"
+                )
             finally:
                 os.kill(node["pid"], signal.SIGKILL)
             err = propose.communicate(timeout=WAIT_SECONDS)[1].decode()

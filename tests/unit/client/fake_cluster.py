@@ -49,6 +49,7 @@ A watch is refused with OUT_OF_RANGE, except by the leader, which is unavailable
 and then sends one event.
 The first health check of "halves" sends a 4 KiB answer and then fails.
 """
+
 import importlib
 import os
 import socket
@@ -63,10 +64,17 @@ import grpc
 
 stubs = tempfile.TemporaryDirectory()
 subprocess.run(
-    ["protoc", "-I", sys.argv[1], f"--python_out={stubs.name}", f"--grpc_out={stubs.name}",
-     "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin",
-     *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "admin", "entities", "shards"))],
-    check=True)
+    [
+        "protoc",
+        "-I",
+        sys.argv[1],
+        f"--python_out={stubs.name}",
+        f"--grpc_out={stubs.name}",
+        "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin",
+        *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "admin", "entities", "shards")),
+    ],
+    check=True,
+)
 sys.path.insert(0, stubs.name)
 pb = importlib.import_module("lockstep.v1.lockstep_pb2")
 entities = importlib.import_module("lockstep.v1.entities_pb2")
@@ -83,7 +91,9 @@ FENCED = 1016
 
 
 def pending(address):
-    error = entities.Error(code=PENDING, message="no reply yet", pending=entities.PendingReply(address=address, number=7))
+    error = entities.Error(
+        code=PENDING, message="no reply yet", pending=entities.PendingReply(address=address, number=7)
+    )
     return error.SerializeToString()
 
 
@@ -137,20 +147,36 @@ class Cluster:
 
     def respond(self, reply, code):
         self.position += 1
-        return pb.ProposeResponse(reply=reply, code=code, index=self.position + 100, position=self.position,
-                                  durability=pb.DURABILITY_FSYNC, cluster_id=self.cluster_id)
+        return pb.ProposeResponse(
+            reply=reply,
+            code=code,
+            index=self.position + 100,
+            position=self.position,
+            durability=pb.DURABILITY_FSYNC,
+            cluster_id=self.cluster_id,
+        )
 
     def set_map(self, mode, node=0):
         self.maps += 1
-        shard = shards.ShardRecord(number=1, status=shards.SHARD_STATUS_ACTIVE, version=self.maps, cluster_id=self.cluster_id,
-                                   endpoints=self.nodes[int(node)].address)
-        fields = dict(self=1, application=1, shards=[shard], ranges=[shards.OwnedRange(count=1024, shard=1)],
-                      mode=shards.SHARD_MODE_FENCED if mode == "fenced" else shards.SHARD_MODE_SERVING)
+        shard = shards.ShardRecord(
+            number=1,
+            status=shards.SHARD_STATUS_ACTIVE,
+            version=self.maps,
+            cluster_id=self.cluster_id,
+            endpoints=self.nodes[int(node)].address,
+        )
+        fields = dict(
+            self=1,
+            application=1,
+            shards=[shard],
+            ranges=[shards.OwnedRange(count=1024, shard=1)],
+            mode=shards.SHARD_MODE_FENCED if mode == "fenced" else shards.SHARD_MODE_SERVING,
+        )
         self.map = shards.ShardMap(**({} if mode == "none" else fields))
 
     def begin_again(self):
         with self.lock:
-            self.cluster_id ^= 0xfffffff
+            self.cluster_id ^= 0xFFFFFFF
             self.position = 0
             self.sessions.clear()
 
@@ -169,12 +195,15 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
 
     def start(self):
         # grpcio's probes of the bandwidth are pings by the real clock, which would end a node's silence at any moment.
-        self.server = grpc.server(futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1), ("grpc.http2.bdp_probe", 0)])
+        self.server = grpc.server(
+            futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1), ("grpc.http2.bdp_probe", 0)]
+        )
         rpc.add_LockstepServicer_to_server(self, self.server)
         admin_pb2_grpc.add_AdminServicer_to_server(self, self.server)
         check = grpc.unary_stream_rpc_method_handler(self.health)  # a stream can answer and then fail
         self.server.add_generic_rpc_handlers(
-            (grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": check}),))
+            (grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": check}),)
+        )
         if self.server.add_insecure_port(self.address) != self.port:
             raise RuntimeError(f"port {self.port} is busy")
         self.server.start()
@@ -196,8 +225,13 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
             return True
         metadata = dict(context.invocation_metadata())
         if metadata.get("lockstep-forward") == "no":
-            self.refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "not the leader",
-                        ("lockstep-leader", self.cluster.hinted()), NOT_APPENDED)
+            self.refuse(
+                context,
+                grpc.StatusCode.FAILED_PRECONDITION,
+                "not the leader",
+                ("lockstep-leader", self.cluster.hinted()),
+                NOT_APPENDED,
+            )
         return False
 
     def Propose(self, request, context):
@@ -210,18 +244,33 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
             before = self.cluster.see(request.command)
             hangs = self.in_session(request, word, before, context)
         if word == b"full" and before < int(rest):
-            self.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "too much waits",
-                        ("lockstep-retry-after-ms", "5"), NOT_APPENDED)
+            self.refuse(
+                context,
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                "too much waits",
+                ("lockstep-retry-after-ms", "5"),
+                NOT_APPENDED,
+            )
         if word == b"later" and before == 0:
-            self.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "too much waits",
-                        ("lockstep-retry-after-ms", rest.decode()), NOT_APPENDED)
+            self.refuse(
+                context,
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                "too much waits",
+                ("lockstep-retry-after-ms", rest.decode()),
+                NOT_APPENDED,
+            )
         if word == b"unavailable" and before < int(rest):
             self.refuse(context, grpc.StatusCode.UNAVAILABLE, "no leader is known", NOT_APPENDED)
         if word == b"unsaid":
             self.refuse(context, grpc.StatusCode.UNAVAILABLE, "something happened")
         if word == b"skipped" and before > 0:
-            self.refuse(context, grpc.StatusCode.ABORTED, "a crash", ("lockstep-outcome", "skipped"),
-                        ("lockstep-position", "5000000000"))
+            self.refuse(
+                context,
+                grpc.StatusCode.ABORTED,
+                "a crash",
+                ("lockstep-outcome", "skipped"),
+                ("lockstep-position", "5000000000"),
+            )
         if word == b"quarantined":
             self.refuse(context, grpc.StatusCode.INVALID_ARGUMENT, "the same bytes", NOT_APPENDED, BY_MACHINE)
         if word in (b"lost", b"skipped"):
@@ -270,8 +319,13 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
             if cluster.refusals < 0:
                 cluster.see(b"unanswered OpenSession")
                 self.hang(context)
-            self.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "too many sessions",
-                        ("lockstep-retry-after-ms", "5"), NOT_APPENDED)
+            self.refuse(
+                context,
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                "too many sessions",
+                ("lockstep-retry-after-ms", "5"),
+                NOT_APPENDED,
+            )
         with cluster.lock:
             cluster.position += 1
             cluster.sessions_opened += 1
@@ -294,8 +348,13 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
 
     def ProposeStream(self, requests, context):
         if not self.leads():
-            self.refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "not the leader",
-                        ("lockstep-leader", self.cluster.hinted()), NOT_APPENDED)
+            self.refuse(
+                context,
+                grpc.StatusCode.FAILED_PRECONDITION,
+                "not the leader",
+                ("lockstep-leader", self.cluster.hinted()),
+                NOT_APPENDED,
+            )
         for message in requests:
             results = []
             for request in message.commands:
@@ -304,20 +363,34 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
                 if word == b"expire":
                     self.cluster.sessions.pop(request.session, None)
                 if request.session and request.session not in self.cluster.sessions:
-                    results.append(pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN, error="the session has ended",
-                                                    status=grpc.StatusCode.NOT_FOUND.value[0]))
+                    results.append(
+                        pb.ProposeResult(
+                            outcome=pb.OUTCOME_UNKNOWN,
+                            error="the session has ended",
+                            status=grpc.StatusCode.NOT_FOUND.value[0],
+                        )
+                    )
                     continue
                 if word in (b"lost1", b"hang1", b"end1") and before == 0:
                     self.cluster.append(b"once", 0, request)
                 if word in (b"lost1", b"gone1") and before == 0:
-                    results.append(pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN, error="leadership was lost",
-                                                    status=grpc.StatusCode.ABORTED.value[0]))
+                    results.append(
+                        pb.ProposeResult(
+                            outcome=pb.OUTCOME_UNKNOWN,
+                            error="leadership was lost",
+                            status=grpc.StatusCode.ABORTED.value[0],
+                        )
+                    )
                     continue
                 if word == b"hang1" and before == 0:
                     self.hang(context)
                 if word == b"end" or (word == b"end1" and before == 0):
-                    self.refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "not the leader any more",
-                                ("lockstep-leader", self.cluster.hinted()))
+                    self.refuse(
+                        context,
+                        grpc.StatusCode.FAILED_PRECONDITION,
+                        "not the leader any more",
+                        ("lockstep-leader", self.cluster.hinted()),
+                    )
                 if word == b"hang":
                     self.hang(context)
                 if word == b"unavailable":
@@ -327,19 +400,25 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
                 elif word == b"lost":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN, error="leadership was lost"))
                 elif word != b"short":
-                    results.append(pb.ProposeResult(outcome=pb.OUTCOME_APPLIED, response=self.cluster.append(rest, 0, request)))
+                    results.append(
+                        pb.ProposeResult(outcome=pb.OUTCOME_APPLIED, response=self.cluster.append(rest, 0, request))
+                    )
             yield pb.ProposeStreamResponse(results=results)
 
     def Query(self, request, context):
         named = dict(context.invocation_metadata()).get("lockstep-cluster-id")
         if named and named != f"{self.cluster.cluster_id:016x}":
-            self.refuse(context, grpc.StatusCode.UNAVAILABLE, "another cluster", NOT_APPENDED, ("lockstep-cause", "cluster"))
+            self.refuse(
+                context, grpc.StatusCode.UNAVAILABLE, "another cluster", NOT_APPENDED, ("lockstep-cause", "cluster")
+            )
         if request.kind == pb.KIND_GET_MAP:
             return pb.QueryResponse(reply=self.cluster.map.SerializeToString())
         if request.kind == pb.KIND_READ:
             self.cluster.see(b"read at %d" % self.number)
             if self.cluster.map.mode == shards.SHARD_MODE_FENCED:
-                return pb.QueryResponse(code=FENCED, reply=entities.Error(code=FENCED, message="fenced").SerializeToString())
+                return pb.QueryResponse(
+                    code=FENCED, reply=entities.Error(code=FENCED, message="fenced").SerializeToString()
+                )
             return pb.QueryResponse(reply=f"at node {self.number} of {named}".encode())
         if request.query.startswith(b"reset ") and self.cluster.see(request.query) == 0:
             context.abort(grpc.StatusCode.UNAVAILABLE, "try again")
@@ -366,12 +445,16 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
         waits = dict(context.invocation_metadata()).get("lockstep-wait") != "no"
         if name == b"shaky" and before < 4:
             codes = grpc.StatusCode
-            self.refuse(context, (codes.ABORTED, codes.ABORTED, codes.UNAVAILABLE, codes.DEADLINE_EXCEEDED)[before], "no")
+            self.refuse(
+                context, (codes.ABORTED, codes.ABORTED, codes.UNAVAILABLE, codes.DEADLINE_EXCEEDED)[before], "no"
+            )
         if name == b"restless" and before < 3:
             self.refuse(context, grpc.StatusCode.DEADLINE_EXCEEDED, "no reply yet", ("lockstep-outcome", "pending"))
         while waits and name not in self.cluster.replied and context.is_active():
             time.sleep(0.005)
-        code, reply = (0, b"at node %d" % self.number) if name in self.cluster.replied else (PENDING, pending(asked.address))
+        code, reply = (
+            (0, b"at node %d" % self.number) if name in self.cluster.replied else (PENDING, pending(asked.address))
+        )
         return pb.QueryResponse(code=code, reply=reply, index=1 << 20, cluster_id=self.cluster.cluster_id)
 
     def Watch(self, request, context):
@@ -390,17 +473,38 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
     def Locate(self, request, context):
         cluster = self.cluster
         cluster.see(b"Locate")
-        members = [pb.Member(name=f"n{node.number}", id=node.number + 1, client=node.address, voter=True) for node in cluster.nodes]
+        members = [
+            pb.Member(name=f"n{node.number}", id=node.number + 1, client=node.address, voter=True)
+            for node in cluster.nodes
+        ]
         return pb.LocateResponse(
-            cluster="fake", cluster_id=cluster.cluster_id, name=f"n{self.number}", member_id=self.number + 1,
-            role="leader" if self.leads() else "follower", term=3, leader=f"n{cluster.leader}",
-            leader_client=cluster.hinted(), last_index=12, commit_index=11, applied_index=10, applied_position=9,
-            machine="kv", machine_version="1.0", durability=pb.DURABILITY_FSYNC, members=members)
+            cluster="fake",
+            cluster_id=cluster.cluster_id,
+            name=f"n{self.number}",
+            member_id=self.number + 1,
+            role="leader" if self.leads() else "follower",
+            term=3,
+            leader=f"n{cluster.leader}",
+            leader_client=cluster.hinted(),
+            last_index=12,
+            commit_index=11,
+            applied_index=10,
+            applied_position=9,
+            machine="kv",
+            machine_version="1.0",
+            durability=pb.DURABILITY_FSYNC,
+            members=members,
+        )
 
     def TransferLeader(self, request, context):
         if not self.leads():
-            self.refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "not the leader",
-                        ("lockstep-leader", self.cluster.hinted()), NOT_APPENDED)
+            self.refuse(
+                context,
+                grpc.StatusCode.FAILED_PRECONDITION,
+                "not the leader",
+                ("lockstep-leader", self.cluster.hinted()),
+                NOT_APPENDED,
+            )
         names = [f"n{n.number}" for n in self.cluster.nodes]
         if request.target not in names:
             self.refuse(context, grpc.StatusCode.NOT_FOUND, f"no member is called '{request.target}'", NOT_APPENDED)

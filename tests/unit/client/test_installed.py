@@ -4,6 +4,7 @@
 
 Arguments: the build folder, the command meson.
 """
+
 import os
 import re
 import shutil
@@ -34,8 +35,9 @@ int main(void)
 
 
 def run(arguments, **options):
-    done = subprocess.run(arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
-                          timeout=120, **options)
+    done = subprocess.run(
+        arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False, timeout=120, **options
+    )
     assert done.returncode == 0, f"{arguments}: exit {done.returncode}\n{done.stdout}"
     return done.stdout
 
@@ -49,8 +51,13 @@ class Installed(unittest.TestCase):
         found = {file: folder for folder, _, files in os.walk(self.root) for file in files}
         self.libraries = found["liblockstep-client.so"]
         self.header = os.path.join(found["client.h"], "client.h")
-        self.environment = dict(os.environ, PKG_CONFIG_LIBDIR=found["lockstep-client.pc"], PKG_CONFIG_PATH="",
-                                PKG_CONFIG_SYSROOT_DIR=self.root, LD_LIBRARY_PATH=self.libraries)
+        self.environment = dict(
+            os.environ,
+            PKG_CONFIG_LIBDIR=found["lockstep-client.pc"],
+            PKG_CONFIG_PATH="",
+            PKG_CONFIG_SYSROOT_DIR=self.root,
+            LD_LIBRARY_PATH=self.libraries,
+        )
 
     def test_a_program_builds_by_pkg_config_and_runs(self):
         source, program = os.path.join(self.folder, "it.c"), os.path.join(self.folder, "it")

@@ -5,6 +5,7 @@ installed, and runs; and the headers are C11 and C++ to the strictest compilers 
 
 Arguments: the source folder, the build folder, the program run_machine, the command meson.
 """
+
 import os
 import re
 import shutil
@@ -34,9 +35,22 @@ CONVERSATION = [
     ("? deposit alice 1", "REJECT 1008 only a command may call lockstep_put(); use `lockstep propose`"),
     ("open " + "x" * 31, "OK "),
     (f"deposit {'x' * 31} 1000000000000", "OK 1000000000000"),
-    *((line, USAGE) for line in (
-        "deposit alice 0", "deposit alice -5", "deposit alice 5x", "deposit alice 1000000000001", f"deposit alice {2**64 + 1}",
-        "transfer alice bob 1 2", "open " + "x" * 32, "balance " + "x" * 5000, "openbob", "give me all", "")),
+    *(
+        (line, USAGE)
+        for line in (
+            "deposit alice 0",
+            "deposit alice -5",
+            "deposit alice 5x",
+            "deposit alice 1000000000001",
+            f"deposit alice {2**64 + 1}",
+            "transfer alice bob 1 2",
+            "open " + "x" * 32,
+            "balance " + "x" * 5000,
+            "openbob",
+            "give me all",
+            "",
+        )
+    ),
 ]
 
 UNINSTALLED = dict(os.environ, PKG_CONFIG_PATH=f"{BUILD}/meson-uninstalled")
@@ -71,8 +85,9 @@ def build_line():
 
 
 def run(arguments, **options):
-    done = subprocess.run(arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
-                          timeout=120, **options)
+    done = subprocess.run(
+        arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False, timeout=120, **options
+    )
     assert done.returncode == 0, f"{arguments}: exit {done.returncode}\n{done.stdout}"
     return done.stdout
 
@@ -105,7 +120,17 @@ class Bank(unittest.TestCase):
 
     def test_the_authors_names_do_not_collide_with_the_runtimes_and_a_missing_runtime_fails_the_link(self):
         source = '#include "bank.c"\nint tree_open, buffer_append, text_append;'
-        build = ["cc", "-shared", "-fPIC", f"-I{SOURCE}/sdk/include", f"-I{EXAMPLE}", "-o", f"{self.folder}/bank.so", "-xc", "-"]
+        build = [
+            "cc",
+            "-shared",
+            "-fPIC",
+            f"-I{SOURCE}/sdk/include",
+            f"-I{EXAMPLE}",
+            "-o",
+            f"{self.folder}/bank.so",
+            "-xc",
+            "-",
+        ]
         run([*build, f"-L{BUILD}/sdk", "-llockstep-machine"], input=source)
         self.check(converse(f"{self.folder}/bank.so", "bank", [command for command, _ in CONVERSATION]))
         with self.assertRaisesRegex(AssertionError, "undefined reference to .lockstep_managed_load"):
@@ -120,8 +145,11 @@ class Bank(unittest.TestCase):
         flags = run(["pkg-config", "--cflags", "lockstep-machine"], env=environment)
         self.assertIn("-fvisibility=hidden", build_line())  # not in the flags: lintian forbids that in a .pc file
         self.assertIn("-ffp-contract=off", flags)
-        crate, = (files for folder, _, files in os.walk(root) if folder.endswith("/share/lockstep/rust"))
-        self.assertCountEqual(crate, ["Cargo.toml", *(name for name in os.listdir(os.path.join(SOURCE, "sdk/rust")) if name.endswith(".rs"))])
+        (crate,) = (files for folder, _, files in os.walk(root) if folder.endswith("/share/lockstep/rust"))
+        self.assertCountEqual(
+            crate,
+            ["Cargo.toml", *(name for name in os.listdir(os.path.join(SOURCE, "sdk/rust")) if name.endswith(".rs"))],
+        )
         where = os.path.join(self.folder, "elsewhere", "bank")
         self.check(self.build_example(where, environment))
 
@@ -136,8 +164,20 @@ class Bank(unittest.TestCase):
         self.assertNotEqual(one, different)
 
     def test_the_headers_are_strict_c11(self):
-        strict = ["-std=c11", "-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wshadow", "-Werror", "-I",
-                  os.path.join(SOURCE, "sdk/include"), "-fsyntax-only", "-x", "c"]
+        strict = [
+            "-std=c11",
+            "-Wall",
+            "-Wextra",
+            "-Wpedantic",
+            "-Wconversion",
+            "-Wshadow",
+            "-Werror",
+            "-I",
+            os.path.join(SOURCE, "sdk/include"),
+            "-fsyntax-only",
+            "-x",
+            "c",
+        ]
         compilers = [c for c in ("gcc", "clang", "cc") if shutil.which(c)]
         self.assertTrue(compilers)
         for compiler in compilers:
@@ -154,8 +194,24 @@ class Bank(unittest.TestCase):
             out.write(A_MACHINE_IN_CPP)
         for compiler in compilers:
             for standard in ("c++11", "c++20"):
-                run([*compiler, f"-std={standard}", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-shared", "-fPIC",
-                     "-fvisibility=hidden", "-I", os.path.join(SOURCE, "sdk/include"), source, "-o", file])
+                run(
+                    [
+                        *compiler,
+                        f"-std={standard}",
+                        "-Wall",
+                        "-Wextra",
+                        "-Wpedantic",
+                        "-Werror",
+                        "-shared",
+                        "-fPIC",
+                        "-fvisibility=hidden",
+                        "-I",
+                        os.path.join(SOURCE, "sdk/include"),
+                        source,
+                        "-o",
+                        file,
+                    ]
+                )
                 self.assertEqual(converse(file, "echo", ["hello"])[0], "OK hello")
 
 
