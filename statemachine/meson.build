@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
 
-# A struct may have another struct as an unnamed member, as in background/background.h and server/node/common/common.h.
+# A struct may have another struct as an unnamed member, as in runtime/background/background.h and server/node/common/common.h.
 embedding_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
 
-subdir('background')
-subdir('entities')
-subdir('managed')
-# sdk/ makes the runtimes of machines from this library. The server uses only its readers of texts.
-lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', background_sources, entities_sources, managed_sources,
+subdir('records')
+subdir('runtime/background')
+subdir('runtime/entities')
+subdir('runtime/managed')
+# sdk/ makes the runtimes of machines from this library. The server uses only records/.
+lib_runtime = static_library('runtime', 'runtime/hash.c', 'runtime/hash_avx2.c', 'runtime/tree.c',
+  background_sources, records_sources, entities_sources, managed_sources,
   c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'] +
     embedding_args,
   gnu_symbol_visibility: 'hidden', include_directories: inc,

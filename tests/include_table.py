@@ -28,7 +28,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The layers of server/node/, the lowest first. A layer includes only the layers before it.
 NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
 API_LAYERS = ["port", "calls", "monitoring", "grpc", "http"]
-ENTITY_LAYERS = ["records", "store", "actors", "shards"]
+ENTITY_LAYERS = ["store", "actors", "shards"]
 NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
 BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/"]
 BELOW_API = [
@@ -67,18 +67,20 @@ FOLDERS = {
     "storage": ["base/", "proto/log/entry.h", "proto/log/ring_segment.h"],
     "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
     "statemachine/machines": ["lockstep/"],
-    "statemachine/background": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h"],
-    "statemachine/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h"],
+    "statemachine/records": ["base/", "lockstep/", "proto/api/", "statemachine/runtime/background/reason.h"],
+    "statemachine/runtime": ["base/", "lockstep/"],
+    "statemachine/runtime/background": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h"],
+    "statemachine/runtime/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/runtime/tree.h", "statemachine/records/"],
     **{
-        f"statemachine/entities/{layer}": [
+        f"statemachine/runtime/entities/{layer}": [
             "base/",
             "lockstep/",
             "proto/api/",
-            "statemachine/tree.h",
-            "statemachine/background/",
-            "statemachine/entities/entities.h",
+            "statemachine/runtime/tree.h",
+            "statemachine/runtime/background/",
+            "statemachine/runtime/entities/entities.h", "statemachine/records/",
         ]
-        + [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]]
+        + [f"statemachine/runtime/entities/{lower}/" for lower in ENTITY_LAYERS[:height]]
         for height, layer in enumerate(ENTITY_LAYERS)
     },
     "statemachine/runner": [
@@ -91,15 +93,15 @@ FOLDERS = {
         "storage/configuration.h",
         "storage/directory/version_file.h",
         "statemachine/runtime.h",
-        "statemachine/entities/records/record.h",
+        "statemachine/records/record.h",
     ],
-    "statemachine/managed": [
+    "statemachine/runtime/managed": [
         "base/",
         "lockstep/",
         "proto/api/",
         "statemachine/runtime.h",
-        "statemachine/tree.h",
-        "statemachine/background/",
+        "statemachine/runtime/tree.h",
+        "statemachine/runtime/background/",
     ],
     "sdk/sandbox": ["lockstep/"],
     "sdk/typescript": ["lockstep/"],

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity_text.h - translates between the notation of entities (statemachine/entities/records/notation.h) and a shorter form:
+/* entity_text.h - translates between the notation of entities (statemachine/records/notation.h) and a shorter form:
  *
  *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
  *
@@ -10,8 +10,8 @@
 
 #include "cli/common/output.h"
 #include "lockstep/client.h"
-#include "statemachine/entities/records/address.h"
-#include "statemachine/entities/records/notation.h"
+#include "statemachine/records/address.h"
+#include "statemachine/records/notation.h"
 
 /* --- commands --- */
 

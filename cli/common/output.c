@@ -16,7 +16,7 @@
 #include "lockstep/client.h"
 #include "proto/api/methods.h"
 #include "proto/log/entry.h"
-#include "statemachine/entities/records/pb_json.h"
+#include "statemachine/records/pb_json.h"
 
 /* --- JSON --- */
 

@@ -7,7 +7,7 @@
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/state.h"
-#include "statemachine/entities/records/pb_json.h"
+#include "statemachine/records/pb_json.h"
 #include "statemachine/runtime.h"
 
 /* A snapshot may double the memory of a state. Entities may also reach twice their quota. */

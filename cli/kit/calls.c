@@ -3,7 +3,7 @@
 #include "cli/kit/calls.h"
 
 #include "proto/grpc/grpc.h"
-#include "statemachine/managed/managed.h"
+#include "statemachine/runtime/managed/managed.h"
 #include "statemachine/runner/step.h"
 
 enum { CALL_JSON_BYTES_MAX = 64 << 20 };

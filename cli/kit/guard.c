@@ -7,7 +7,7 @@
 
 #include "base/text.h"
 #include "lockstep/service.h"
-#include "statemachine/managed/managed.h"
+#include "statemachine/runtime/managed/managed.h"
 
 enum {
     LOANS_BYTES_MAX =

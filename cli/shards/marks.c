@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* marks.c - see group.h: the rounds in which a backup finds restore points.
- * Rule, worded in statemachine/entities/README.md: SH10 restore-point. */
+ * Rule, worded in statemachine/runtime/entities/README.md: SH10 restore-point. */
 #include <inttypes.h>
 #include <stdio.h>
 

@@ -5,7 +5,7 @@
  *       ─> one owner for each bucket ─> counts of messages that fit ─> release
  *
  * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a wrong number.
- * Rules, worded in statemachine/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins. */
+ * Rules, worded in statemachine/runtime/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

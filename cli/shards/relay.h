@@ -3,7 +3,7 @@
  * clock: the caller sends the requests, and hands in the results. One thread.
  *
  * A relay keeps nothing that matters, and every request may be lost, late or repeated. So any number of relays may run for a
- * shard. Queries must be linearizable. Rule, worded in statemachine/entities/README.md: SH5 relay-has-no-state. */
+ * shard. Queries must be linearizable. Rule, worded in statemachine/runtime/entities/README.md: SH5 relay-has-no-state. */
 #ifndef LOCKSTEP_CLI_SHARDS_RELAY_H
 #define LOCKSTEP_CLI_SHARDS_RELAY_H
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* methods.c - see methods.h. Rule, worded in statemachine/entities/README.md: Y29 one-reader. */
+/* methods.c - see methods.h. Rule, worded in statemachine/runtime/entities/README.md: Y29 one-reader. */
 #include "proto/api/methods.h"
 
 #include "base/bucket.h"

@@ -10,7 +10,7 @@
 
 #include "base/crc32c.h"
 #include "proto/api/shard_map.h"
-#include "statemachine/entities/records/record.h"
+#include "statemachine/records/record.h"
 
 enum {
     BOARD_BYTES = 256 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */

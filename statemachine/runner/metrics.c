@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "statemachine/entities/records/record.h"
+#include "statemachine/records/record.h"
 
 static_assert((int)METRIC_WORD_BYTES == LOCKSTEP_WORD_BYTES, "name_is_valid() reads no further than a word's end");
 

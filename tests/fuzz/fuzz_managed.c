@@ -7,7 +7,7 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
-#include "statemachine/managed/managed_internal.h"
+#include "statemachine/runtime/managed/managed_internal.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/direct.h"
 #include "tests/support/heap.h"

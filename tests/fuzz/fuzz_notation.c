@@ -2,8 +2,8 @@
 /* fuzz_notation.c - each line of the input is a line in the notation. It is refused with a reason, or gives a request that the
  * machine can read, of a method that fits its use. */
 #include "base/assert.h"
-#include "statemachine/entities/records/json.h"
-#include "statemachine/entities/records/notation.h"
+#include "statemachine/records/json.h"
+#include "statemachine/records/notation.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

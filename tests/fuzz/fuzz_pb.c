@@ -4,8 +4,8 @@
 #include "base/assert.h"
 #include "base/bucket.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/records/notation.h"
-#include "statemachine/entities/records/pb_json.h"
+#include "statemachine/records/notation.h"
+#include "statemachine/records/pb_json.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

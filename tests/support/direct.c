@@ -7,7 +7,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/records/json.h"
+#include "statemachine/records/json.h"
 #include "statemachine/runtime.h"
 
 static const struct lockstep_command *take(struct lockstep_batch *batch)

@@ -10,7 +10,7 @@
 #include <stdint.h>
 
 #include "lockstep/machine.h"
-#include "statemachine/entities/records/notation.h"
+#include "statemachine/records/notation.h"
 
 struct direct {
     const struct lockstep_machine *table;

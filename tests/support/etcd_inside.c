@@ -8,7 +8,7 @@
 
 #include "base/assert.h"
 #include "lockstep/wire.h"
-#include "statemachine/managed/managed.h"
+#include "statemachine/runtime/managed/managed.h"
 
 enum { DEPTH_MAX = 300, FILLING_BYTES_MAX = 2 << 20 };
 

@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_TESTS_SUPPORT_KV_INSIDE_H
 #define LOCKSTEP_TESTS_SUPPORT_KV_INSIDE_H
 
-#include "statemachine/managed/managed.h"
+#include "statemachine/runtime/managed/managed.h"
 
 extern const struct lockstep_machine kv_exported;
 

@@ -5,7 +5,7 @@
 #include "base/text.h"
 #include "server/api/calls/calls.h"
 #include "server/watch/history.h"
-#include "statemachine/entities/records/pb_json.h"
+#include "statemachine/records/pb_json.h"
 
 /* A stream tells its refusal only after its earlier commands are answered, so the call keeps the text. */
 static int admission_denial_keep(struct call *call, struct admission_denial denial)

@@ -13,7 +13,7 @@
 
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"
-#include "statemachine/entities/records/address.h"
+#include "statemachine/records/address.h"
 
 enum { PLACE_TEXT_BYTES = 16 + 1 + 20 + 1 + 10 + 1, SHOW_DEADLINE_MS = 3000, BOOKMARK_MS = 900 };
 

@@ -4,7 +4,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/records/pb_json.h"
+#include "statemachine/records/pb_json.h"
 
 #define RESOURCE_EXACT_MAX ((UINT64_C(1) << 53) - 1) /* RFC 7493: a client may round larger numbers */
 

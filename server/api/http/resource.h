@@ -7,7 +7,7 @@
 
 #include "proto/api/methods.h"
 #include "proto/http/http1.h"
-#include "statemachine/entities/records/address.h"
+#include "statemachine/records/address.h"
 
 /* What a request names. */
 struct resource {

@@ -9,7 +9,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/records/record.h"
+#include "statemachine/records/record.h"
 
 static const char *const permission_names[] = {"monitor", "read",   "write",  "operate",
                                                "tail",    "deploy", "backup", "shard"};

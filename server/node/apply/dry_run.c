@@ -11,7 +11,7 @@
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
-#include "statemachine/entities/records/notation.h"
+#include "statemachine/records/notation.h"
 
 enum {
     DRY_RUN_ITERATION_BYTES_MAX = 256 << 10,

@@ -10,8 +10,8 @@
 
 #include "base/assert.h"
 #include "base/text.h"
-#include "statemachine/entities/records/pb_json.h"
-#include "statemachine/entities/store/state.h"
+#include "statemachine/records/pb_json.h"
+#include "statemachine/runtime/entities/store/state.h"
 
 struct rig rig;
 static struct lockstep_machine tables[PURSES_VERSIONS];

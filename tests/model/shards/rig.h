@@ -8,7 +8,7 @@
 #include "base/random.h"
 #include "cli/shards/group.h"
 #include "cli/shards/relay.h"
-#include "statemachine/entities/entities.h"
+#include "statemachine/runtime/entities/entities.h"
 #include "tests/model/shards/purses.h"
 #include "tests/support/direct.h"
 

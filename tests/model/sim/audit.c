@@ -10,8 +10,8 @@
 
 #include "base/assert.h"
 #include "lockstep/entity.h"
-#include "statemachine/entities/records/json.h"
-#include "statemachine/entities/records/notation.h"
+#include "statemachine/records/json.h"
+#include "statemachine/records/notation.h"
 #include "tests/model/sim/workload.h"
 
 enum { AUDIT_REQUEST_BYTES = 512, AUDIT_LINE_BYTES = 1024 };

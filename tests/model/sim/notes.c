@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "statemachine/background/background.h"
+#include "statemachine/runtime/background/background.h"
 #include "tests/model/sim/audit.h"
 #include "tests/model/sim/machines/locks.h"
 

@@ -10,8 +10,8 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/records/json.h"
-#include "statemachine/entities/records/notation.h"
+#include "statemachine/records/json.h"
+#include "statemachine/records/notation.h"
 
 enum {
     WORKLOAD_LINE_BYTES = 65536,

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "statemachine/entities/records/json.h"
+#include "statemachine/records/json.h"
 #include "tests/unit/entities/zoo.h"
 
 static struct direct machines[2], *machine, *twin;

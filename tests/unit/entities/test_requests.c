@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_requests.c - the notation, and the requests and fields that a transcript cannot show. */
 #include "lockstep/errors.h"
-#include "statemachine/entities/records/json.h"
+#include "statemachine/records/json.h"
 #include "tests/support/unit.h"
 #include "tests/unit/entities/zoo.h"
 

@@ -9,8 +9,8 @@
 #include "base/buffer.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/store/rows.h"
-#include "statemachine/entities/store/hash_table.h"
+#include "statemachine/runtime/entities/store/rows.h"
+#include "statemachine/runtime/entities/store/hash_table.h"
 #include "tests/support/unit.h"
 
 enum { KEYS = 3000 };

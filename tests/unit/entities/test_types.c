@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "statemachine/entities/records/conversion.h"
+#include "statemachine/records/conversion.h"
 #include "tests/unit/entities/zoo.h"
 #include "tests/support/unit.h"
 

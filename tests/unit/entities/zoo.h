@@ -5,7 +5,7 @@
 
 #include <stdio.h>
 
-#include "statemachine/entities/entities.h"
+#include "statemachine/runtime/entities/entities.h"
 #ifndef __wasm__ /* zoo.c is also built for the sandbox, without the generated headers */
 #include "tests/support/direct.h"
 #endif

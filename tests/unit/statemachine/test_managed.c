@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_managed.c - the rules of statemachine/managed/README.md, on a machine whose commands are scripts.
+/* test_managed.c - the rules of statemachine/runtime/managed/README.md, on a machine whose commands are scripts.
  * tests/fuzz/fuzz_managed.c tests the map at size. The texts and numbers that are compared here are replicated (MS9). */
-#include "statemachine/managed/managed.h"
+#include "statemachine/runtime/managed/managed.h"
 
 #include <ctype.h>
 #include <malloc.h>
@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
-#include "statemachine/background/reason.h"
+#include "statemachine/runtime/background/reason.h"
 #include "tests/support/direct.h"
 #include "tests/support/heap.h"
 #include "tests/support/unit.h"

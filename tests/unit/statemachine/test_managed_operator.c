@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "statemachine/managed/managed.h"
+#include "statemachine/runtime/managed/managed.h"
 
 static struct direct machine;
 static struct lockstep_machine table;

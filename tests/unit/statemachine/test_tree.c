@@ -2,7 +2,7 @@
 /* test_tree.c - the hash of a pair. The fuzzers of the managed map check the tree itself against a model. */
 #include <stdlib.h>
 
-#include "statemachine/tree.h"
+#include "statemachine/runtime/tree.h"
 #include "tests/support/unit.h"
 
 TEST(the_hash_of_a_pair_is_the_same_with_any_instructions) /* MS4: replicas have different processors */

@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "server/api/http/http_calls.h"
-#include "statemachine/entities/records/json.h"
+#include "statemachine/records/json.h"
 #include "tests/unit/server/api/rig.h"
 
 #define REQUEST(line, headers) line " HTTP/1.1\r\nHost: a\r\n" headers "\r\n"

@@ -1,0 +1,457 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* json.c - see json.h. */
+#include "statemachine/records/json.h"
+
+#include <inttypes.h>
+#include <math.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "statemachine/records/conversion.h"
+
+enum { HIGH_SURROGATE = 0xd800, LOW_SURROGATE = 0xdc00, SURROGATES = 0x400, WRONG_ESCAPE = 0x10000 };
+enum { DEPTH_MAX = 2 * (1 + LOCKSTEP_NESTED_MAX), QUOTES_MAX = 2 };
+
+/* --- reading words and strings --- */
+
+/* Pass blanks, and return whether this character comes next. */
+static inline bool scan_sees(struct scan *scan, char c)
+{
+    return !scan_is_at_end(scan) && *scan->at == c;
+}
+
+/* The same, and pass the character. */
+static inline bool scan_take(struct scan *scan, char c)
+{
+    if (!scan_sees(scan, c)) return false;
+    scan->at++;
+    return true;
+}
+
+/* The same for true, false or null. */
+static inline bool scan_take_literal(struct scan *scan, const char *literal)
+{
+    struct word rest = scan_rest(scan);
+    if (!word_take(&rest, literal)) return false;
+    scan->at = rest.text;
+    return true;
+}
+
+static inline bool scan_decimal(struct scan *scan, struct decimal *ret)
+{
+    const char *end = scan_is_at_end(scan) ? NULL : decimal_read(scan->at, scan->end, ret);
+    if (end != NULL) scan->at = end;
+    return end != NULL;
+}
+
+static bool scan_misses(const struct scan *scan, const char *expected)
+{
+    return why_say(scan->why, "expected %s at byte %td%s", expected, scan->at - scan->begin + 1,
+                   scan->quotes > 0 ? " of a field's value" : "");
+}
+
+/* The UTF-16 unit of the escape that comes next, or WRONG_ESCAPE. */
+static uint32_t scan_escape(struct scan *scan)
+{
+    static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t";
+    uint8_t unit[2];
+    if (scan->end - scan->at < 2 || *scan->at++ != '\\') return WRONG_ESCAPE;
+    const char *letter = memchr(letters, *scan->at++, sizeof letters - 1);
+    if (letter != NULL) return (uint32_t)meanings[letter - letters];
+    if (scan->at[-1] != 'u' || scan->end - scan->at < 4 || !text_parse_hex(scan->at, 4, unit)) return WRONG_ESCAPE;
+    scan->at += 4;
+    return (uint32_t)unit[0] << 8 | unit[1];
+}
+
+/* Read the next character of a string as UTF-8. Returns what is wrong with the character; NULL = nothing. */
+static const char *scan_character(struct scan *scan, char ret[4], size_t *ret_bytes)
+{
+    uint8_t first = (uint8_t)*scan->at;
+    if (first < ' ') return "a control character that is not escaped";
+    if (first != '\\') {
+        *ret_bytes = first < 0x80 ? 1 : text_utf8_bytes((const uint8_t *)scan->at, (size_t)(scan->end - scan->at));
+        for (size_t i = 0; i < *ret_bytes; i++) ret[i] = *scan->at++;
+        return *ret_bytes == 0 ? "bytes that are not UTF-8" : NULL;
+    }
+    uint32_t point = scan_escape(scan);
+    if (point == WRONG_ESCAPE) return "a wrong escape";
+    if (point == 0) return "the character U+0000, which no text can hold";
+    ret[0] = (char)point;
+    *ret_bytes = 1;
+    if (point - (LOW_SURROGATE + 0x80) < 0x80) return NULL; /* a single byte, from format_string() */
+    if (point - HIGH_SURROGATE < 2 * SURROGATES) {
+        uint32_t low = scan_escape(scan) - LOW_SURROGATE;
+        if (point >= LOW_SURROGATE || low >= SURROGATES) return "half of a surrogate pair";
+        point = 0x10000 + (point - HIGH_SURROGATE) * SURROGATES + low;
+    }
+    *ret_bytes = text_utf8_write(ret, point);
+    return NULL;
+}
+
+/* ret_flaw  what is wrong inside the string; stays unchanged if the string is missing or too long */
+static bool scan_characters(struct scan *scan, char *to, uint32_t capacity, const char **ret_flaw)
+{
+    size_t used = 0, count;
+    if (!scan_take(scan, '"')) return false;
+    while (scan->at == scan->end || *scan->at != '"') {
+        char bytes[4];
+        if (scan->at < scan->end && (signed char)*scan->at >= ' ' && *scan->at != '\\' && to != NULL &&
+            used + 1 < capacity) {
+            to[used++] = *scan->at++; /* the usual character */
+            continue;
+        }
+        *ret_flaw = scan->at < scan->end ? scan_character(scan, bytes, &count) : "no closing quote";
+        if (*ret_flaw != NULL || used + count >= capacity) return false;
+        for (size_t i = 0; to != NULL && i < count; i++) to[used++] = bytes[i];
+    }
+    if (to != NULL) to[used] = 0;
+    return scan_take(scan, '"');
+}
+
+bool scan_string(struct scan *scan, char *to, uint32_t capacity)
+{
+    return scan_characters(scan, to, capacity, &(const char *){NULL});
+}
+
+/* A name, as it is written. */
+static inline bool scan_name(struct scan *scan, struct word *ret)
+{
+    if (!scan_take(scan, '"')) return false;
+    const char *at = scan->at;
+    while (at < scan->end && *at != '"') at += *at == '\\' && at + 1 < scan->end ? 2 : 1;
+    *ret = word_between(scan->at, at);
+    scan->at = at;
+    return scan_take(scan, '"');
+}
+
+/* --- reading without a layout --- */
+
+/* Pass any value. Sets *has_data unless the value is null, or the JSON of a field whose bytes are all zero. */
+static bool scan_pass_value(struct scan *scan, unsigned depth, bool *has_data)
+{
+    struct decimal decimal;
+    uint64_t whole;
+    if (scan_sees(scan, '"')) {
+        *has_data |= scan->end - scan->at > 1 && scan->at[1] != '"';
+        return scan_string(scan, NULL, UINT32_MAX);
+    }
+    if (scan_decimal(scan, &decimal)) {
+        *has_data |= !decimal_to_whole(&decimal, &whole) || whole != 0;
+        return true;
+    }
+    if (scan_take_literal(scan, "true")) return *has_data = true;
+    if (scan_take_literal(scan, "false") || scan_take_literal(scan, "null")) return true;
+    bool is_list = scan_take(scan, '[');
+    if (depth == DEPTH_MAX || (!is_list && !scan_take(scan, '{'))) return false;
+    for (bool is_first = true; !scan_take(scan, is_list ? ']' : '}'); is_first = false) {
+        *has_data |= is_list;
+        if (!is_first && !scan_take(scan, ',')) return false;
+        if (!is_list && !(scan_string(scan, NULL, UINT32_MAX) && scan_take(scan, ':'))) return false;
+        if (!scan_pass_value(scan, depth + 1, has_data)) return false;
+    }
+    return true;
+}
+
+bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value)
+{
+    if (!scan_take(scan, '{') && !scan_take(scan, ',')) return false;
+    if (!scan_name(scan, ret_name) || !scan_take(scan, ':') || scan_is_at_end(scan)) return false;
+    const char *value = scan->at;
+    if (!scan_pass_value(scan, 1, &(bool){false})) return false;
+    *ret_value = word_between(value, scan->at);
+    return true;
+}
+
+bool word_is_json_object(struct word text)
+{
+    struct scan scan = scan_of(text.text, text.bytes, NULL);
+    return scan_sees(&scan, '{') && scan_pass_value(&scan, 0, &(bool){false}) && scan_is_at_end(&scan);
+}
+
+/* --- reading by a layout --- */
+
+/* The place in a record that the next value is for: a whole field, or an item of a list. */
+struct target {
+    const struct lockstep_field *field;
+    char *record; /* the struct that has the field */
+    struct path path;
+};
+
+static bool target_is_list(const struct target *target)
+{
+    return target->field->items_max != 0 && target->path.item == 0;
+}
+
+static char *target_item(const struct target *target)
+{
+    return target->record + field_item_offset(target->field, target->path.item - 1);
+}
+
+static uint64_t field_max(const struct lockstep_field *field)
+{
+    return UINT64_MAX >> (64 - 8 * field->item_bytes + (field->kind == LOCKSTEP_SIGNED));
+}
+
+/* Say which values the target takes. */
+static bool scan_misses_value(const struct scan *scan, const struct target *target)
+{
+    const struct lockstep_field *field = target->field;
+    char *why = scan->why;
+    why_say(why, "`%s` takes", path_format(&target->path).text);
+    if (target_is_list(target)) return why_say(why, "%s a list of up to %u items", why, field->items_max);
+    switch (field->kind) {
+    case LOCKSTEP_TEXT: return why_say(why, "%s a string of up to %u bytes", why, field->item_bytes - 1);
+    case LOCKSTEP_BOOL: return why_say(why, "%s true or false", why);
+    case LOCKSTEP_DOUBLE: return why_say(why, "%s a number from -1.7e308 to 1.7e308", why);
+    case LOCKSTEP_STRUCT: return why_say(why, "%s an object", why);
+    default:
+        return why_say(why, "%s a whole number from %" PRId64 " to %" PRIu64, why,
+                       field->kind == LOCKSTEP_SIGNED ? -(int64_t)field_max(field) - 1 : 0, field_max(field));
+    }
+}
+
+static bool scan_text(struct scan *scan, const struct target *target, char *to, uint32_t capacity)
+{
+    const char *flaw = NULL;
+    if (scan_characters(scan, to, capacity, &flaw)) return true;
+    return flaw != NULL ? why_say(scan->why, "the string for `%s` has %s", path_format(&target->path).text, flaw)
+                        : scan_misses_value(scan, target);
+}
+
+/* A bool, a double or an integer. Gives no reason. */
+static bool scan_scalar(struct scan *scan, const struct lockstep_field *field, char *to)
+{
+    struct decimal decimal;
+    uint64_t whole;
+    if (field->kind == LOCKSTEP_BOOL) {
+        *to = scan_take_literal(scan, "true") || (scan->quotes > 0 && scan_take(scan, '1'));
+        return *to != 0 || scan_take_literal(scan, "false") || (scan->quotes > 0 && scan_take(scan, '0'));
+    }
+    if (!scan_decimal(scan, &decimal)) return false;
+    if (field->kind == LOCKSTEP_DOUBLE) {
+        double number = decimal_to_double(&decimal);
+        memcpy(to, &number, sizeof number);
+        return isfinite(number);
+    }
+    uint64_t limit = !decimal.is_negative             ? field_max(field)
+                     : field->kind == LOCKSTEP_SIGNED ? field_max(field) + 1
+                                                      : 0;
+    if (!decimal_to_whole(&decimal, &whole) || whole > limit) return false;
+    item_write(to, field->item_bytes, decimal.is_negative ? -whole : whole);
+    return true;
+}
+
+/* A shortcut for the usual value: up to 19 plain digits that fit an integer field. false = nothing was read. */
+static inline bool scan_digits(struct scan *scan, const struct lockstep_field *field, char *record)
+{
+    const char *at = scan->at;
+    uint64_t whole = 0;
+    if (!field_is_integer(field) || field->items_max != 0) return false;
+    for (; at < scan->end && *at >= '0' && *at <= '9'; at++) whole = whole * 10 + (uint64_t)(*at - '0');
+    if (at == scan->at || at - scan->at > 19 || at == scan->end || (*at != ',' && *at != '}') ||
+        whole > field_max(field))
+        return false;
+    item_write(record + field->offset, field->item_bytes, whole);
+    scan->at = at;
+    return true;
+}
+
+static bool scan_value(struct scan *scan, const struct target *target);
+static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path);
+
+/* An item of the list of texts `red,green`. */
+static bool scan_bare_text(struct scan *scan, const struct target *target)
+{
+    struct word text = word_before(word_between(scan->at, scan->end), ',');
+    if (text.bytes >= target->field->item_bytes) return scan_misses_value(scan, target);
+    memcpy(target_item(target), text.text, text.bytes);
+    scan->at += text.bytes;
+    return true;
+}
+
+/* Inside a string, a list needs no brackets, and then its texts have no quotes. */
+static bool scan_list(struct scan *scan, const struct target *list)
+{
+    struct target item = *list;
+    bool is_bare = !scan_take(scan, '[');
+    if (is_bare && (scan->quotes == 0 || scan->at != scan->begin)) return scan_misses_value(scan, list);
+    while (is_bare ? !scan_is_at_end(scan) : !scan_take(scan, ']')) {
+        if (item.path.item > 0 && !scan_take(scan, ','))
+            return is_bare ? scan_misses_value(scan, &item) : scan_misses(scan, "',' or ']'");
+        if (item.path.item++ == list->field->items_max) return scan_misses_value(scan, list);
+        if (!(is_bare && list->field->kind == LOCKSTEP_TEXT ? scan_bare_text : scan_value)(scan, &item)) return false;
+    }
+    field_set_count(list->field, list->record, item.path.item);
+    return true;
+}
+
+/* A string in place of another value. Not inlined, so that only such a value needs the large stack frame. */
+__attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const struct target *target)
+{
+    char content[LINE_BYTES_MAX];
+    if (scan->quotes == QUOTES_MAX) return scan_misses_value(scan, target);
+    if (!scan_text(scan, target, content, sizeof content)) return false;
+    struct scan inside = *scan;
+    inside.begin = inside.at = content;
+    inside.end = content + strlen(content);
+    inside.quotes++;
+    return scan_value(&inside, target) && (scan_is_at_end(&inside) || scan_misses_value(scan, target));
+}
+
+static bool scan_value(struct scan *scan, const struct target *target)
+{
+    const struct lockstep_field *field = target->field;
+    bool is_list = target_is_list(target);
+    if (field->kind == LOCKSTEP_TEXT && !is_list)
+        return scan_text(scan, target, target_item(target), field->item_bytes);
+    if (scan_sees(scan, '"')) return scan_quoted_value(scan, target);
+    if (is_list) return scan_list(scan, target);
+    if (field->kind != LOCKSTEP_STRUCT)
+        return scan_scalar(scan, field, target_item(target)) || scan_misses_value(scan, target);
+    return scan_take(scan, '{') ? scan_fields(scan, field->layout, target_item(target), &target->path)
+                                : scan_misses_value(scan, target);
+}
+
+/* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is none. */
+static const struct lockstep_field *scan_find_field(const struct scan *scan, const struct lockstep_layout *layout,
+                                                    struct word name, const struct path *parent)
+{
+    const struct lockstep_field *field, *end = layout->fields + layout->field_count;
+    for (field = layout->fields; field < end; field++)
+        if (word_is(name, field->name)) return field;
+    char plain[LOCKSTEP_WORD_BYTES];
+    struct scan quoted = scan_of(name.text - 1, name.bytes + 2, NULL);
+    if (!scan_string(&quoted, plain, sizeof plain)) return NULL;
+    field = layout_field(layout, plain);
+    for (const struct lockstep_field *other = layout->fields; field == NULL && other < end; other++)
+        if (field_is_renamed(scan->renamed, parent, plain, other->name)) field = other;
+    return field;
+}
+
+static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *layout, struct word name,
+                               const struct path *parent)
+{
+    bool has_data = false;
+    if (scan->is_kept && scan_pass_value(scan, 1, &has_data) && !has_data) return true;
+    why_say(scan->why, "`%s` has no field `%.*s`; it has%s", parent != NULL ? path_format(parent).text : layout->name,
+            WORD_SHOWN(name), layout->field_count == 0 ? " no fields" : "");
+    for (uint32_t i = 0; i < layout->field_count; i++)
+        text_append(scan->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
+    return false;
+}
+
+/* given  a bit for each field that has a value */
+static bool scan_check_required(const struct scan *scan, const struct lockstep_layout *layout, uint32_t given,
+                                const struct path *parent)
+{
+    if (given + 1 == 1u << layout->field_count || scan->ignores_required) return true;
+    for (uint32_t i = 0; i < layout->field_count; i++)
+        if (layout->fields[i].is_required && (given >> i & 1) == 0)
+            return why_say(scan->why, "`%s` is required",
+                           path_format(&(struct path){parent, layout->fields[i].name, 0}).text);
+    return true;
+}
+
+/* Read an object after its '{'. */
+static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path)
+{
+    uint32_t named = 0, given = 0; /* a bit for each field */
+    for (bool is_first = true; !scan_take(scan, '}'); is_first = false) {
+        struct word name;
+        if (!is_first && !scan_take(scan, ',')) return scan_misses(scan, "',' or '}'");
+        if (!scan_name(scan, &name)) return scan_misses(scan, "a field's name in double quotes");
+        if (!scan_take(scan, ':')) return scan_misses(scan, "':'");
+        const struct lockstep_field *field = scan_find_field(scan, layout, name, path);
+        if (field == NULL && !scan_unknown_field(scan, layout, name, path)) return false;
+        if (field == NULL) continue;
+
+        const struct target target = {field, record, {path, field->name, 0}};
+        uint32_t bit = 1u << (field - layout->fields);
+        if ((named & bit) != 0) return why_say(scan->why, "`%s` is given twice", path_format(&target.path).text);
+        named |= bit;
+        if (!scan_digits(scan, field, record)) {
+            if (scan_take_literal(scan, "null")) continue;
+            if (!scan_value(scan, &target)) return false;
+        }
+        given |= bit;
+    }
+    return scan_check_required(scan, layout, given, path);
+}
+
+bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record)
+{
+    memset(ret_record, 0, layout->bytes);
+    if (scan_is_at_end(scan)) return scan_check_required(scan, layout, 0, NULL);
+    if (!scan_take(scan, '{')) return scan_misses(scan, "the fields as a JSON object");
+    return scan_fields(scan, layout, ret_record, NULL) &&
+           (scan_is_at_end(scan) || scan_misses(scan, "the end of the text"));
+}
+
+/* --- writing; layout_check() knows how long each value can be --- */
+
+char *format_string(char *to, const char *text)
+{
+    *to++ = '"';
+    for (const uint8_t *at = (const uint8_t *)text, *end = at + strlen(text); at < end;) {
+        size_t count = *at < 0x80 ? *at >= ' ' && *at != 0x7f : text_utf8_bytes(at, (size_t)(end - at));
+        const bool is_control = count == 2 && at[0] == 0xc2 && at[1] < 0xa0; /* U+0080 to U+009F */
+        if (*at == '"' || *at == '\\') *to++ = '\\';
+        if (count == 0 || is_control) {
+            at += is_control;
+            to += sprintf(to, "\\u%04x", *at < 0x80 || is_control ? *at : (unsigned)LOW_SURROGATE + *at);
+            at++;
+            continue;
+        }
+        for (; count > 0; count--) *to++ = (char)*at++;
+    }
+    *to++ = '"';
+    return to;
+}
+
+static inline char *format_integer(char *to, const struct lockstep_field *field, const void *record, uint32_t index)
+{
+    uint64_t value = field_item(field, record, index);
+    if (field->kind == LOCKSTEP_UNSIGNED || value <= INT64_MAX) return format_number(to, value);
+    *to++ = '-';
+    return format_number(to, -value);
+}
+
+static char *format_item(char *to, const struct lockstep_field *field, const char *record, uint32_t index)
+{
+    switch (field->kind) {
+    case LOCKSTEP_TEXT: return format_string(to, record + field_item_offset(field, index));
+    case LOCKSTEP_STRUCT: return format_record(to, field->layout, record + field_item_offset(field, index));
+    case LOCKSTEP_DOUBLE: return format_double(to, field_double(field, record, index));
+    case LOCKSTEP_BOOL: return format_word(to, field_item(field, record, index) != 0 ? "true" : "false");
+    default: return format_integer(to, field, record, index);
+    }
+}
+
+/* Not inlined, so that the loop over plain integers in format_record() keeps its values in registers. */
+__attribute__((noinline)) static char *format_value(char *to, const struct lockstep_field *field, const void *record)
+{
+    if (field->items_max == 0) return format_item(to, field, record, 0);
+    *to++ = '[';
+    for (uint32_t i = 0, count = field_count(field, record); i < count; i++) {
+        if (i > 0) *to++ = ',';
+        to = format_item(to, field, record, i);
+    }
+    *to++ = ']';
+    return to;
+}
+
+char *format_record(char *to, const struct lockstep_layout *layout, const void *record)
+{
+    *to++ = '{';
+    for (const struct lockstep_field *field = layout->fields, *end = field + layout->field_count; field < end;
+         field++) {
+        if (field > layout->fields) *to++ = ',';
+        *to++ = '"';
+        to = mempcpy(format_word(to, field->name), "\":", 2);
+        bool is_plain = field->items_max == 0 && field_is_integer(field);
+        to = is_plain ? format_integer(to, field, record, 0) : format_value(to, field, record);
+    }
+    *to++ = '}';
+    return to;
+}

@@ -1,0 +1,69 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* background.c - reads requests, runs ticks, and searches for the work that breaks the machine.
+ *
+ * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
+ * that the tick before has named. If that tick is skipped, too, then the named work is to blame.
+ * Rules, worded in README.md: Y12 bounded-ticks; Y28 rewind. */
+#include "statemachine/runtime/background/background.h"
+
+enum { TICK_WORK_MAX = 4096 };
+
+int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct word bytes,
+                                union pb_any *ret)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    if (method == NULL || method->is_query != is_query) return REFUSE(b, LOCKSTEP_NO_METHOD, RUNTIME_NO_METHOD);
+    if (pb_read_as(method->request, bytes, ret)) return 0;
+    return REFUSE(b, LOCKSTEP_MALFORMED, "the request is no valid %s, or has a field twice", method->request->name);
+}
+
+int32_t background_serve(struct background *b, enum pb_kind kind, const union pb_any *request)
+{
+    switch (kind) {
+    case KIND_TAKE: return jobs_take(b, &request->take_request);
+    case KIND_RENEW: return jobs_renew(b, &request->renew_request);
+    case KIND_FAIL: return jobs_fail(b, &request->fail_request);
+    case KIND_LIST_JOBS: return jobs_list(b, &request->list_jobs_request);
+    case KIND_GET_QUEUE: return queues_describe(b, request->queue_name.queue);
+    case KIND_LIST_QUEUES: return queues_list(b, request->page_request.page);
+    case KIND_RETRY: return jobs_retry_or_discard(b, &request->job_choice, true);
+    case KIND_DISCARD: return jobs_retry_or_discard(b, &request->job_choice, false);
+    case KIND_CONFIGURE: return queues_configure(b, &request->queue_settings);
+    case KIND_LIST_DEAD_LETTERS: return dead_letters_list(b, request->page_request.page);
+    default: return REFUSE(b, LOCKSTEP_NO_METHOD, RUNTIME_NO_ENTITIES);
+    }
+}
+
+static void background_search(struct background *b, bool follows_skip)
+{
+    struct search *search = &b->state->search;
+    uint64_t mark;
+    if (search->ticks_left == 0) {
+        search->ticks_left = TICK_WORK_MAX;
+    } else if (b->hooks->find_work(b, &mark) && search->suspect == mark) {
+        b->hooks->do_work(b, follows_skip);
+        search->ticks_left--;
+    }
+    if (search->ticks_left == 0 || !b->hooks->find_work(b, &search->suspect)) *search = (struct search){0};
+}
+
+void background_tick(struct background *b, bool follows_skip)
+{
+    b->tick_ns = b->time_ns;
+    if (b->state->search.ticks_left != 0 || follows_skip) {
+        background_search(b, follows_skip);
+        return;
+    }
+    for (unsigned i = 0; i < TICK_WORK_MAX && b->hooks->has_budget(b) && b->hooks->find_work(b, NULL); i++)
+        b->hooks->do_work(b, false);
+}
+
+/* The state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait longer
+ * than its period, and more than twice the time that it had left. */
+uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns)
+{
+    uint64_t now_ns = b->time_ns, left_ns = due_ns > old_ns ? due_ns - old_ns : 0;
+    if (due_ns == NEVER || due_ns <= now_ns || left_ns >= old_ns - now_ns) return due_ns;
+    uint64_t wait_ns = 2 * left_ns > period_ns ? 2 * left_ns : period_ns;
+    return wait_ns < due_ns - now_ns ? now_ns + wait_ns : due_ns;
+}

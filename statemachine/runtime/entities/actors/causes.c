@@ -1,0 +1,76 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* causes.c - counts the messages that stem from one command or timer, also across ticks and shards. Owns: e->cause.
+ * Rules, worded in README.md: Y39 cycles-end; Y41 runaway-cause. */
+#include <sys/param.h>
+
+#include "statemachine/runtime/entities/actors/message.h"
+
+void cause_match_cascade(struct entities *e, struct cause *cause)
+{
+    uint64_t *ended = &e->metadata.shard.ended[cause->cascade % CASCADES_ENDED];
+    if (cause->cascade != 0 && cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
+    if (cause->cascade != 0 && cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;
+}
+
+void cause_leave(struct entities *e)
+{
+    struct cause *cause = e->cause;
+    if (cause->number != 0 && cause->waiting != 0)
+        system_row_write(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number), cause,
+                         offsetof(struct cause, client) + strlen(cause->client));
+    else if (cause->number != 0)
+        system_row_remove(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number));
+    cause_end(cause);
+}
+
+char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
+                             struct word message)
+{
+    to = format_word(format_number(format_word(format_number(to, envelope->incarnation), " "), caused), " ");
+    /* Source: Knuth, "Estimating the efficiency of backtrack programs" (1975): the product of the branchings on one path. */
+    struct cause *cause = e->cause;
+    const uint64_t branches = MIN(MAX(cause->messages - cause->arrived, 1), UINT32_MAX);
+    to = format_word(format_number(to, MIN(MAX(cause->fan_out, 1) * branches, UINT32_MAX)), " ");
+    if (cause->cascade == 0) cause->cascade = e->metadata.caused * (SHARDS_MAX + 1) + e->metadata.shard.number;
+    to = format_word(format_number(to, cause->cascade), " ");
+    return format_word(format_word(envelope_format(to, envelope, 0, message), "\t"), e->client);
+}
+
+struct carried {
+    uint64_t incarnation, caused, fan_out, cascade;
+    struct word envelope, client;
+};
+
+/* The only reader of the text that message_format_carried() writes. */
+static struct carried carried_split(struct word text)
+{
+    struct carried parts;
+    parts.incarnation = word_to_number(word_split(&text, ' '));
+    parts.caused = word_to_number(word_split(&text, ' '));
+    parts.fan_out = word_to_number(word_split(&text, ' '));
+    parts.cascade = word_to_number(word_split(&text, ' '));
+    parts.envelope = word_split(&text, '\t');
+    parts.client = text;
+    return parts;
+}
+
+struct pb_kept_message message_describe_carried(struct word text, struct address addresses[2])
+{
+    return envelope_describe(carried_split(text).envelope, addresses);
+}
+
+bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message)
+{
+    const struct carried parts = carried_split(text);
+    *ret_message = envelope_read(e, parts.envelope, parts.incarnation, ret);
+    if (ret->to.bytes == 0 || ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX ||
+        word_before(*ret_message, 0).bytes != ret_message->bytes || parts.client.bytes >= sizeof e->kept_client)
+        return false;
+    *(char *)mempcpy(e->kept_client, parts.client.text, parts.client.bytes) = 0;
+    e->client = e->kept_client;
+    e->cause->messages = e->cause->arrived = MIN(parts.caused, CAUSE_FILLED_STATE);
+    e->cause->fan_out = MIN(parts.fan_out, UINT32_MAX);
+    e->cause->cascade = parts.cascade;
+    cause_match_cascade(e, e->cause);
+    return true;
+}

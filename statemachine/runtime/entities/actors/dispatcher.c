@@ -1,0 +1,125 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* dispatcher.c - delivers the messages of the run queue, or passes them on: to a job, the outbox, the waiting messages or the
+ * dead letters. Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y8 comes-back; Y39 cycles-end. */
+#include <inttypes.h>
+
+#include "statemachine/runtime/entities/actors/actors.h"
+
+/* Y8: the envelope in which a failed message returns. false = the message cannot return. Only the sender's own shard knows
+ * whether the sender has ended since. */
+static bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
+                                 struct envelope *ret)
+{
+    if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0 || envelope->incarnation == INCARNATION_ENDED)
+        return false;
+    if (bucket_is_served(e, address_bucket(&envelope->from)) &&
+        !sender_is_present(e, &envelope->from, envelope->incarnation))
+        return false;
+    *ret = (struct envelope){.kind = LOCKSTEP_RETURN,
+                             .code = code,
+                             .layout = envelope->layout,
+                             .incarnation = envelope->incarnation,
+                             .from = envelope->to,
+                             .to = envelope->from};
+    return true;
+}
+
+/* Refuses if the present cause has led to too many messages. */
+static int32_t dispatcher_check_total(struct entities *e)
+{
+    if (e->cause->messages >= CAUSE_FILLED_STATE)
+        return REFUSE(e, LOCKSTEP_CYCLE,
+                      "the messages of one command or timer took over half the quota; look for a cycle");
+    if (e->cause->messages <= e->metadata.limits.messages) return 0;
+    return REFUSE(e, LOCKSTEP_CYCLE,
+                  "one command or timer has caused more than %" PRIu64
+                  " messages and jobs; look for a cycle, or see `lockstep state limits`",
+                  e->metadata.limits.messages);
+}
+
+static struct word dispatcher_format(struct entities *e, const struct envelope *envelope, const void *record)
+{
+    return message_format(e->scratch.dispatcher, envelope->layout, record);
+}
+
+/* Y8: take a turn. If that fails, the message goes back, or becomes a dead letter. */
+static void dispatcher_deliver(struct entities *e, const struct envelope *envelope, const void *record)
+{
+    struct envelope back;
+    int32_t code = turn_take(e, envelope, record);
+    if (code == 0)
+        run_queue_settle(e, envelope, 1);
+    else if (envelope_make_return(e, envelope, code, &back))
+        (void)run_queue_post(e, &back, record);
+    else
+        dead_letters_add(e, envelope, code, dispatcher_format(e, envelope, record));
+}
+
+/* Y7: keep a message that is not handled now. It leaves for another shard only after its sender's waiting messages. */
+static void dispatcher_keep(struct entities *e, const struct envelope *envelope, struct word message)
+{
+    if (e->shards != NULL && !sender_has_waiting(e, &envelope->from) && outbox_must_take(e, envelope))
+        outbox_add(e, envelope, message);
+    else
+        waiting_add(e, envelope, message);
+}
+
+/* A message goes back as text, because the sender's layout may hold more than the receiver's. */
+void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed)
+{
+    struct envelope back;
+    struct record_capacity record;
+    int32_t code =
+        is_blamed ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skip --list`")
+                  : dispatcher_check_total(e);
+    bool may_return = code == 0;
+    if (code == 0) code = message_read_kept(e, message, envelope, &record);
+    if (code == 0) code = turn_take(e, envelope, &record);
+    if (code == 0)
+        run_queue_settle(e, envelope, 1);
+    else if (may_return && envelope_make_return(e, envelope, code, &back))
+        dispatcher_keep(e, &back, message);
+    else
+        dead_letters_add(e, envelope, code, message);
+}
+
+void dispatcher_deliver_waiting(struct entities *e, bool is_blamed)
+{
+    struct envelope envelope;
+    struct word message = waiting_take(e, e->metadata.waiting.first, &envelope);
+    if (e->shards != NULL && outbox_must_take(e, &envelope))
+        outbox_add(e, &envelope, message);
+    else
+        dispatcher_deliver_kept(e, &envelope, message, is_blamed);
+}
+
+/* Y32 */
+static void dispatcher_keep_late_reply(struct entities *e, const struct envelope *reply, const void *record)
+{
+    why_say(e->why,
+            "no client waits for the reply %" PRIu64 ": it is late or repeated, or its number is not this entity's",
+            reply->reply_number);
+    dead_letters_add(e, reply, LOCKSTEP_NO_REPLY, dispatcher_format(e, reply, record));
+}
+
+void dispatcher_drain(struct entities *e, bool may_deliver)
+{
+    struct envelope envelope;
+    struct record_capacity record;
+    if (e->run_queue->count == 0 && e->cause->number == 0) return;
+    while (run_queue_take(e, &envelope, &record)) {
+        if (envelope.kind == ENVELOPE_JOB)
+            jobs_post(e, &envelope, &record);
+        else if (envelope.kind == ENVELOPE_REPLY)
+            dispatcher_keep_late_reply(e, &envelope, &record);
+        else if (e->shards != NULL && outbox_must_take(e, &envelope))
+            dispatcher_keep(e, &envelope, dispatcher_format(e, &envelope, &record));
+        else if (dispatcher_check_total(e) != 0)
+            dead_letters_add(e, &envelope, LOCKSTEP_CYCLE, dispatcher_format(e, &envelope, &record));
+        else if (!may_deliver || !run_queue_has_budget(e) || sender_has_waiting(e, &envelope.from))
+            waiting_add(e, &envelope, dispatcher_format(e, &envelope, &record));
+        else
+            dispatcher_deliver(e, &envelope, &record);
+    }
+    cause_leave(e);
+}

@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* jobs.c - turns messages into jobs, and the ends of jobs into messages. statemachine/runtime/background/ keeps the jobs.
+ * A job's request is the text "ADDRESS NAME {FIELDS}", and its owner is the incarnation of that entity.
+ * Rules: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity. */
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "statemachine/runtime/entities/actors/actors.h"
+
+enum { ANSWER_BYTES_KEPT = LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX };
+
+/* Address an envelope of this kind to the job's entity. Returns the job's own message. */
+static struct word job_envelope(struct entities *e, const struct job *job, uint32_t kind, struct envelope *ret)
+{
+    struct scan scan = scan_of(job->text.text, job_request(job).bytes, e->why);
+    envelope_begin(ret, kind, NULL);
+    ret->code = kind == LOCKSTEP_RETURN ? LOCKSTEP_FAULTED : 0;
+    ret->incarnation = job->head.owner;
+    address_read_kept(e, scan_word(&scan), &ret->to);
+    return scan_rest(&scan);
+}
+
+void jobs_post(struct entities *e, const struct envelope *envelope, const void *record)
+{
+    struct job job;
+    lk_assert(envelope->kind == ENVELOPE_JOB);
+    char *message = format_word(format_address(e->scratch.jobs, &envelope->from), " ");
+    jobs_add(&e->background, envelope->to.text, address_bucket(&envelope->from), envelope->incarnation,
+             word_between(e->scratch.jobs, message + message_format(message, envelope->layout, record).bytes), &job);
+}
+
+struct pb_job jobs_on_describe(struct background *b, struct word request)
+{
+    struct address *origin = entities_of(b)->scratch.described;
+    struct scan scan = scan_of(request.text, request.bytes, NULL);
+    (void)address_decode(origin, scan_word(&scan));
+    const struct word message = scan_word(&scan);
+    return (struct pb_job){.origin = address_text(origin), .message = message, .fields = scan_rest(&scan)};
+}
+
+/* Y8: the job's message comes back. Y40: the return waits like a timer. */
+enum job_return jobs_on_return(struct background *b, const struct job *job)
+{
+    struct entities *e = entities_of(b);
+    struct envelope envelope;
+    struct record_capacity record;
+    const struct word message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
+    if (message_read_kept(e, message, &envelope, &record) != 0) return JOB_RETURN_NOT_HANDLED;
+    if (usage_is_above_twice(e)) return JOB_RETURN_LATER;
+    if (turn_take(e, &envelope, &record) != 0) return JOB_RETURN_NOT_HANDLED;
+    run_queue_settle(e, &envelope, 1);
+    return JOB_RETURN_HANDLED;
+}
+
+void jobs_on_discard(struct background *b, const struct job *job)
+{
+    struct envelope envelope;
+    (void)job_envelope(entities_of(b), job, ENVELOPE_ANSWER, &envelope);
+    run_queue_settle(entities_of(b), &envelope, 1);
+}
+
+/* --- moves --- */
+
+bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *to)
+{
+    uint64_t number;
+    memcpy(&number, key, sizeof number);
+    const struct row *row = system_row_find(e, SYSTEM_ROW_JOB, NUMBER_KEY(number)).row;
+    if (row != NULL) *ret_head = *row;
+    const char *end = jobs_export(&e->background, number, to);
+    if (end == NULL) return false;
+    ret_head->record_bytes = (uint32_t)(end - to);
+    e->metadata.settled++;
+    return true;
+}
+
+void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item)
+{
+    uint64_t number;
+    memcpy(&number, key, sizeof number);
+    e->metadata.caused += jobs_import(&e->background, number, due_ns, item, LINE_BYTES_MAX);
+}
+
+/* --- answers --- */
+
+/* Add a worker's text as UTF-8 on a single line, up to `end`. */
+static char *job_format_text(char *to, const char *end, struct word text)
+{
+    for (size_t at = 0, count; at < text.bytes; at += MAX(count, 1)) {
+        const uint8_t *character = (const uint8_t *)text.text + at;
+        count = *character < ' ' ? 0 : *character < 0x80 ? 1 : text_utf8_bytes(character, text.bytes - at);
+        if (to + MAX(count, 1) > end) break;
+        to = count > 0 ? mempcpy(to, character, count) : mempcpy(to, " ", 1);
+    }
+    return to;
+}
+
+/* The text of an answer that cannot be read. A mark keeps a part of an answer from ever being read. */
+static struct word job_format_answer(struct entities *e, const struct pb_finish_request *answer)
+{
+    char *to = format_word(e->scratch.jobs,
+                           answer->message.bytes + 1 + answer->fields.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
+    const char *end = to + ANSWER_BYTES_KEPT;
+    to = job_format_text(job_format_text(job_format_text(to, end, answer->message), end, word_of(" ")), end,
+                         answer->fields);
+    while (to > e->scratch.jobs && to[-1] == ' ') to--;
+    return word_between(e->scratch.jobs, to);
+}
+
+/* The answer takes the job's place (Y27). */
+int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
+{
+    struct envelope envelope;
+    struct record_capacity record;
+    struct job job;
+    int32_t code = jobs_finish(&e->background, answer, &job);
+    if (code != 0) return code;
+    (void)job_envelope(e, &job, ENVELOPE_ANSWER, &envelope);
+    const struct pb_finish_request refused = {.message = word_of(""),
+                                              .fields = answer->data,
+                                              .dead_letter =
+                                                  word_of("an entity takes a message as an answer, and no bytes")};
+    if (answer->data.bytes > 0) answer = &refused;
+    if (answer->message.bytes + answer->fields.bytes + answer->dead_letter.bytes == 0) {
+        run_queue_settle(e, &envelope, 1);
+        return 0;
+    }
+    const struct word why = answer->dead_letter;
+    code = why.bytes > 0 ? REFUSE(e, LOCKSTEP_MALFORMED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text)
+                         : message_read(e, answer->message, answer->fields, true, &envelope, &record);
+    if (code != 0)
+        dead_letters_add(e, &envelope, code, job_format_answer(e, answer));
+    else if (e->defers_answer)
+        waiting_add(e, &envelope, message_format(e->scratch.jobs, envelope.layout, &record));
+    else if ((code = turn_take(e, &envelope, &record)) != 0)
+        dead_letters_add(e, &envelope, code, message_format(e->scratch.jobs, envelope.layout, &record));
+    else
+        run_queue_settle(e, &envelope, 1);
+    return code != 0 ? REPLY(e, &(struct pb_finish_response){word_of(e->why[0] != 0 ? e->why : "kept")}) : 0;
+}

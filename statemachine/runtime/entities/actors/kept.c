@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* kept.c - replies that a client may ask for again: the reply for an idempotency key, and the result of a deferred reply.
+ *
+ * A kept reply is a row of a store of its own: a struct kept_head and the encoded reply. The row's timer is the time at
+ * which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its message for as
+ * long as it waits, so the key of a pending reply has no timer until the result has come.
+ * Rules, worded in README.md: Y33 kept-replies; Y34 once-by-key. */
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "statemachine/runtime/entities/actors/actors.h"
+
+#define KEPT_NS      LOCKSTEP_HOURS(1)
+#define KEPT_NS_MIN  LOCKSTEP_MINUTES(1)
+#define KEPT_STEP_NS LOCKSTEP_SECONDS(1) /* the replies of one step are forgotten together, so that ticks are rare */
+
+enum { KEPT_FORGOTTEN_MAX = 4096 }; /* by one tick */
+
+struct kept_head {
+    uint32_t check; /* of a key: a hash of the request's bytes, which outlives an upgrade */
+    int32_t code;
+    /* Stored only for a key: */
+    uint64_t meaning;         /* kept_meaning_of() the message; 0 = the message could not be read */
+    uint64_t index, position; /* of the command */
+};
+
+static size_t kept_head_bytes(uint8_t type)
+{
+    return type == KEPT_ROW_KEY ? sizeof(struct kept_head) : offsetof(struct kept_head, meaning);
+}
+
+/* Y33: the timer of a reply whose time begins now. id  of the key of the reply's request */
+static uint64_t kept_timer_ns(const struct entities *e, struct kept_id id)
+{
+    uint64_t clock_ns = e->time_ns - e->kept_lag_ns;
+    bool is_brief = (id.high & LOCKSTEP_KEY_IS_BRIEF) != 0 || usage_keeps_too_much(e);
+    return clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + (is_brief ? KEPT_NS_MIN : KEPT_NS);
+}
+
+void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word reply)
+{
+    system_row_store(&e->background, KEPT_ROW_RESULT, key, &(struct kept_head){.check = client, .code = code},
+                     kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, (struct kept_id){0, 0}));
+}
+
+/* false = there is no such row. */
+static bool kept_load(const struct entities *e, uint8_t type, struct word key, struct kept_head *head,
+                      struct runtime_answer *ret)
+{
+    const size_t head_bytes = kept_head_bytes(type);
+    const struct row *row = system_row_find(e, type, key).row;
+    if (row == NULL || row->record_bytes < head_bytes) return false;
+    *head = (struct kept_head){0};
+    memcpy(head, row_record(row), head_bytes);
+    *ret = (struct runtime_answer){
+        .index = head->index,
+        .position = head->position,
+        .code = head->code >= 0 ? head->code : LOCKSTEP_FAULTED, /* a snapshot is input */
+        .reply = {(const uint8_t *)row_record(row) + head_bytes, row->record_bytes - head_bytes}};
+    return true;
+}
+
+bool kept_find_result(const struct entities *e, struct word key, uint32_t client, struct runtime_answer *ret)
+{
+    struct kept_head head;
+    return kept_load(e, KEPT_ROW_RESULT, key, &head, ret) && head.check == client;
+}
+
+/* --- forgetting --- */
+
+void kept_pause(struct entities *e, uint64_t old_ns)
+{
+    uint64_t resumed_ns = MIN(e->resumed_ns, e->time_ns);
+    e->kept_lag_ns += (e->time_ns < old_ns ? e->time_ns : MAX(resumed_ns, old_ns)) - old_ns;
+    if (rows_total(e->kept_rows) == 0) e->kept_lag_ns = 0;
+}
+
+uint64_t kept_due_ns(const struct entities *e)
+{
+    uint64_t left_ns = kept_time_left_ns(e, rows_due_ns(e->kept_rows));
+    return left_ns != NEVER ? e->time_ns + left_ns : NEVER;
+}
+
+void kept_forget(struct entities *e)
+{
+    for (unsigned i = 0; i < KEPT_FORGOTTEN_MAX && kept_due_ns(e) <= e->time_ns && !entities_have_failed(e); i++) {
+        const struct row *row = rows_earliest(e->kept_rows);
+        char key[UINT8_MAX];
+        system_row_remove(&e->background, row->type,
+                          (struct word){memcpy(key, row_key(row), row->key_bytes), row->key_bytes});
+    }
+}
+
+uint64_t kept_time_left_ns(const struct entities *e, uint64_t due_ns)
+{
+    return due_ns != NEVER ? due_ns - MIN(due_ns, e->time_ns - e->kept_lag_ns) : NEVER;
+}
+
+void kept_unpack(const struct entities *e, struct row *row, char *record)
+{
+    uint64_t due_ns = e->time_ns - e->kept_lag_ns + MIN(row->due_ns, KEPT_NS + KEPT_STEP_NS);
+    if (row->due_ns != NEVER) row->due_ns = due_ns - due_ns % KEPT_STEP_NS + KEPT_STEP_NS;
+    const uint64_t place[] = {e->command->index, e->command->position}; /* that of the giver's log means nothing here */
+    if (row->type == KEPT_ROW_KEY && row->record_bytes >= sizeof(struct kept_head))
+        memcpy(record + offsetof(struct kept_head, index), place, sizeof place);
+}
+
+/* --- idempotency keys --- */
+
+/* struct lockstep_command describes the highest bit of `session`. */
+struct kept_id kept_id_of(const struct lockstep_command *command)
+{
+    return command->session >> 63 != 0 ? (struct kept_id){command->session, command->seq} : (struct kept_id){0, 0};
+}
+
+/* The partition key, and then the id of the idempotency key. */
+static struct word kept_key_of(const struct address *address, struct kept_id id, char ret[UINT8_MAX])
+{
+    static_assert(LOCKSTEP_KEY_BYTES_MAX + sizeof id <= UINT8_MAX, "the key of a row");
+    id.high &= ~LOCKSTEP_KEY_IS_BRIEF;
+    struct word partition = word_before(address_key(address), '/');
+    return word_between(ret, mempcpy(mempcpy(ret, partition.text, partition.bytes), &id, sizeof id));
+}
+
+static uint32_t kept_check_of(const struct lockstep_command *command)
+{
+    return (uint32_t)XXH3_64bits(command->payload, command->payload_bytes);
+}
+
+uint64_t kept_meaning_of(const struct envelope *envelope, const void *record)
+{
+    uint64_t hash = XXH3_64bits(envelope->to.text, envelope->to.bytes);
+    hash = XXH3_64bits_withSeed(envelope->layout->name, strlen(envelope->layout->name), hash);
+    return XXH3_64bits_withSeed(record, envelope->layout->bytes, hash) | 1;
+}
+
+int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
+{
+    struct entities *e = machine;
+    struct pb_ask_request request;
+    struct envelope envelope;
+    struct kept_head head;
+    struct record_capacity record;
+    char key[UINT8_MAX];
+    envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
+    if ((command->kind != KIND_ASK && command->kind != KIND_ASK_AS_OPERATOR) ||
+        !pb_read(word_of_bytes(command->payload, command->payload_bytes), &request) ||
+        address_read(e, request.address, &envelope.to) != 0)
+        return RUNTIME_KEY_NOT_KEPT;
+    if (!kept_load(e, KEPT_ROW_KEY, kept_key_of(&envelope.to, kept_id_of(command), key), &head, ret))
+        return RUNTIME_KEY_NEW;
+    bool is_same = head.check == kept_check_of(command) ||
+                   (message_read(e, request.message, request.fields, false, &envelope, &record) == 0 &&
+                    kept_meaning_of(&envelope, &record) == head.meaning);
+    return is_same ? RUNTIME_KEY_REPEATED : RUNTIME_KEY_NEW;
+}
+
+int32_t kept_check_key(struct entities *e, const struct address *address)
+{
+    char bytes[UINT8_MAX];
+    struct word key = kept_key_of(address, kept_id_of(e->command), bytes);
+    if (system_row_find(e, KEPT_ROW_KEY, key).row == NULL) return 0;
+    return REFUSE(
+        e, LOCKSTEP_KEY_REUSED,
+        "this idempotency key was used for another message; repeat that message, or take a new key for a new message");
+}
+
+void kept_add_key(struct entities *e, const struct address *address, uint64_t meaning, int32_t code)
+{
+    const struct lockstep_command *command = e->command;
+    const struct kept_head head = {kept_check_of(command), code, meaning, command->index, command->position};
+    char key[UINT8_MAX];
+    if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
+    system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
+                     word_between(e->reply, e->reply_end),
+                     code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e, kept_id_of(command)));
+}
+
+void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id)
+{
+    char bytes[UINT8_MAX];
+    if (id.high != 0)
+        system_row_set_timer(&e->background, KEPT_ROW_KEY, kept_key_of(address, id, bytes), kept_timer_ns(e, id));
+}

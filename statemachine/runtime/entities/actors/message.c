@@ -1,0 +1,216 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* message.c - reads the addresses and the messages of requests, and writes and reads the text in which a message is kept. */
+#include "base/text.h"
+#include "statemachine/runtime/entities/actors/message.h"
+
+#define PLAIN_FIELD(s, f) LOCKSTEP_FIELD(s, f, PLAIN, none, false)
+
+struct timer_message {
+    char phase[LOCKSTEP_WORD_BYTES];
+};
+const struct lockstep_layout layout_of_timer = {
+    ".timer", sizeof(struct timer_message), 1, {PLAIN_FIELD(timer_message, phase)}};
+const struct lockstep_layout layout_of_fault = {
+    ".fault",
+    sizeof(struct lockstep_fault),
+    2,
+    {PLAIN_FIELD(lockstep_fault, message), PLAIN_FIELD(lockstep_fault, why)}};
+const struct lockstep_layout layout_of_resume = {.name = ".resume"};
+const struct lockstep_layout layout_of_restart = {.name = ".restart"};
+const struct lockstep_layout layout_of_end = {.name = ".end"};
+
+static void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
+{
+    lk_assert(type.bytes + 1 + key.bytes < sizeof ret->text);
+    char *to = ret->text;
+    for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
+    *to++ = '/';
+    for (size_t i = 0; i < key.bytes; i++) *to++ = key.text[i];
+    *to = 0;
+    ret->type = number;
+    ret->key_at = (uint8_t)(type.bytes + 1);
+    ret->bytes = (uint8_t)(to - ret->text);
+}
+
+/* An unknown type only has to fit, so that the refusal can name the types that exist. */
+static int32_t address_check_parts(struct entities *e, uint8_t number, struct word type, struct word key)
+{
+    const char *flaw = key_flaw(key);
+    if (number == TYPE_UNKNOWN && (type.bytes >= LOCKSTEP_WORD_BYTES || key_flaw(type) != NULL))
+        flaw = "a type has " NAME_FORM;
+    if (flaw == NULL) return 0;
+    return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s%s%.*s` is not TYPE/KEY: %s", WORD_SHOWN(type), key.bytes > 0 ? "/" : "",
+                  WORD_SHOWN(key), flaw);
+}
+
+int32_t address_make(struct entities *e, struct word type, struct word key, struct address *ret)
+{
+    uint8_t number = types_find(e, type);
+    int32_t code = address_check_parts(e, number, type, key);
+    if (code == 0) address_join(number, type, key, ret);
+    return code;
+}
+
+int32_t address_read(struct entities *e, struct word text, struct address *ret)
+{
+    const struct word type = word_split(&text, '/');
+    return address_make(e, type, text, ret);
+}
+
+void address_read_kept(struct entities *e, struct word text, struct address *ret)
+{
+    if (!word_is(text, "-") && address_decode(ret, text)) {
+        ret->type = types_find(e, address_type(ret));
+        if (address_check_parts(e, ret->type, address_type(ret), address_key(ret)) == 0) return;
+    }
+    address_join(TYPE_UNKNOWN, word_of(""), word_of(""), ret);
+    ret->bytes = 0;
+}
+
+int32_t address_check_type(struct entities *e, const struct address *address)
+{
+    return address->type != TYPE_UNKNOWN ? 0 : types_refuse_unknown(e, address_type(address));
+}
+
+void address_of_row(const struct entities *e, const struct row *row, struct address *ret)
+{
+    address_join(row->type, word_of(e->types[row->type].behaviour->type), (struct word){row_key(row), row->key_bytes},
+                 ret);
+}
+
+static const struct lockstep_layout *message_layout(const struct type *type, uint32_t kind, struct word name)
+{
+    static const struct lockstep_layout *const controls[] = {&layout_of_resume, &layout_of_restart, &layout_of_end};
+    if (kind == LOCKSTEP_TIMER) return &layout_of_timer;
+    if (kind == LOCKSTEP_FAULT) return &layout_of_fault;
+    for (size_t i = 0; kind == ENVELOPE_CONTROL && i < sizeof controls / sizeof controls[0]; i++)
+        if (word_is(name, controls[i]->name)) return controls[i];
+    for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++)
+        if (rule->kind == kind && word_is(name, rule->message->name)) return rule->message;
+    return NULL;
+}
+
+static bool rule_is_offered(const struct entities *e, const struct lockstep_rule *rule, const struct envelope *envelope,
+                            uint32_t phase)
+{
+    return rule->kind == envelope_rule_kind(envelope) && rule->access <= envelope_access(e, envelope) &&
+           (phase == LOCKSTEP_ANY || rule->phase == LOCKSTEP_ANY || rule->phase == phase);
+}
+
+void message_name_choices(struct entities *e, const struct envelope *envelope, uint32_t phase)
+{
+    const struct lockstep_rule *rules = e->types[envelope->to.type].behaviour->rules;
+    unsigned count = 0;
+    for (const struct lockstep_rule *rule = rules; rule->kind != 0; rule++) {
+        if (rule->message == NULL || !rule_is_offered(e, rule, envelope, phase)) continue;
+        const struct lockstep_rule *first = rules;
+        while (!rule_is_offered(e, first, envelope, phase) || strcmp(first->message->name, rule->message->name) != 0)
+            first++;
+        if (first == rule) text_append(e->why, WHY_BYTES, "%s %s", count++ > 0 ? "," : "", rule->message->name);
+    }
+    if (count == 0) text_append(e->why, WHY_BYTES, envelope->kind == LOCKSTEP_QUERY ? " no query" : " no message");
+}
+
+int32_t message_read(struct entities *e, struct word name, struct word fields, bool is_kept, struct envelope *envelope,
+                     struct record_capacity *ret)
+{
+    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
+    if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
+    const struct type *type = &e->types[envelope->to.type];
+    struct scan scan = scan_of(fields.text, fields.bytes, e->why);
+    scan.is_kept = is_kept;
+    scan.ignores_required = is_kept && envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
+    scan.renamed = is_kept ? type->behaviour->renamed : NULL;
+    envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
+    if (envelope->layout != NULL) return scan_record(&scan, envelope->layout, ret) ? 0 : LOCKSTEP_MALFORMED;
+    if (envelope->kind == ENVELOPE_CONTROL)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
+    if (envelope->kind == LOCKSTEP_RETURN)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "%s has no rule for a returned `%.*s`", type->behaviour->type,
+                      WORD_SHOWN(name));
+    why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
+            envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
+    message_name_choices(e, envelope, LOCKSTEP_ANY);
+    if (is_kept) return LOCKSTEP_NO_RULE;
+    return name.bytes > 0 ? LOCKSTEP_NO_SUCH_NAME : LOCKSTEP_MALFORMED;
+}
+
+int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope,
+                          struct record_capacity *ret)
+{
+    struct scan scan = scan_of(message.text, message.bytes, e->why);
+    const struct word name = scan_word(&scan);
+    return message_read(e, name, scan_rest(&scan), true, envelope, ret);
+}
+
+struct word message_format(char *to, const struct lockstep_layout *layout, const void *record)
+{
+    const char *end = format_record(format_word(format_word(to, layout->name), " "), layout, record);
+    const struct word text = word_between(to, end);
+    lk_assert(text.bytes <= LINE_BYTES_MAX);
+    return text;
+}
+
+char *message_write_reply(struct entities *e, char *to, const char *phase, const struct lockstep_layout *layout,
+                          const void *answer)
+{
+    char *text = e->scratch.message;
+    return pb_write(
+        to, &(struct pb_ask_response){word_of(phase),
+                                      word_between(text, layout != NULL ? format_record(text, layout, answer) : text)});
+}
+
+int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *given,
+                              const struct lockstep_layout *declared)
+{
+    if (strcmp(given->name, declared->name) == 0)
+        return REFUSE(e, LOCKSTEP_FAULTED, "the answer has other fields than the `%s` of the client's rule",
+                      given->name);
+    return REFUSE(e, LOCKSTEP_FAULTED, "the answer is a `%s`, but the client's rule declares `%s`", given->name,
+                  declared->name);
+}
+
+static const char *const envelope_kinds[] = {
+    [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer",     [LOCKSTEP_RETURN] = "returned",
+    [LOCKSTEP_FAULT] = "fault",     [ENVELOPE_CONTROL] = "control", [ENVELOPE_ANSWER] = "answer",
+    [LOCKSTEP_QUERY] = "query",     [ENVELOPE_REPLY] = "reply",
+};
+
+char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)
+{
+    lk_assert(envelope->kind >= LOCKSTEP_MESSAGE && envelope->kind < ENVELOPE_JOB);
+    to = format_word(format_word(to, envelope_kinds[envelope->kind]), " ");
+    to = envelope->from.bytes != 0 ? format_address(to, &envelope->from) : format_word(to, "-");
+    to = format_address(format_word(to, " "), &envelope->to);
+    to = format_number(format_word(to, " "), (uint32_t)(envelope->kind == LOCKSTEP_RETURN ? envelope->code : code));
+    to = format_word(to, " ");
+    return mempcpy(to, message.text, message.bytes);
+}
+
+struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret)
+{
+    struct scan scan = scan_of(text.text, text.bytes, e->why);
+    struct word kind = scan_word(&scan);
+    envelope_begin(ret, LOCKSTEP_MESSAGE, NULL);
+    ret->incarnation = incarnation;
+    while (ret->kind < ENVELOPE_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
+    address_read_kept(e, scan_word(&scan), &ret->from);
+    address_read_kept(e, scan_word(&scan), &ret->to);
+    uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
+    if (ret->kind == LOCKSTEP_RETURN) ret->code = code;
+    return scan_rest(&scan);
+}
+
+struct pb_kept_message envelope_describe(struct word text, struct address addresses[2])
+{
+    struct scan scan = scan_of(text.text, text.bytes, NULL);
+    struct pb_kept_message message = {.kind = scan_word(&scan)};
+    (void)address_decode(&addresses[0], scan_word(&scan));
+    (void)address_decode(&addresses[1], scan_word(&scan));
+    if (strcmp(addresses[0].text, "-") != 0) message.from = address_text(&addresses[0]);
+    message.to = address_text(&addresses[1]);
+    message.code = (uint32_t)word_to_number(scan_word(&scan));
+    message.message = scan_word(&scan);
+    message.fields = scan_rest(&scan);
+    return message;
+}

@@ -1,0 +1,191 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* run_queue.c - the messages that a command or a tick has still to handle, and its budget. Owns: e->run_queue, which is empty between
+ * commands. The queue's memory grows to the largest command so far, and stays.
+ * Rules, worded in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y27 work-is-conserved. */
+#include <xxhash.h>
+
+#include "statemachine/runtime/entities/actors/message.h"
+
+enum {
+    MIX_WINDOW = 64,
+    /* With metadata.limits.turns, the budget of a command or a tick. The last turn may pass each of these. */
+    BUDGET_MESSAGES = 2 * LOCKSTEP_MESSAGES_MAX,
+    BUDGET_BYTES = 2 * LOCKSTEP_MESSAGES_BYTES_MAX, /* of records, and of growth */
+    BUDGET_STEPS = 50000000,
+};
+
+static struct envelope *run_queue_queued(const struct run_queue *queue, size_t *ret_count)
+{
+    *ret_count = buffer_count(&queue->envelopes) / sizeof(struct envelope);
+    return (void *)(queue->envelopes.memory + queue->envelopes.first);
+}
+
+void run_queue_begin(struct entities *e)
+{
+    lk_assert(e->has_failed || buffer_count(&e->run_queue->envelopes) == 0);
+    if (buffer_count(&e->run_queue->records) != 0) buffer_clear(&e->run_queue->records);
+    e->run_queue->count = e->run_queue->turns = e->run_queue->steps = 0;
+    cause_end(e->cause);
+    e->run_queue->begun_bytes = usage_bytes(e);
+}
+
+/* In a dry run, the copies for undoing it count as growth. */
+bool run_queue_has_budget(const struct entities *e)
+{
+    const struct run_queue *queue = e->run_queue;
+    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? rows_undo_bytes(e->rows) + rows_undo_bytes(e->system_rows) : 0);
+    return queue->turns < e->metadata.limits.turns && queue->steps < BUDGET_STEPS && queue->count <= BUDGET_MESSAGES &&
+           buffer_count(&queue->records) <= BUDGET_BYTES && bytes < queue->begun_bytes + BUDGET_BYTES;
+}
+
+void *run_queue_post(struct entities *e, struct envelope *envelope, const void *record)
+{
+    struct run_queue *queue = e->run_queue;
+    uint32_t bytes = envelope->layout->bytes;
+    envelope->record_at = (uint32_t)buffer_count(&queue->records);
+    uint8_t *copy = buffer_claim(&queue->records, bytes + 1); /* an empty record has an address, too */
+    void *place = buffer_claim(&queue->envelopes, sizeof *envelope);
+    e->has_failed |= copy == NULL || place == NULL;
+    if (e->has_failed) return NULL;
+    envelope_copy(place, envelope);
+    buffer_commit(&queue->envelopes, sizeof *envelope);
+    if (bytes != 0) memcpy(copy, record, bytes);
+    buffer_commit(&queue->records, bytes);
+    queue->count++;
+    return copy;
+}
+
+void run_queue_withdraw(struct entities *e, size_t count)
+{
+    struct run_queue *queue = e->run_queue;
+    size_t queued;
+    if (queue->count == count) return;
+    const struct envelope *envelopes = run_queue_queued(queue, &queued);
+    lk_assert(queue->count - count <= queued);
+    size_t kept = queued - (queue->count - count);
+    buffer_truncate(&queue->records, envelopes[kept].record_at);
+    buffer_truncate(&queue->envelopes, kept * sizeof *envelopes);
+    queue->count = count;
+}
+
+void run_queue_sift(struct entities *e, size_t count,
+                    bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record,
+                                  void *context),
+                    void *context)
+{
+    struct run_queue *queue = e->run_queue;
+    size_t queued;
+    if (queue->count == count) return;
+    struct envelope *envelopes = run_queue_queued(queue, &queued);
+    lk_assert(queue->count - count <= queued);
+    size_t kept = queued - (queue->count - count);
+    for (size_t i = kept; i < queued; i++)
+        if (!takes(e, &envelopes[i], buffer_bytes(&queue->records) + envelopes[i].record_at, context))
+            envelopes[kept++] = envelopes[i];
+    buffer_truncate(&queue->envelopes, kept * sizeof *envelopes);
+    queue->count -= queued - kept;
+}
+
+/* Whether the message is a job, or the sender has a rule for its return in any phase. The return's own turn looks at
+ * the phase, because other messages may reach the sender first. */
+static bool envelope_can_return(const struct entities *e, const struct envelope *envelope)
+{
+    if (envelope->kind != LOCKSTEP_MESSAGE) return envelope->kind == ENVELOPE_JOB;
+    for (const struct lockstep_rule *rule = e->types[envelope->from.type].behaviour->rules; rule->kind != 0; rule++)
+        if (rule->kind == LOCKSTEP_RETURN && strcmp(rule->message->name, envelope->layout->name) == 0) return true;
+    return false;
+}
+
+void run_queue_commit(struct entities *e, size_t count, bool sender_ends)
+{
+    size_t queued, sent = e->run_queue->count - count, references = 0;
+    if (sent == 0) return;
+    struct envelope *end = run_queue_queued(e->run_queue, &queued);
+    lk_assert(sent <= queued);
+    end += queued;
+    e->metadata.caused += sent;
+    e->cause->messages += sent;
+    for (struct envelope *envelope = end - sent; envelope < end; envelope++) {
+        if (envelope_can_return(e, envelope)) {
+            envelope->incarnation = INCARNATION_ENDED;
+            references++;
+        } else if (envelope->kind == ENVELOPE_CONTROL) {
+            bool exists = entity_find(e, &envelope->to).row != NULL;
+            envelope->incarnation = exists ? sender_hold(e, &envelope->to, 1) : INCARNATION_ENDED;
+        }
+    }
+    if (references == 0 || sender_ends) return;
+    uint64_t incarnation = sender_hold(e, &end[-1].from, references);
+    for (struct envelope *envelope = end - sent; envelope < end; envelope++)
+        if (envelope->kind != ENVELOPE_CONTROL && envelope->incarnation != 0) envelope->incarnation = incarnation;
+}
+
+void run_queue_settle(struct entities *e, const struct envelope *envelope, uint64_t copies)
+{
+    e->metadata.settled += copies;
+    if (envelope->incarnation != 0)
+        sender_release(e, envelope->kind == LOCKSTEP_MESSAGE ? &envelope->from : &envelope->to, envelope->incarnation,
+                       copies);
+}
+
+/* Y7: choose a pair of entities at random, and move the pair's first message to the front. */
+static void run_queue_mix(const struct entities *e, struct envelope *queued, size_t count)
+{
+    const uint64_t place[] = {e->position, e->run_queue->turns};
+    const struct envelope *pair = &queued[XXH3_64bits_withSeed(place, sizeof place, e->run_queue->mix_seed) %
+                                          (count < MIX_WINDOW ? count : MIX_WINDOW)];
+    size_t i = 0;
+    while (strcmp(queued[i].from.text, pair->from.text) != 0 || strcmp(queued[i].to.text, pair->to.text) != 0) i++;
+    struct envelope chosen = queued[i];
+    memmove(queued + 1, queued, i * sizeof *queued);
+    queued[0] = chosen;
+}
+
+bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capacity *ret_record)
+{
+    struct run_queue *queue = e->run_queue;
+    size_t count;
+    if (buffer_count(&queue->envelopes) == 0 || e->has_failed) return false;
+    struct envelope *queued = run_queue_queued(queue, &count);
+    if (queue->mix_seed != 0) run_queue_mix(e, queued, count);
+    envelope_copy(ret, queued);
+    buffer_consume(&queue->envelopes, sizeof *ret);
+    lk_assert(ret->record_at + ret->layout->bytes <= buffer_count(&queue->records));
+    memcpy(ret_record, buffer_bytes(&queue->records) + ret->record_at, ret->layout->bytes);
+    return true;
+}
+
+bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
+                          const void *context)
+{
+    struct metadata metadata = e->metadata;
+    struct lockstep_replies *events = e->events;
+    uint64_t bytes = usage_bytes(e), index_bytes = e->index_bytes, entities = rows_total(e->rows);
+    uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
+    bool may_keep = !usage_keeps_too_much(e);
+    uint32_t turns = e->run_queue->turns, steps = e->run_queue->steps;
+    size_t queued_count = e->run_queue->count, queued_bytes = buffer_count(&e->run_queue->records);
+    lk_assert(!e->is_dry_run);
+    lk_assert(e->has_failed || buffer_count(&e->run_queue->envelopes) == 0);
+    e->events = NULL;
+    e->is_dry_run = true;
+    rows_begin_undo(e->rows);
+    rows_begin_undo(e->system_rows);
+    rows_begin_undo(e->kept_rows);
+    work(e, context);
+    uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0); /* Y33 */
+    bool grows = usage_bytes(e) > allowed_bytes && rows_total(e->rows) >= entities;
+    rows_undo(e->rows);
+    rows_undo(e->system_rows);
+    rows_undo(e->kept_rows);
+    e->is_dry_run = false;
+    e->events = events;
+    e->metadata = metadata;
+    e->index_bytes = index_bytes;
+    e->run_queue->turns = turns;
+    e->run_queue->steps = steps;
+    e->run_queue->count = queued_count;
+    buffer_truncate(&e->run_queue->records, queued_bytes);
+    lk_assert(entities_have_failed(e) || usage_bytes(e) == bytes);
+    return grows;
+}

@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* senders.c - remembers the work that an address has under way. An entity without such work has no system row here.
+ *
+ * A job, or a message that can come back, names the incarnation of its sender: a number that the address gets with its first
+ * such work, and loses with the last, or when the entity ends or restarts. No number is used twice.
+ * Rules, worded in README.md: Y7 order-of-a-pair; Y25 address-is-no-identity. */
+#include "statemachine/runtime/entities/actors/message.h"
+
+struct sender {
+    uint64_t incarnation, references; /* of the present entity; both are 0, or neither */
+    uint64_t waiting;                 /* messages from this address, also those of earlier entities */
+};
+
+static struct sender sender_read(const struct entities *e, const struct address *address)
+{
+    struct sender sender = {0};
+    if (rows_count(e->system_rows, SYSTEM_ROW_SENDER) != 0)
+        (void)system_row_read(&e->background, SYSTEM_ROW_SENDER, address_text(address), &sender, sizeof sender);
+    return sender;
+}
+
+static void sender_write(struct entities *e, const struct address *address, struct sender sender)
+{
+    if (sender.references == 0) sender.incarnation = 0;
+    if (sender.references == 0 && sender.waiting == 0)
+        system_row_remove(&e->background, SYSTEM_ROW_SENDER, address_text(address));
+    else
+        system_row_write(&e->background, SYSTEM_ROW_SENDER, address_text(address), &sender, sizeof sender);
+}
+
+uint64_t sender_hold(struct entities *e, const struct address *address, uint64_t references)
+{
+    lk_assert(references > 0);
+    struct sender sender = sender_read(e, address);
+    if (sender.incarnation == 0) sender.incarnation = system_row_new_number(e, SYSTEM_ROW_SENDER);
+    sender.references += references;
+    sender_write(e, address, sender);
+    return sender.incarnation;
+}
+
+void sender_release(struct entities *e, const struct address *address, uint64_t incarnation, uint64_t references)
+{
+    struct sender sender = sender_read(e, address);
+    if (sender.incarnation != incarnation) return;
+    sender.references -= references;
+    sender_write(e, address, sender);
+}
+
+void sender_end(struct entities *e, const struct address *address)
+{
+    struct sender sender = sender_read(e, address);
+    if (sender.references != 0) sender_write(e, address, (struct sender){.waiting = sender.waiting});
+}
+
+bool sender_is_present(const struct entities *e, const struct address *address, uint64_t incarnation)
+{
+    return sender_read(e, address).incarnation == incarnation;
+}
+
+void sender_count_waiting(struct entities *e, const struct address *address, int change)
+{
+    struct sender sender = sender_read(e, address);
+    sender.waiting += (uint64_t)change;
+    sender_write(e, address, sender);
+}
+
+bool sender_has_waiting(const struct entities *e, const struct address *address)
+{
+    return e->metadata.waiting.count != 0 && sender_read(e, address).waiting != 0;
+}
+
+/* The waiting messages have been counted as they arrived. */
+void sender_unpack(struct entities *e, struct word key, struct word record)
+{
+    struct address address;
+    struct sender sender = {0};
+    address_set(&address, key);
+    memcpy(&sender, record.text, record.bytes < sizeof sender ? record.bytes : sizeof sender);
+    sender.waiting = sender_read(e, &address).waiting;
+    sender_write(e, &address, sender);
+}

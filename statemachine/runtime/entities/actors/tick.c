@@ -1,0 +1,204 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tick.c - finds and runs the timers that are due and the messages that wait. While statemachine/runtime/background/ searches for the work
+ * that breaks the machine, all messages that follow from a tick's work wait.
+ * Rules: Y11 timer-of-the-phase; Y12 bounded-ticks; Y28 rewind; Y40 three-levels. */
+#include <xxhash.h>
+
+#include "statemachine/runtime/entities/actors/actors.h"
+
+/* The oldest work. */
+struct work {
+    const struct rows *timers; /* whose earliest timer this is; NULL = the work is the first waiting message */
+    uint64_t due_ns;
+};
+
+static struct work tick_next_timer(const struct entities *e)
+{
+    bool is_entity = rows_due_ns(e->rows) < rows_due_ns(e->system_rows) && !usage_is_above_twice(e);
+    const struct rows *timers = is_entity ? e->rows : e->system_rows;
+    return (struct work){timers, rows_due_ns(timers)};
+}
+
+uint64_t tick_timer_ns(const struct entities *e)
+{
+    return tick_next_timer(e).due_ns;
+}
+
+static uint32_t work_bucket(const struct entities *e, struct work work)
+{
+    if (work.timers == NULL) return e->metadata.waiting.first % BUCKETS;
+    const struct row *row = rows_earliest(work.timers);
+    return work.timers == e->rows ? bucket_of_key(row_key(row), row->key_bytes)
+                                  : system_row_bucket(row->type, row_key(row), row->key_bytes) % BUCKETS;
+}
+
+/* SH7: while the oldest work is that of a bucket that is being packed or unpacked, all work waits. */
+static struct work tick_next(const struct entities *e)
+{
+    struct work next = tick_next_timer(e);
+    uint64_t message_ns = waiting_since_ns(e);
+    if (message_ns < e->metadata.waiting_due_ns && usage_is_above_twice(e)) message_ns = e->metadata.waiting_due_ns;
+    if (message_ns < next.due_ns) next = (struct work){NULL, message_ns};
+    if (e->shards != NULL && next.due_ns != NEVER && !bucket_is_served(e, work_bucket(e, next))) next.due_ns = NEVER;
+    return next;
+}
+
+uint64_t tick_due_ns(const struct entities *e)
+{
+    if (e->shards != NULL && e->shards->busy_count > 0) return e->time_ns;
+    uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
+    return work_ns < kept_ns ? work_ns : kept_ns;
+}
+
+/* Set the timer of an entity that has had no successful turn. */
+static void tick_set_timer(struct entities *e, const struct address *address, uint64_t due_ns, uint8_t condition)
+{
+    struct slot slot = entity_find(e, address);
+    struct record_capacity record;
+    lk_assert(slot.row != NULL);
+    entity_load(e, slot.type, slot.row, &record);
+    entity_store(e, address, &slot, (struct row){.due_ns = due_ns, .phase = slot.row->phase, .condition = condition},
+                 &record);
+}
+
+/* Keep a timer that has failed, for this incarnation alone (Y25). The reason is in `why`. */
+static void tick_keep_timer(struct entities *e, struct envelope *envelope, const char *phase, int32_t code)
+{
+    char text[16 * LOCKSTEP_WORD_BYTES];
+    e->metadata.caused++;
+    if (envelope->incarnation == 0) envelope->incarnation = sender_hold(e, &envelope->to, 1);
+    dead_letters_add(e, envelope, code, message_format(text, envelope->layout, phase));
+}
+
+static void tick_entity(struct entities *e, const struct row *row, bool is_blamed)
+{
+    struct envelope envelope;
+    envelope_begin(&envelope, LOCKSTEP_TIMER, &layout_of_timer);
+    address_of_row(e, row, &envelope.to);
+    char phase[LOCKSTEP_WORD_BYTES] = ""; /* the timer's message */
+    strcpy(phase, e->types[row->type].behaviour->phases[row->phase]);
+    if (row->condition != CONDITION_RUNNING) {
+        tick_set_timer(e, &envelope.to, NEVER, CONDITION_OVERDUE);
+    } else if (is_blamed) {
+        e->types[row->type].faults++;
+        tick_set_timer(e, &envelope.to, NEVER, CONDITION_RUNNING);
+        tick_keep_timer(e, &envelope, phase,
+                        REFUSE(e, LOCKSTEP_FAULTED,
+                               "this timer broke the machine, and is off; see `lockstep machine skip --list`"));
+    } else {
+        int32_t code = turn_take(e, &envelope, phase);
+        if (code == 0) return;
+        if (code == LOCKSTEP_FAULTED && e->types[envelope.to.type].behaviour->on_fault == LOCKSTEP_RESTART)
+            envelope.incarnation = INCARNATION_ENDED;
+        tick_keep_timer(e, &envelope, phase, code);
+        row = entity_find(e, &envelope.to).row;
+        if (row != NULL && row->due_ns <= e->time_ns)
+            tick_set_timer(e, &envelope.to, entity_repeat_ns(e, row), row->condition);
+    }
+}
+
+static void tick_deliver(struct entities *e, const void *is_blamed)
+{
+    dispatcher_deliver_waiting(e, *(const bool *)is_blamed);
+    dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
+}
+
+/* Y40: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
+ * would now count the answer's own text as a saving, so the answer is not tested again. */
+static bool tick_holds_message(struct entities *e)
+{
+    const bool is_blamed = false;
+    if (e->metadata.background.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
+    if (usage_can_take_dead_letters(e) && waiting_ends_first_cause(e)) return false;
+    return waiting_first_is_answer(e) || run_queue_would_grow(e, tick_deliver, &is_blamed);
+}
+
+/* A message that lacks only the rest of this tick's budget is tried again by the next tick. */
+static void tick_message(struct entities *e, bool is_blamed)
+{
+    const char *client = e->client;
+    if (tick_holds_message(e))
+        e->metadata.waiting_due_ns = e->time_ns + (e->run_queue->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
+    else
+        tick_deliver(e, &is_blamed);
+    e->client = client;
+}
+
+static void tick_job(struct entities *e, const struct row *row, bool is_blamed)
+{
+    uint64_t number;
+    memcpy(&number, row_key(row), sizeof number);
+    jobs_timer(&e->background, number, bucket_resumed_ns(e, number % BUCKETS), is_blamed);
+}
+
+void tick_on_do_work(struct background *b, bool is_blamed)
+{
+    struct entities *e = entities_of(b);
+    const struct work work = tick_next(e);
+    lk_assert(work.due_ns <= e->time_ns); /* Y11: never early */
+    const struct row *row = work.timers != NULL ? rows_earliest(work.timers) : NULL;
+    if (row == NULL)
+        tick_message(e, is_blamed);
+    else if (work.timers == e->rows)
+        tick_entity(e, row, is_blamed);
+    else if (row->type == SYSTEM_ROW_JOB)
+        tick_job(e, row, is_blamed);
+    else
+        replies_timer(e, row);
+    dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
+}
+
+static uint64_t tick_mark(const struct entities *e, struct work work)
+{
+    if (work.timers == NULL) return e->metadata.waiting.first;
+    const struct row *row = rows_earliest(work.timers);
+    const char *type = work.timers == e->rows ? e->types[row->type].behaviour->type : "";
+    return XXH3_64bits_withSeed(row_key(row), row->key_bytes, XXH3_64bits(type, strlen(type))) ^ row->due_ns;
+}
+
+bool tick_on_find_work(struct background *b, uint64_t *ret_mark)
+{
+    const struct entities *e = entities_of(b);
+    const struct work work = tick_next(e);
+    if (work.due_ns > e->time_ns || entities_have_failed(e)) return false;
+    if (ret_mark != NULL) *ret_mark = tick_mark(e, work);
+    return true;
+}
+
+bool tick_on_has_budget(struct background *b)
+{
+    return run_queue_has_budget(entities_of(b));
+}
+
+/* --- a rewind of log time --- */
+
+struct rewind {
+    const struct entities *e;
+    uint64_t old_ns;
+};
+
+static uint64_t rewind_row(void *context, const struct row *row, char *record)
+{
+    const struct rewind *rewind = context;
+    const struct entities *e = rewind->e;
+    const struct lockstep_rule *rule = row->type < SYSTEM_ROW_FIRST ? e->types[row->type].timers[row->phase] : NULL;
+    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, rewind->old_ns, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(&e->background, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(e, record, row->record_bytes);
+    return background_rewind_ns(&e->background, rewind->old_ns, row->due_ns, rule != NULL ? rule->after_ns : 0);
+}
+
+uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record)
+{
+    return rewind_row(&(struct rewind){e, old_ns}, head, record);
+}
+
+void tick_rewind(struct entities *e, uint64_t old_ns)
+{
+    lk_assert(e->time_ns < old_ns);
+    struct rewind rewind = {e, old_ns};
+    rows_change_all(e->rows, rewind_row, &rewind);
+    rows_change_all(e->system_rows, rewind_row, &rewind);
+    e->metadata.waiting_due_ns = e->tick_ns = 0;
+    for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
+}

@@ -1,0 +1,404 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entities.c - the machine's table: reads requests, and hands them to the modules.
+ * Thread: the machine's. Owns: struct entities. */
+#include <stdlib.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "statemachine/runtime/entities/internal.h"
+
+enum { LOOK_AHEAD = 16 };
+
+/* Y9: a client's message. A refusal goes to the client, so it needs no return and no dead letter. */
+static int32_t request_run(struct entities *e, const struct envelope *envelope, const void *record)
+{
+    if (envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator) /* Y31 */
+        return REFUSE(e, LOCKSTEP_NO_RULE, "only an operator sends `%s`; use `lockstep ask`, or State.AskAsOperator",
+                      envelope->layout->name);
+    int32_t code = turn_take(e, envelope, record);
+    if (code != 0) return code;
+    if (replies_are_deferred(e)) {
+        dispatcher_drain(e, true);
+        return replies_conclude(e);
+    }
+    turn_reply(e);
+    return 0;
+}
+
+static int32_t entities_ask(struct entities *e, const struct pb_ask_request *request)
+{
+    struct envelope envelope;
+    struct record_capacity record;
+    envelope_begin(&envelope,
+                   request->message.bytes > 0 && request->message.text[0] == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE,
+                   NULL);
+    envelope.is_request = true;
+    bool has_key = kept_id_of(e->command).high != 0;
+    int32_t code = address_read(e, request->address, &envelope.to);
+    if (code == 0 && e->shards != NULL) {
+        const uint32_t bucket = address_bucket(&envelope.to);
+        bool is_in_epoch =
+            request->below_epoch == 0 || e->shards->buckets[bucket].epoch < request->below_epoch; /* SH8 */
+        if (!is_in_epoch || !bucket_is_served(e, bucket)) code = shards_refuse_bucket(e, bucket);
+    }
+    if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
+    if (code != 0) return code;
+    code = message_read(e, request->message, request->fields, false, &envelope, &record);
+    const uint64_t meaning = code == 0 && has_key ? kept_meaning_of(&envelope, &record) : 0;
+    if (code == 0) code = request_run(e, &envelope, &record);
+    if (has_key) kept_add_key(e, &envelope.to, meaning, code);
+    return code;
+}
+
+struct request {
+    enum pb_kind kind;
+    union pb_any message;
+};
+
+/* SH2, SH9: only the shard that serves a job may change that job. id  empty = the request is about a queue */
+static int32_t entities_serve_job(struct entities *e, const struct request *request, struct word id)
+{
+    const int32_t code = id.bytes > 0 ? bucket_check_served(e, job_number_of(id) % BUCKETS) : shards_check_fence(e);
+    if (code != 0) return code;
+    return request->kind == KIND_FINISH ? jobs_answer(e, &request->message.finish_request)
+                                        : background_serve(&e->background, request->kind, &request->message);
+}
+
+static int32_t entities_dispatch(struct entities *e, const struct request *request)
+{
+    const union pb_any *m = &request->message;
+    switch (request->kind) {
+    case KIND_ASK:
+    case KIND_ASK_AS_OPERATOR: return entities_ask(e, &m->ask_request);
+    case KIND_AWAIT_REPLY: return replies_query(e, &m->pending_reply);
+    case KIND_READ: return queries_read(e, &m->ask_request);
+    case KIND_SHOW: return queries_show(e, &m->show_request);
+    case KIND_LIST: return listing_reply(e, &m->list_request);
+    case KIND_LIST_TYPES: return queries_types(e, m->type_request.type);
+    case KIND_GET_SCHEMA: return schema_describe(e, m->type_request.type);
+    case KIND_TAKE: return entities_serve_job(e, request, word_of(""));
+    case KIND_RENEW: return entities_serve_job(e, request, m->renew_request.id);
+    case KIND_FINISH: return entities_serve_job(e, request, m->finish_request.id);
+    case KIND_FAIL: return entities_serve_job(e, request, m->fail_request.id);
+    case KIND_RETRY:
+    case KIND_DISCARD: return entities_serve_job(e, request, m->job_choice.id);
+    case KIND_GET_USAGE: return usage_describe(e);
+    case KIND_SET_LIMITS: return usage_set_limits(e, &m->limits);
+    case KIND_LIST_WAITING: return waiting_list(e, m->page_request.page);
+    case KIND_RESEND_DEAD_LETTER: return dead_letters_resend(e, m->dead_letter_id.id);
+    case KIND_DROP_DEAD_LETTER: return dead_letters_drop(e, &m->drop_dead_letter_request);
+    case KIND_GET_MAP: return shards_describe_map(e);
+    case KIND_GET_SHARD_STATE: return shards_describe(e);
+    case KIND_LIST_BUCKETS: return shards_list_buckets(e, m->bucket_range);
+    case KIND_LIST_COUNTS: return outbox_list_counts(e, m->bucket_range);
+    case KIND_GET_SECRET: return shards_tell_secret(e);
+    case KIND_JOIN: return shards_join(e, &m->join_request);
+    case KIND_TEACH: return shards_learn(e, &m->shard_map, true);
+    case KIND_GIVE: return moves_give(e, m->give_request.moves);
+    case KIND_PIN: return moves_pin(e, m->pin_request);
+    case KIND_READ_CLOCK: return REPLY(e, &(struct pb_clock){e->time_ns});
+    case KIND_GET_HISTORY: return shards_describe_history(e);
+    case KIND_GET_MARK: return shards_describe_mark(e);
+    case KIND_RAISE_MARK: return shards_mark_for_backup(e, m->mark.mark);
+    case KIND_HOLD: return shards_hold(e);
+    case KIND_RELEASE: return shards_release(e, m->release_request.cluster_id);
+    case KIND_ASSIGN: return moves_assign(e, m->bucket_owner);
+    case KIND_RAISE_COUNTS: return outbox_raise_counts(e, m->pair_counts.pairs);
+    case KIND_LIST_TASKS: return shards_list_tasks(e, m->list_tasks_request.turn);
+    case KIND_READ_OUTBOX: return outbox_read(e, &m->read_outbox_request);
+    case KIND_DELIVER: return outbox_deliver(e, &m->batch);
+    case KIND_CONFIRM: return outbox_confirm(e, &m->confirmation);
+    case KIND_READ_CHUNK: return moves_read_chunk(e, m->chunk_id);
+    case KIND_IMPORT: return moves_import(e, &m->offer);
+    case KIND_SETTLE: return moves_settle(e, &m->settlement);
+    case KIND_GOSSIP: return shards_gossip(e);
+    case KIND_COMPARE: return shards_compare(e, &m->shard_map);
+    case KIND_LEARN: return shards_learn(e, &m->shard_map, false);
+    case KIND_FENCE: return shards_fence(e, m->fence_request);
+    case KIND_PUBLISH: return shards_publish(e, m->endpoints.endpoints);
+    case KIND_LIST_KEYS:
+        return REFUSE(e, LOCKSTEP_NO_METHOD, "this machine has entities, and no keys; use `lockstep list`");
+    default: return background_serve(&e->background, request->kind, m);
+    }
+}
+
+static void request_dry_run(struct entities *e, const void *request)
+{
+    (void)entities_dispatch(e, request);
+    dispatcher_drain(e, true);
+    e->reply_end = e->reply;
+    e->has_error = false;
+}
+
+/* Y26: above the quota, these commands are refused if they would add to the state. Y40: a worker's answer waits instead. */
+static int32_t request_admit(struct entities *e, const struct request *request)
+{
+    const enum pb_kind kind = request->kind;
+    bool may_refuse =
+        kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR || kind == KIND_CONFIGURE || kind == KIND_RESEND_DEAD_LETTER;
+    bool is_limited = may_refuse ? usage_is_above_quota(e) : kind == KIND_FINISH && usage_is_above_twice(e);
+    e->defers_answer = false;
+    if (is_limited && run_queue_would_grow(e, request_dry_run, request)) {
+        if (may_refuse) return usage_refuse(e);
+        e->defers_answer = true;
+    }
+    return entities_dispatch(e, request);
+}
+
+static int32_t request_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes)
+{
+    struct request request;
+    request.kind = (enum pb_kind)kind;
+    const int32_t code = background_read_request(&e->background, kind, is_query, bytes, &request.message);
+    return code != 0 ? code : request_admit(e, &request);
+}
+
+/* Run a command or a query to its end, and answer. */
+static void entities_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes,
+                           struct lockstep_replies *replies)
+{
+    static const char only_methods[] =
+        "this machine has entities, and takes only the methods of entities.proto and jobs.proto; use `lockstep ask`";
+    if (kind == KIND_PLAIN) {
+        replies->answer(replies, LOCKSTEP_REJECT, LOCKSTEP_NO_METHOD, only_methods, strlen(only_methods));
+        return;
+    }
+    e->reply_end = e->reply;
+    e->has_error = false;
+    e->is_for_operator = kind == KIND_ASK_AS_OPERATOR;
+    int32_t code = request_serve(e, kind, is_query, bytes);
+    if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
+    dispatcher_drain(e, true);
+    const struct word reply = word_between(e->reply, e->reply_end);
+    lk_assert(reply.bytes <= sizeof e->reply);
+    lk_assert(code >= 0);
+    lk_assert(!replies_are_deferred(e));
+    if (!entities_have_failed(e))
+        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
+}
+
+/* Fetch the entities of the next commands from memory together. Returns the number of those commands. Encoders write the address first. */
+static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
+{
+    struct lockstep_payload payloads[LOOK_AHEAD];
+    uint64_t hashes[LOOK_AHEAD];
+    size_t count = batch->peek != NULL ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
+    for (size_t i = 0; i < count; i++) {
+        struct lockstep_wire wire = lockstep_wire_of(payloads[i].bytes, payloads[i].count);
+        struct lockstep_wire_field first = {0};
+        (void)lockstep_wire_next(&wire, &first);
+        struct word key = word_of_bytes(first.bytes, first.count), type = word_split(&key, '/');
+        hashes[i] = rows_address_hash(e->rows, types_find(e, type), key.text, key.bytes);
+    }
+    if (count > 0) rows_prefetch(e->rows, hashes, count);
+    return count;
+}
+
+static void entities_tick(struct entities *e, bool follows_skip)
+{
+    if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
+    kept_forget(e);
+    background_tick(&e->background, follows_skip);
+}
+
+static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    static const char no_memory[] = "out of memory";
+    struct entities *e = machine;
+    size_t fetched = 0; /* commands after the current command */
+    e->events = replies->event != NULL ? replies : NULL;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
+        if (e->shards != NULL && command->cluster_id != e->metadata.shard.cluster_id) shards_note_fence(e);
+        e->command = command;
+        e->position = command->position;
+        uint64_t old_ns = e->time_ns;
+        e->time_ns = command->time_ns;
+        e->resumed_ns = command->resumed_ns;
+        if (e->time_ns < old_ns || e->resumed_ns > old_ns) kept_pause(e, old_ns);
+        if (e->time_ns < old_ns) tick_rewind(e, old_ns);
+        e->client = command->client;
+        e->cluster_id = command->cluster_id;
+        run_queue_begin(e);
+        if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
+            entities_tick(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
+        else
+            entities_serve(e, command->kind, false, word_of_bytes(command->payload, command->payload_bytes), replies);
+        if (entities_have_failed(e))
+            replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
+    }
+    return 0;
+}
+
+static int entities_answer(void *machine, uint32_t kind, const uint8_t *query, size_t bytes,
+                           struct lockstep_replies *replies)
+{
+    struct entities *e = machine;
+    e->client = replies->client;
+    e->cluster_id = e->host->cluster_id(e->host->context);
+    entities_serve(e, kind, true, word_of_bytes(query, bytes), replies);
+    return 0;
+}
+
+static int entities_query(void *machine, const uint8_t *query, size_t bytes, struct lockstep_replies *replies)
+{
+    return entities_answer(machine, KIND_PLAIN, query, bytes, replies);
+}
+
+static struct lockstep_hash entities_hash(void *machine)
+{
+    const struct entities *e = machine;
+    struct lockstep_hash rows = rows_hash(e->rows), system_rows = rows_hash(e->system_rows),
+                         kept = rows_hash(e->kept_rows);
+    XXH128_hash_t metadata = XXH3_128bits(&e->metadata, sizeof e->metadata);
+    return (struct lockstep_hash){rows.low + system_rows.low + kept.low + metadata.low64,
+                                  rows.high + system_rows.high + kept.high + metadata.high64};
+}
+
+static uint64_t entities_due_ns(void *machine)
+{
+    const struct entities *e = machine;
+    return background_due_ns(&e->background, tick_due_ns(e));
+}
+
+static void entities_close(void *machine)
+{
+    struct entities *e = machine;
+    if (e->run_queue != NULL) {
+        buffer_close(&e->run_queue->envelopes);
+        buffer_close(&e->run_queue->records);
+    }
+    indexes_close(e);
+    rows_close(e->rows);
+    rows_close(e->system_rows);
+    rows_close(e->kept_rows);
+    free(e->turn);
+    free(e->replies);
+    free(e->run_queue);
+    free(e->cause);
+    free(e->shards);
+    free(e->outbox);
+    free(e);
+}
+
+static const struct background_hooks entities_hooks = {
+    .find = system_rows_on_find,
+    .write = system_rows_on_write,
+    .remove = system_rows_on_remove,
+    .describe_job = jobs_on_describe,
+    .describe_dead_letter = dead_letters_on_describe,
+    .return_job = jobs_on_return,
+    .discard_job = jobs_on_discard,
+    .has_budget = tick_on_has_budget,
+    .find_work = tick_on_find_work,
+    .do_work = tick_on_do_work,
+};
+
+static int entities_open(const struct lockstep_host *host, void **ret_machine)
+{
+    struct entities *e = malloc(sizeof *e);
+    if (e == NULL) return LOCKSTEP_ENOMEM;
+    memset(e, 0, offsetof(struct entities, reply));
+    e->host = host;
+    e->hooks = &entities_hooks;
+    e->state = &e->metadata.background;
+    e->turn = turn_open(e);
+    e->replies = replies_open();
+    e->run_queue = calloc(1, sizeof *e->run_queue);
+    e->cause = calloc(1, sizeof *e->cause);
+    for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t))
+        memcpy(e->order_secret + at, &(uint64_t){XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at)},
+               sizeof(uint64_t));
+    e->rows = rows_open(e->order_secret, NULL);
+    e->system_rows = rows_open(host->secret, system_row_bucket);
+    e->kept_rows = rows_open(host->secret, system_row_bucket);
+    e->metadata.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
+    if (e->turn == NULL || e->replies == NULL || e->run_queue == NULL || e->cause == NULL || e->rows == NULL ||
+        e->system_rows == NULL || e->kept_rows == NULL || !types_prepare(e, host->definition)) {
+        entities_close(e);
+        return LOCKSTEP_ENOMEM;
+    }
+    buffer_open(&e->run_queue->envelopes, INT32_MAX); /* Y5 sets the limits */
+    buffer_open(&e->run_queue->records, INT32_MAX);
+    *ret_machine = e;
+    return 0;
+}
+
+/* Words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". */
+static void entities_example(const void *entities, char *ret, size_t capacity)
+{
+    enum { FIELDS_SHOWN = 5 };
+    const struct lockstep_entities *definition = entities;
+    const struct lockstep_rule *rule = definition->behaviours[0]->rules;
+    while (rule->kind != 0 && (rule->kind != LOCKSTEP_MESSAGE || rule->access != LOCKSTEP_PUBLIC ||
+                               (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
+        rule++;
+    ret[0] = 0;
+    if (rule->kind == 0) return;
+    text_append(ret, capacity, "%s/1 %s", definition->behaviours[0]->type, rule->message->name);
+    for (uint32_t i = 0; i < rule->message->field_count; i++) {
+        const struct lockstep_field *field = &rule->message->fields[i];
+        const char *value = field->kind == LOCKSTEP_STRUCT ? "{}"
+                            : field->kind == LOCKSTEP_TEXT ? "a"
+                            : field->kind == LOCKSTEP_BOOL ? "true"
+                                                           : "1";
+        if (field->is_required || (i < FIELDS_SHOWN && field->kind != LOCKSTEP_STRUCT))
+            text_append(ret, capacity, " %s=%s", field->name, value);
+    }
+}
+
+static void entities_shuffle(void *machine, uint64_t seed, bool delays)
+{
+    struct entities *e = machine;
+    e->run_queue->mix_seed = seed;
+    if (e->shards != NULL) e->shards->delays_all |= delays;
+}
+
+const struct lockstep_runtime entities_runtime = {
+    .size = sizeof entities_runtime,
+    .kind = RUNTIME_ENTITIES,
+    .version = {"entities " LOCKSTEP_VERSION, .format = 8, .format_min = 8},
+    .answer = entities_answer,
+    .report = entities_report,
+    .recall_key = entities_recall_key,
+    .publish_shards = entities_publish_shards,
+    .example = entities_example,
+    .shuffle = entities_shuffle,
+};
+
+struct lockstep_machine entities_machine(const struct lockstep_entities *definition)
+{
+    bool has_invariant = false;
+    for (size_t i = 0; definition->behaviours[i] != NULL; i++)
+        has_invariant |= definition->behaviours[i]->invariant != NULL;
+    return (struct lockstep_machine){
+        .size = sizeof(struct lockstep_machine),
+        .abi = LOCKSTEP_MACHINE_ABI,
+        .name = definition->name,
+        .version = definition->version,
+        .open = entities_open,
+        .close = entities_close,
+        .apply = entities_apply,
+        .query = entities_query,
+        .hash = entities_hash,
+        .snapshot_begin = entities_snapshot_begin,
+        .snapshot_write = entities_snapshot_write,
+        .snapshot_end = entities_snapshot_end,
+        .restore = entities_restore,
+        .due_ns = entities_due_ns,
+        .invariant = has_invariant ? entities_invariant : NULL,
+        .definition = definition,
+        .runtime = &entities_runtime,
+    };
+}
+
+int lockstep_entities_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)
+{
+    char mistake[WHY_BYTES];
+    if (!entities_check(definition, mistake)) return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s", mistake);
+    const struct lockstep_machine table = entities_machine(definition);
+    memcpy(ret, &table, MIN(ret->size, sizeof table));
+    return 0;
+}

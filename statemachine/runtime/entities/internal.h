@@ -1,0 +1,23 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* internal.h - the top layer of the runtime: queries, snapshots and figures. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
+#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
+
+#include "statemachine/runtime/entities/shards/shards.h"
+
+/* The message for a row. The result points into *address, and is valid as that of entity_describe(). */
+struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address);
+int32_t queries_read(struct entities *e, const struct pb_ask_request *request);
+int32_t queries_show(struct entities *e, const struct pb_show_request *request);
+int32_t queries_types(struct entities *e, struct word name);
+int32_t listing_reply(struct entities *e, const struct pb_list_request *request);
+int32_t schema_describe(struct entities *e, struct word name);
+
+int entities_invariant(void *machine, char *why, size_t why_capacity);
+void entities_report(void *machine, struct application *ret);
+int entities_snapshot_begin(void *machine, void **ret_snapshot);
+int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);
+void entities_snapshot_end(void *machine, void *snapshot);
+int entities_restore(void *machine, struct lockstep_reader *reader);
+
+#endif

@@ -1,0 +1,90 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* invariants.c - calls the invariants of the behaviours, and lets them read copies of entities. Nothing here changes the state. */
+#include "base/text.h"
+#include "statemachine/runtime/entities/internal.h"
+
+struct inspection {
+    struct lockstep_view face; /* must be first: the invariant gets a pointer to this member */
+    struct entities *e;
+    char mistake[WHY_BYTES]; /* the first wrong argument; "" = there was none */
+};
+
+static struct inspection *inspection_of(struct lockstep_view *view)
+{
+    return (struct inspection *)(void *)view;
+}
+
+/* The number of the type. TYPE_UNKNOWN = this call or an earlier call has a wrong argument. */
+static uint8_t inspection_type(struct inspection *inspection, const char *name, const void *record, size_t record_bytes)
+{
+    const struct word word = word_of(name != NULL ? name : "");
+    const uint8_t type = types_find(inspection->e, word);
+    if (inspection->mistake[0] != 0) return TYPE_UNKNOWN;
+    if (type == TYPE_UNKNOWN)
+        (void)why_say(inspection->mistake, "there is no type `%.*s`", WORD_SHOWN(word));
+    else if (record != NULL && record_bytes != inspection->e->types[type].behaviour->record->bytes)
+        (void)why_say(inspection->mistake, "the record of %s is a struct %s, which does not have %zu bytes", name,
+                      inspection->e->types[type].behaviour->record->name, record_bytes);
+    return inspection->mistake[0] == 0 ? type : TYPE_UNKNOWN;
+}
+
+/* Returns false if there is no row. */
+static bool inspection_copy(const struct row *row, struct lockstep_entity *ret, void *ret_record, size_t record_bytes)
+{
+    if (row == NULL) return false;
+    *(char *)mempcpy(ret->key, row_key(row), row->key_bytes) = 0;
+    ret->number = word_to_number((struct word){row_key(row), row->key_bytes});
+    ret->phase = row->phase;
+    ret->is_stopped = row->condition != CONDITION_RUNNING;
+    if (ret_record != NULL) memcpy(memset(ret_record, 0, record_bytes), row_record(row), row->record_bytes);
+    return true;
+}
+
+static bool inspection_find(struct lockstep_view *view, const struct lockstep_address *address,
+                            struct lockstep_entity *ret, void *ret_record, size_t record_bytes)
+{
+    struct inspection *inspection = inspection_of(view);
+    const uint8_t type = inspection_type(inspection, address->type, ret_record, record_bytes);
+    char digits[20];
+    const struct word key =
+        address->text != NULL ? word_of(address->text) : word_between(digits, format_number(digits, address->number));
+    return type != TYPE_UNKNOWN && key_flaw(key) == NULL &&
+           inspection_copy(rows_find(inspection->e->rows, type, key.text, key.bytes).row, ret, ret_record,
+                           record_bytes);
+}
+
+static bool inspection_next(struct lockstep_view *view, const char *name, struct lockstep_entity *entity,
+                            void *ret_record, size_t record_bytes)
+{
+    struct inspection *inspection = inspection_of(view);
+    const uint8_t type = inspection_type(inspection, name, ret_record, record_bytes);
+    return type != TYPE_UNKNOWN &&
+           inspection_copy(rows_next(inspection->e->rows, type, &entity->cursor), entity, ret_record, record_bytes);
+}
+
+int entities_invariant(void *machine, char *why, size_t why_capacity)
+{
+    static const struct lockstep_view_calls calls = {
+        .size = sizeof calls, .find = inspection_find, .next = inspection_next};
+    struct entities *e = machine;
+    bool is_partial = false;
+    for (uint32_t bucket = 0; e->shards != NULL && bucket < BUCKETS; bucket++)
+        is_partial |= !bucket_is_served(e, bucket);
+    const bool is_quiet =
+        !is_partial && e->metadata.waiting.count == 0 && rows_count(e->system_rows, SYSTEM_ROW_OUTBOX) == 0;
+    for (uint8_t type = 0; type < e->type_count; type++) {
+        const struct lockstep_behaviour *behaviour = e->types[type].behaviour;
+        char reason[LOCKSTEP_REASON_BYTES] = "";
+        struct inspection inspection = {
+            {sizeof inspection.face, is_quiet, is_partial, &calls, behaviour, reason, e->time_ns}, e, ""};
+        const int result = behaviour->invariant != NULL ? behaviour->invariant(&inspection.face) : 0;
+        if (inspection.mistake[0] != 0)
+            return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the invariant of %s has a wrong argument: %s",
+                             behaviour->type, inspection.mistake);
+        if (result == 0) continue;
+        if (reason[0] == 0) snprintf(reason, sizeof reason, "the invariant of %s returned %d", behaviour->type, result);
+        return text_fail(result, why, why_capacity, "%.*s%s", (int)sizeof reason, reason,
+                         is_partial ? "; this shard has only a part of the entities" : "");
+    }
+    return 0;
+}

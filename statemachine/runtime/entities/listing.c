@@ -1,0 +1,370 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* listing.c - the method List: checks its request, chooses an index or a scan, and replies with one page.
+ *
+ *   a cursor   in hex: enum cursor_kind · the last place that the page before has looked at · a checksum
+ *
+ * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is only a bound
+ * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
+ * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
+#include <xxhash.h>
+
+#include "base/text.h"
+#include "statemachine/runtime/entities/internal.h"
+#include "statemachine/runtime/entities/store/index_entry.h"
+#include "statemachine/runtime/tree.h"
+
+enum {
+    LIST_ROWS_MAX = 4096,
+    LIST_REQUEST_BYTES_MAX = 2 * REPLY_BYTES_FULL, /* with the page so far; so the request fits into a refusal */
+    CURSOR_CHECK_BYTES = 4,
+    CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
+};
+
+enum cursor_kind { CURSOR_NONE, CURSOR_OF_SCAN, CURSOR_OF_INDEX };
+
+enum bound { EQUAL, FROM, TO, BOUNDS };
+static const char *const bound_names[BOUNDS] = {"equal", "from", "to"};
+
+struct listing {
+    struct entities *e;
+    const struct pb_list_request *request;
+    uint8_t type; /* TYPE_UNKNOWN = all */
+    struct word prefix;
+    struct word bounds[BOUNDS]; /* only `equal` can be given as an empty text */
+    bool has_equal;
+    char phase[LOCKSTEP_WORD_BYTES + 1]; /* a longer name is no phase */
+    const struct index *index;           /* NULL = a scan */
+    struct cursor {
+        enum cursor_kind kind;
+        size_t bytes;
+        uint8_t place[INDEX_ENTRY_BYTES_MAX - 1];
+    } cursor; /* where this page begins, and in the end where the next page begins */
+    uint32_t visited, listed;
+    struct gather *gather; /* NULL = this shard has all entities of the list */
+};
+
+static bool listing_check_phase(const struct listing *listing)
+{
+    const char *phase = listing->phase;
+    if (phase[0] == 0 || listing->type == TYPE_UNKNOWN) return true;
+    const struct type *type = &listing->e->types[listing->type];
+    if (type_phase(type, phase) < type->phase_count) return true;
+    why_say(listing->e->why, "%s has no phase %.60s; it has", type->behaviour->type, phase);
+    for (uint32_t i = 0; i < type->phase_count; i++)
+        text_append(listing->e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", type->behaviour->phases[i]);
+    return false;
+}
+
+/* --- the choice of an index --- */
+
+static bool listing_needs_order(const struct listing *listing)
+{
+    return listing->request->by.bytes > 0 || listing->has_equal || listing->bounds[FROM].bytes > 0 ||
+           listing->bounds[TO].bytes > 0 || listing->request->reverse;
+}
+
+/* Y18: without `by`, only the key may decide the order, because an entity never moves in that order. */
+static bool listing_choose_index(struct listing *listing)
+{
+    char *why = listing->e->why;
+    const struct word by = listing->request->by.bytes > 0 ? listing->request->by : word_of("key");
+    if (listing->type == TYPE_UNKNOWN)
+        return !listing_needs_order(listing) || why_say(why, "only the list of one type has an order; name a type");
+    const struct type *type = &listing->e->types[listing->type];
+    bool has_phase = listing->phase[0] != 0, lacks_phase = false;
+    for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
+        if (!word_is(by, index->by)) continue;
+        lacks_phase |= index->has_phase && !has_phase;
+        if (index->has_phase ? has_phase : listing->index == NULL) listing->index = index;
+    }
+    if (listing->index != NULL || !listing_needs_order(listing)) return true;
+    if (lacks_phase)
+        return why_say(why, "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
+                       type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
+    why_say(why, "%s has no index by %.*s; add one to its .indexes, and upgrade", type->behaviour->type,
+            WORD_SHOWN(by));
+    if (type->index_count > 0) text_append(why, WHY_BYTES, "; it has %s", type->behaviour->indexes);
+    return false;
+}
+
+/* --- cursors --- */
+
+static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cursor, size_t bytes)
+{
+    uint32_t kind = listing->index != NULL ? listing->index->field.kind : 0;
+    const uint8_t flags[] = {listing->has_equal, listing->request->reverse, listing->request->stopped,
+                             (uint8_t)(kind == LOCKSTEP_SIGNED ? LOCKSTEP_UNSIGNED : kind)};
+    const char *type = listing->type != TYPE_UNKNOWN ? listing->e->types[listing->type].behaviour->type : "";
+    uint64_t sum = XXH3_64bits(cursor, bytes);
+    sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
+    sum = XXH3_64bits_withSeed(type, strlen(type), sum);
+    const struct word arguments[] = {listing->prefix,        listing->request->by,  listing->request->phase,
+                                     listing->bounds[EQUAL], listing->bounds[FROM], listing->bounds[TO]};
+    for (size_t i = 0; i < sizeof arguments / sizeof *arguments; i++)
+        sum = XXH3_64bits_withSeed(arguments[i].text, arguments[i].bytes, sum);
+    return (uint32_t)sum;
+}
+
+static char *cursor_format(char *to, const struct listing *listing)
+{
+    uint8_t bytes[CURSOR_BYTES_MAX];
+    if (listing->cursor.kind == CURSOR_NONE) return to;
+    bytes[0] = (uint8_t)listing->cursor.kind;
+    memcpy(bytes + 1, listing->cursor.place, listing->cursor.bytes);
+    uint32_t sum = cursor_checksum(listing, bytes, 1 + listing->cursor.bytes);
+    return text_write_hex(text_write_hex(to, bytes, 1 + listing->cursor.bytes), &sum, sizeof sum);
+}
+
+/* A scan goes on as a scan, also if an upgrade has added an index meanwhile. */
+static bool cursor_read(struct listing *listing)
+{
+    const char *text = listing->request->page.text;
+    uint8_t bytes[CURSOR_BYTES_MAX];
+    size_t digits = listing->request->page.bytes, summed = digits / 2 - CURSOR_CHECK_BYTES;
+    if (digits == 0) return true;
+    if (digits / 2 <= 1 + CURSOR_CHECK_BYTES || digits > 2 * sizeof bytes || !text_parse_hex(text, digits, bytes) ||
+        memcmp(bytes + summed, &(uint32_t){cursor_checksum(listing, bytes, summed)}, CURSOR_CHECK_BYTES) != 0)
+        return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
+                                        "change no argument but `count`");
+    listing->cursor.kind = bytes[0] == CURSOR_OF_SCAN ? CURSOR_OF_SCAN : CURSOR_OF_INDEX;
+    listing->cursor.bytes = summed - 1;
+    memcpy(listing->cursor.place, bytes + 1, summed - 1);
+    if (listing->cursor.kind == CURSOR_OF_SCAN && !listing_needs_order(listing)) listing->index = NULL;
+    return (listing->cursor.kind == CURSOR_OF_INDEX) == (listing->index != NULL) ||
+           why_say(listing->e->why, "an upgrade has removed the index of this cursor; begin the list again");
+}
+
+/* --- a page --- */
+
+static bool listing_wants(const struct listing *listing, const struct row *row)
+{
+    const char *phase = listing->phase;
+    if (listing->type != TYPE_UNKNOWN && row->type != listing->type) return false;
+    if (row->key_bytes < listing->prefix.bytes ||
+        memcmp(row_key(row), listing->prefix.text, listing->prefix.bytes) != 0)
+        return false;
+    if (listing->request->stopped && row->condition == CONDITION_RUNNING) return false;
+    return phase[0] == 0 || strcmp(phase, listing->e->types[row->type].behaviour->phases[row->phase]) == 0;
+}
+
+/* A page ends when the reply is half full. The other half is for entities with the same hash as the last entity of a scan. */
+static bool listing_add(struct listing *listing, const struct row *row, struct word place)
+{
+    struct entities *e = listing->e;
+    if (listing_wants(listing, row) && !background_reply_is_full(&e->background)) {
+        struct address address;
+        const struct pb_placed_entity item = {place, queries_describe(e, row, &address)};
+        (void)(listing->gather != NULL ? REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(&item, 1)})
+                                       : REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&item.entity, 1)}));
+        listing->listed++;
+    }
+    return ++listing->visited < LIST_ROWS_MAX &&
+           (listing->request->count == 0 || listing->listed < listing->request->count) &&
+           e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
+}
+
+static bool listing_visit(void *listing, const struct row *row)
+{
+    return listing_add(listing, row, word_of(""));
+}
+
+/* The bucket of all keys with the list's prefix; BUCKET_NONE = the prefix has no whole partition key. */
+static uint32_t listing_bucket(const struct listing *listing)
+{
+    const struct word prefix = listing->prefix;
+    return word_before(prefix, '/').bytes < prefix.bytes ? bucket_of_key(prefix.text, prefix.bytes) : BUCKET_NONE;
+}
+
+/* SH11: a page ends before the first bucket that another shard has. */
+static int32_t listing_scan(struct listing *listing)
+{
+    struct entities *e = listing->e;
+    const struct rows *rows = e->rows;
+    uint32_t only = listing_bucket(listing), end = only != BUCKET_NONE ? only + 1 : BUCKETS;
+    uint64_t place = rows_cursor_of(rows, only);
+    if (listing->cursor.kind != CURSOR_NONE) memcpy(&place, listing->cursor.place, sizeof place);
+    uint32_t first = rows_cursor_bucket(rows, place), served = first;
+    while (served < end && bucket_is_served(e, served)) served++;
+    if (served == first && first < end) return shards_refuse_bucket(e, first);
+    place = rows_walk(rows, place, served < end ? served : end, listing_visit, listing);
+    if (only != BUCKET_NONE && rows_cursor_bucket(rows, place) != only) place = 0;
+    listing->cursor = (struct cursor){place != 0 ? CURSOR_OF_SCAN : CURSOR_NONE, sizeof place, {0}};
+    memcpy(listing->cursor.place, &place, sizeof place);
+    return 0;
+}
+
+/* --- a page of an index --- */
+
+/* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such value. */
+static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
+{
+    const char *text = word.text;
+    struct decimal decimal;
+    uint64_t whole;
+    const bool is_true = word_is(word, "true") || word_is(word, "1");
+    if (word_before(word, 0).bytes < word.bytes) return NULL;
+    if (kind == 0) return word.bytes <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word) : NULL;
+    if (kind == LOCKSTEP_TEXT) return word.bytes < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word) : NULL;
+    if (kind == LOCKSTEP_BOOL)
+        return is_true || word_is(word, "false") || word_is(word, "0") ? index_entry_write_number(to, is_true, false)
+                                                                       : NULL;
+    if (decimal_read(text, text + word.bytes, &decimal) != text + word.bytes) return NULL;
+    if (kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, decimal_to_double(&decimal));
+    if (!decimal_to_whole(&decimal, &whole) || (decimal.is_negative && whole > UINT64_C(1) << 63)) return NULL;
+    return index_entry_write_number(to, decimal.is_negative ? -whole : whole, decimal.is_negative && whole != 0);
+}
+
+/* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the index has one. */
+struct bounds {
+    uint8_t bytes[BOUNDS][INDEX_ENTRY_BYTES_MAX];
+    size_t counts[BOUNDS];
+};
+
+static bool listing_write_bounds(const struct listing *listing, uint8_t phase, struct bounds *ret)
+{
+    static const char *const forms[] = {[0] = "a key",
+                                        [LOCKSTEP_UNSIGNED] = "a whole number",
+                                        [LOCKSTEP_SIGNED] = "a whole number",
+                                        [LOCKSTEP_TEXT] = "a text of up to 511 bytes",
+                                        [LOCKSTEP_BOOL] = "true or false",
+                                        [LOCKSTEP_DOUBLE] = "a number"};
+    const struct index *index = listing->index;
+    for (enum bound i = EQUAL; i <= TO; i++) {
+        bool is_given = i == EQUAL ? listing->has_equal : listing->bounds[i].bytes > 0;
+        uint8_t *end = ret->bytes[i] + index->has_phase;
+        ret->bytes[i][0] = phase;
+        if (is_given && (end = bound_write_value(end, index->field.kind, listing->bounds[i])) == NULL)
+            return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, bound_names[i],
+                           forms[index->field.kind]);
+        ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
+    }
+    /* Longer keys have the same prefix as the key `equal`, so the range ends before them. */
+    if (listing->has_equal && index->field.kind == 0) {
+        *(uint8_t *)mempcpy(ret->bytes[TO], ret->bytes[EQUAL], ret->counts[EQUAL]) = 0;
+        ret->counts[TO] = ret->counts[EQUAL] + 1;
+    }
+    return true;
+}
+
+static const struct row *listing_find_row(const struct listing *listing, const struct pair *entry)
+{
+    const struct index *index = listing->index;
+    const uint8_t *at = entry->bytes + index->has_phase;
+    if (index->field.kind != 0) at += index_entry_value_bytes(at, index->field.kind == LOCKSTEP_TEXT);
+    char text[LOCKSTEP_KEY_BYTES_MAX];
+    struct word key = index_entry_read_key(at, entry->bytes + entry->key_bytes, text);
+    const struct row *row = rows_find(listing->e->rows, listing->type, key.text, key.bytes).row;
+    lk_assert(row != NULL);
+    return row;
+}
+
+static bool listing_visit_entry(struct listing *listing, const struct pair *entry)
+{
+    const struct row *row = listing_find_row(listing, entry);
+    const bool has_phase = listing->index->has_phase;
+    if (listing->gather != NULL && !listing->gather->own[bucket_of_key(row_key(row), row->key_bytes)])
+        return ++listing->visited < LIST_ROWS_MAX;
+    return listing_add(listing, row, word_of_bytes(entry->bytes + has_phase, entry->key_bytes - has_phase));
+}
+
+/* Visit the entries after range->key. Returns false if the page is full, and a further entry waits. */
+static bool listing_walk_range(struct listing *listing, struct lockstep_range *range, bool *has_space)
+{
+    for (const struct pair *entry; (entry = tree_next(listing->index->tree, range)) != NULL;) {
+        if (!*has_space) return false;
+        *has_space = listing_visit_entry(listing, entry);
+        range->key = pair_key(entry);
+    }
+    return true;
+}
+
+static bool listing_walk_index(struct listing *listing)
+{
+    const struct index *index = listing->index;
+    struct cursor *cursor = &listing->cursor;
+    struct bounds bounds;
+    uint8_t last[INDEX_ENTRY_BYTES_MAX] = {(uint8_t)type_phase(&listing->e->types[listing->type], listing->phase)};
+    if (!listing_write_bounds(listing, last[0], &bounds)) return false;
+    memcpy(last + index->has_phase, cursor->place, cursor->bytes);
+    struct lockstep_range range = {.from = {bounds.bytes[FROM], bounds.counts[FROM]},
+                                   .to = {bounds.bytes[TO], bounds.counts[TO]},
+                                   .reverse = listing->request->reverse,
+                                   .key = {last, cursor->kind != CURSOR_NONE ? index->has_phase + cursor->bytes : 0}};
+    /* The prefix of keys narrows the range if the key comes next in the entries. Otherwise it only filters. */
+    struct word prefix = (index->field.kind == 0) != listing->has_equal ? listing->prefix : word_of("");
+    bool has_space = true, has_ended = true;
+    for (unsigned i = 0, count = index_entry_count_ranges(prefix); i < count && has_ended; i++) {
+        uint8_t *begin = bounds.bytes[EQUAL];
+        uint8_t *end =
+            index_entry_write_prefix(begin + bounds.counts[EQUAL], prefix, range.reverse ? count - 1 - i : i);
+        range.prefix = (struct lockstep_bytes){begin, (size_t)(end - begin)};
+        has_ended = listing_walk_range(listing, &range, &has_space);
+    }
+    *cursor = (struct cursor){CURSOR_NONE, 0, {0}};
+    if (has_ended) return true;
+    cursor->kind = CURSOR_OF_INDEX;
+    cursor->bytes = range.key.count - index->has_phase;
+    memcpy(cursor->place, (const uint8_t *)range.key.at + index->has_phase, cursor->bytes);
+    return true;
+}
+
+/* SH11: one shard's step for a page of an index. */
+static int32_t listing_gather(struct listing *listing)
+{
+    struct cursor *cursor = &listing->cursor;
+    struct gather gather;
+    listing->gather = &gather;
+    bool is_walked = gather_begin(listing->e, &gather, listing->request) && listing_walk_index(listing);
+    listing->gather = NULL;
+    if (!is_walked) return LOCKSTEP_MALFORMED;
+    struct word bound = word_of_bytes(cursor->place, cursor->bytes);
+    int32_t code = gather_end(listing->e, &gather, &bound);
+    cursor->bytes = code == 0 && bound.bytes <= sizeof cursor->place ? bound.bytes : 0;
+    cursor->kind = cursor->bytes > 0 ? CURSOR_OF_INDEX : CURSOR_NONE;
+    memmove(cursor->place, bound.text, cursor->bytes);
+    return code;
+}
+
+static int32_t listing_read_page(struct listing *listing)
+{
+    struct entities *e = listing->e;
+    const struct pb_gathered *gathered = &listing->request->gathered;
+    const uint32_t only = listing_bucket(listing);
+    if (gathered->must_scan && !listing_needs_order(listing) && listing->cursor.kind != CURSOR_OF_INDEX)
+        listing->index = NULL;
+    if (listing->index != NULL && only == BUCKET_NONE && e->shards != NULL) return listing_gather(listing);
+    if (listing->index != NULL && only != BUCKET_NONE && !bucket_is_served(e, only))
+        return shards_refuse_bucket(e, only);
+    if (listing->index != NULL) return listing_walk_index(listing) ? 0 : LOCKSTEP_MALFORMED;
+    int32_t code = listing_scan(listing);
+    /* During an upgrade, only the shard before may have had an index. Then all shards must scan. */
+    struct pb_list_request next = *listing->request;
+    next.gathered = (struct pb_gathered){.must_scan = true};
+    if (code == LOCKSTEP_MOVED && gathered->covered.bytes > 0) gather_send_on(e, &next);
+    return code;
+}
+
+int32_t listing_reply(struct entities *e, const struct pb_list_request *request)
+{
+    char next[2 * CURSOR_BYTES_MAX];
+    struct listing listing = {
+        .e = e,
+        .request = request,
+        .type = types_find(e, request->type),
+        .prefix = request->prefix,
+        .bounds = {word_of_bytes(request->equal.text, request->equal.bytes), request->from, request->to},
+        .has_equal = request->equal.text != NULL};
+    text_printable(listing.phase, sizeof listing.phase, request->phase.text, request->phase.bytes);
+    if (request->type.bytes > 0 && listing.type == TYPE_UNKNOWN) return types_refuse_unknown(e, request->type);
+    if (request->prefix.bytes > LOCKSTEP_KEY_BYTES_MAX)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the prefix is longer than any key");
+    if (pb_bytes(request) > LIST_REQUEST_BYTES_MAX)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the request is too long for a list");
+    if (listing.has_equal && request->from.bytes + request->to.bytes > 0)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "give `equal`, or `from` and `to`, but not both");
+    if (!listing_check_phase(&listing) || !listing_choose_index(&listing) || !cursor_read(&listing))
+        return LOCKSTEP_MALFORMED;
+    int32_t code = listing_read_page(&listing);
+    return code != 0 ? code
+                     : REPLY(e, &(struct pb_list_response){.next = word_between(next, cursor_format(next, &listing))});
+}

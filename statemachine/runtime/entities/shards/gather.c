@@ -1,0 +1,83 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* gather.c - a page of an ordered list whose entities are on several shards.
+ *
+ * The query visits the shards in turn. Each shard merges the entities of its own buckets into the page so far, and redirects
+ * the query with that page added, until all buckets are covered. So a bucket counts once, also if it moves meanwhile.
+ * Rule, worded in README.md: SH11 lists-across-shards. */
+#include "statemachine/runtime/entities/shards/shards.h"
+#include "statemachine/runtime/tree.h"
+
+bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request)
+{
+    const struct word covered = request->gathered.covered;
+    *gather = (struct gather){.request = request, .missing = BUCKET_NONE};
+    if (covered.bytes != 0 && covered.bytes != sizeof gather->covered)
+        return why_say(e->why, "`gathered` is no page of another shard");
+    memcpy(gather->covered, covered.text, covered.bytes);
+    for (uint32_t bucket = BUCKETS; bucket-- > 0;) {
+        if (gather->covered[bucket / 8] >> bucket % 8 & 1) continue;
+        gather->own[bucket] = bucket_is_served(e, bucket);
+        gather->own_count += gather->own[bucket];
+        gather->covered[bucket / 8] |= (uint8_t)(gather->own[bucket] << bucket % 8);
+        if (!gather->own[bucket]) gather->missing = bucket;
+    }
+    return true;
+}
+
+/* Whether the first place comes before the second in the list. An empty bound comes after all places. */
+static bool gather_is_before(const struct gather *gather, struct word a, struct word b)
+{
+    if (a.bytes == 0 || b.bytes == 0) return a.bytes != 0;
+    int order = tree_compare_keys((struct lockstep_bytes){a.text, a.bytes}, (struct lockstep_bytes){b.text, b.bytes});
+    return gather->request->reverse ? order > 0 : order < 0;
+}
+
+/* Merge both pages into the reply, as a ListResponse if the page is finished, and otherwise as a Gathered. Returns the new bound. */
+static struct word gather_merge(struct entities *e, const struct gather *gather, struct pb_list own,
+                                struct word own_bound)
+{
+    const struct pb_gathered *earlier = &gather->request->gathered;
+    struct word bound = gather_is_before(gather, own_bound, earlier->bound) ? own_bound : earlier->bound, last = bound;
+    struct pb_list lists[2] = {earlier->entities, own};
+    struct pb_placed_entity heads[2];
+    bool has[2] = {pb_next(&lists[0], &heads[0]), pb_next(&lists[1], &heads[1])};
+    for (uint64_t count = 0; has[0] || has[1]; count++) {
+        const bool is_own = !has[0] || (has[1] && gather_is_before(gather, heads[1].place, heads[0].place));
+        const struct pb_placed_entity *first = &heads[is_own];
+        if (gather_is_before(gather, bound, first->place)) break;
+        if ((count > 0 && count == gather->request->count) || e->reply_end - e->reply >= REPLY_BYTES_FULL / 2)
+            return last;
+        (void)(gather->missing == BUCKET_NONE
+                   ? REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&first->entity, 1)})
+                   : REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(first, 1)}));
+        last = first->place;
+        has[is_own] = pb_next(&lists[is_own], &heads[is_own]);
+    }
+    return bound;
+}
+
+void gather_send_on(struct entities *e, const struct pb_list_request *request)
+{
+    struct pb_error error;
+    char *begin = e->reply_end;
+    (void)pb_read(word_between(e->reply, begin), &error);
+    e->reply_end = pb_write(begin, request); /* may point into the scratch memory of the reply */
+    const struct word both = entities_take_reply(e);
+    error.moved.request = word_between(both.text + (begin - e->reply), both.text + both.bytes);
+    (void)entities_reply_error(e, error);
+}
+
+int32_t gather_end(struct entities *e, struct gather *gather, struct word *bound)
+{
+    struct pb_gathered own;
+    struct pb_list_request next = *gather->request;
+    (void)pb_read(entities_take_reply(e), &own);
+    *bound = gather_merge(e, gather, own.entities, *bound);
+    if (gather->missing == BUCKET_NONE) return 0;
+    (void)REPLY(
+        e, &(struct pb_gathered){.covered = {(const char *)gather->covered, sizeof gather->covered}, .bound = *bound});
+    (void)pb_read(entities_take_reply(e), &next.gathered);
+    int32_t code = shards_refuse_bucket(e, gather->missing);
+    if (code == LOCKSTEP_MOVED && gather->own_count > 0) gather_send_on(e, &next);
+    return code;
+}

@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* buckets.h - what a shard knows about the buckets and the other shards, and the refusals that follow from that.
+ * Unless a function says otherwise, it needs e->shards. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_BUCKETS_H
+#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_BUCKETS_H
+
+#include "proto/api/shard_map.h"
+#include "statemachine/runtime/entities/store/store.h"
+
+/* SH2: a shard's record of a bucket, which is a system row. */
+struct bucket {
+    uint64_t epoch; /* the last that this shard has given, taken, declined or begun to receive */
+    struct bucket_owner hint;
+    uint64_t time_ns;                /* of the last change of `state` */
+    uint64_t cursor;                 /* while packing: the next row of a list */
+    uint64_t bytes, sum, layouts;    /* of the chunks: their size, their hash, and types_hash() of their writer */
+    uint32_t chunk_first, chunk_end; /* the chunks that exist */
+    uint16_t peer;                   /* the other shard of the last move; 0 = none */
+    uint16_t is_pinned;              /* a rebalance leaves the bucket here */
+    /* enum pb_bucket_state, in which a bucket that is deleted is PACKING without a peer. Ticks delete the chunks of a bucket that is AWAY. */
+    uint8_t state;
+    uint8_t stage, decline;
+    uint8_t is_held; /* SH9: an operator has assigned the bucket, and has not yet released the shard */
+};
+
+enum { LOAD_KEYS = 64 };
+
+/* A copy of the system rows of buckets and shards. */
+struct shards {
+    struct bucket buckets[BUCKETS];
+    bool is_published;   /* by entities_publish_shards(), since the last change */
+    bool delays_all;     /* for an author's tests */
+    uint32_t busy_count; /* of the buckets with work for moves_step() */
+    /* A sample of the turns, which is no part of the state. Source: Misra and Gries, "Finding repeated elements" (1982). */
+    struct load {
+        uint64_t random, halved_ns, samples;
+        struct busy_key {
+            uint64_t samples; /* at least; 0 = the slot is free */
+            struct address address;
+        } keys[LOAD_KEYS];
+    } load;
+    struct shard_map map;
+};
+
+/* Count a turn of this entity, now and then. */
+void load_sample(struct entities *e, const struct address *address);
+/* Add the busiest partition keys to a reply that is a ShardState. */
+void load_describe(struct entities *e);
+
+/* SH9: the system row for the newest request that has come from another shard. */
+struct seen {
+    uint64_t cluster_id, position, time_ns;
+};
+
+/* SH9. Takes a cluster that is no shard. */
+static inline bool shards_are_fenced(const struct entities *e)
+{
+    return e->shards != NULL && e->cluster_id != e->metadata.shard.cluster_id;
+}
+
+/* Whether the entities of this bucket may take turns here. Takes a cluster that is no shard. */
+static inline bool bucket_is_served(const struct entities *e, uint32_t number)
+{
+    if (e->shards == NULL) return true;
+    const struct bucket *bucket = &e->shards->buckets[number];
+    return bucket->state == BUCKET_STATE_SERVED && !bucket->is_held && !shards_are_fenced(e);
+}
+
+/* Write the refusal for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
+int32_t shards_refuse_bucket(struct entities *e, uint32_t number);
+
+/* SH2: refuses unless the bucket is served. Takes a cluster that is no shard. */
+int32_t bucket_check_served(struct entities *e, uint32_t number);
+
+static inline int32_t address_check_served(struct entities *e, const struct address *address)
+{
+    return e->shards != NULL ? bucket_check_served(e, address_bucket(address)) : 0;
+}
+
+/* M8, for a bucket: nobody could renew a lease during the bucket's move. Takes a cluster that is no shard. */
+static inline uint64_t bucket_resumed_ns(const struct entities *e, uint32_t number)
+{
+    uint64_t arrived_ns = e->shards != NULL ? e->shards->buckets[number].time_ns : 0;
+    return arrived_ns > e->resumed_ns && arrived_ns <= e->time_ns ? arrived_ns : e->resumed_ns;
+}
+
+/* Change the copy of a bucket's record; or the copy and the row. */
+void bucket_remember(struct shards *shards, uint32_t number, const struct bucket *bucket);
+void bucket_store(struct entities *e, uint32_t number, const struct bucket *bucket);
+uint32_t shards_first_busy(const struct entities *e);
+/* Take this hint if its epoch is higher, and its shard is known. */
+void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner);
+const struct shard *shards_find(const struct entities *e, uint64_t number); /* NULL = not known */
+void shards_wake_relay(struct entities *e);
+/* SH5: end the reply, which is the relay's next request so far. */
+int32_t shards_reply_step(struct entities *e, enum pb_kind kind);
+/* SH10: call this before a command changes anything for a request with this mark. */
+void shards_raise_mark(struct entities *e, uint64_t mark);
+/* The origin of the requests that this shard writes; and the check of another shard's command, which also records its origin. */
+struct pb_origin shards_origin(const struct entities *e);
+int32_t shards_check_origin(struct entities *e, struct pb_origin origin);
+/* The next functions take a cluster that is no shard. They refuse: if the shard is fenced; if another shard has the dead letter
+ * with this id; if the cluster is no shard; and if it is no shard, or is fenced or rejoining. */
+int32_t shards_check_fence(struct entities *e);
+int32_t shards_check_dead_letter(struct entities *e, uint64_t number);
+int32_t shards_check_member(struct entities *e);
+int32_t shards_check_running(struct entities *e);
+int32_t shards_refuse_fenced(struct entities *e);
+
+#endif

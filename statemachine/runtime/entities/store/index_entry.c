@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* index_entry.c - see index_entry.h.
+ *
+ *   a number   0x80 + n, or 0x7f - n if the number is negative · its last n bytes, the highest first
+ *   a text     its bytes · 0
+ *   a key      its bytes, with 0 and the count of digits before each part that is a number. A key itself has no 0. */
+#include "statemachine/runtime/entities/store/index_entry.h"
+
+enum { NUMBER_ZERO = 0x80, KEY_NUMBER_MARK = 0, KEY_DIGITS_MAX = 20 };
+
+/* --- values --- */
+
+uint8_t *index_entry_write_number(uint8_t *to, uint64_t number, bool is_negative)
+{
+    uint64_t magnitude = is_negative ? ~number : number;
+    unsigned bytes = magnitude != 0 ? 8 - (unsigned)__builtin_clzll(magnitude) / 8 : 0;
+    *to++ = (uint8_t)(is_negative ? NUMBER_ZERO - 1 - bytes : NUMBER_ZERO + bytes);
+    while (bytes-- > 0) *to++ = (uint8_t)(number >> 8 * bytes);
+    return to;
+}
+
+/* The bits of a double without its sign rise with its magnitude. -0.0 and 0.0 become the same number. */
+uint8_t *index_entry_write_double(uint8_t *to, double number)
+{
+    uint64_t bits;
+    memcpy(&bits, &number, sizeof bits);
+    bits &= INT64_MAX;
+    return index_entry_write_number(to, number < 0 ? -bits : bits, number < 0);
+}
+
+uint8_t *index_entry_write_text(uint8_t *to, struct word text)
+{
+    to = mempcpy(to, text.text, text.bytes);
+    *to++ = 0;
+    return to;
+}
+
+size_t index_entry_value_bytes(const uint8_t *value, bool is_text)
+{
+    if (is_text) return strlen((const char *)value) + 1;
+    return (size_t)(*value >= NUMBER_ZERO ? *value - NUMBER_ZERO + 1 : NUMBER_ZERO - *value);
+}
+
+/* --- keys --- */
+
+static bool key_part_is_number(struct word part)
+{
+    for (size_t i = 0; i < part.bytes; i++)
+        if (part.text[i] < '0' || part.text[i] > '9') return false;
+    return part.bytes == 1 || (part.bytes > 1 && part.bytes <= KEY_DIGITS_MAX && part.text[0] != '0');
+}
+
+/* digits  of the number that begins with this part; 0 = the part is a text */
+static uint8_t *key_part_write(uint8_t *to, struct word part, size_t digits)
+{
+    if (digits != 0) {
+        *to++ = KEY_NUMBER_MARK;
+        *to++ = (uint8_t)digits;
+    }
+    return mempcpy(to, part.text, part.bytes);
+}
+
+uint8_t *index_entry_write_key(uint8_t *to, struct word key)
+{
+    for (const char *at = key.text, *end = at + key.bytes; at < end;) {
+        struct word part = word_before(word_between(at, end), '/');
+        to = key_part_write(to, part, key_part_is_number(part) ? part.bytes : 0);
+        at += part.bytes;
+        if (at < end) *to++ = (uint8_t)*at++;
+    }
+    return to;
+}
+
+static struct word key_last_part(struct word key)
+{
+    const char *slash = memrchr(key.text, '/', key.bytes);
+    return slash != NULL ? word_between(slash + 1, key.text + key.bytes) : key;
+}
+
+/* A range for each count of digits, and then the range of the texts. */
+unsigned index_entry_count_ranges(struct word prefix)
+{
+    struct word last = key_last_part(prefix);
+    return key_part_is_number(last) ? KEY_DIGITS_MAX - (unsigned)last.bytes + 2 : 1;
+}
+
+uint8_t *index_entry_write_prefix(uint8_t *to, struct word prefix, unsigned nth)
+{
+    struct word last = key_last_part(prefix);
+    to = index_entry_write_key(to, word_between(prefix.text, last.text));
+    return key_part_write(to, last, nth + 1 < index_entry_count_ranges(prefix) ? last.bytes + nth : 0);
+}
+
+struct word index_entry_read_key(const uint8_t *at, const uint8_t *end, char to[LOCKSTEP_KEY_BYTES_MAX])
+{
+    size_t bytes = 0;
+    for (; at < end; at++) {
+        if (*at == KEY_NUMBER_MARK) at += 2;
+        to[bytes++] = (char)*at;
+    }
+    return (struct word){to, bytes};
+}

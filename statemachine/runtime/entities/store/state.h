@@ -1,0 +1,186 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* state.h - the state of a machine of entities, and the command that is being applied. Every layer of the runtime takes this struct.
+ * Thread: the machine's. A function that returns int32_t returns 0, or the code of a refusal with the reason in `why`. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STATE_H
+#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STATE_H
+
+#include "statemachine/runtime/background/background.h"
+#include "statemachine/runtime/entities/entities.h"
+#include "statemachine/records/address.h"
+#include "statemachine/records/json.h"
+#include "statemachine/runtime/entities/store/rows.h"
+
+enum {
+    INDEXES_MAX = 8,                  /* of a type */
+    TURNS_MAX = 10000,                /* of a command or a tick */
+    CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
+};
+
+/* The further types of system rows. These numbers are part of a snapshot. The author's types come before all of them. */
+enum {
+    SYSTEM_ROW_WAITING = SYSTEM_ROW_OWN,
+    SYSTEM_ROW_CAUSE,
+    SYSTEM_ROW_SENDER,
+    SYSTEM_ROW_PENDING, /* this and the later types have no counter in the metadata */
+    SYSTEM_ROW_SHARD,
+    SYSTEM_ROW_BUCKET,
+    SYSTEM_ROW_CHUNK,
+    SYSTEM_ROW_OUTBOX,
+    SYSTEM_ROW_SENT,
+    SYSTEM_ROW_HANDLED,
+    SYSTEM_ROW_SEEN,
+    SYSTEM_ROW_STRANGER,
+    KEPT_ROW_RESULT,
+    KEPT_ROW_KEY,
+    TYPE_UNKNOWN
+};
+
+/* An entity's row.condition. The timer of an OVERDUE entity fired while the entity was stopped. */
+enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
+
+/* An order in which the entities of a type can be listed. */
+struct index {
+    char by[4 * LOCKSTEP_WORD_BYTES]; /* "key", or the path of a field */
+    bool has_phase;                   /* each phase has an order of its own */
+    struct lockstep_field field;      /* with its offset in the whole record; all 0 in an index by key */
+    struct tree *tree;
+};
+
+/* A behaviour, prepared for turns. */
+struct type {
+    const struct lockstep_behaviour *behaviour;
+    uint32_t phase_count, index_count;
+    const struct lockstep_rule *timers[LOCKSTEP_PHASES_MAX]; /* by phase; NULL = the phase has no timer */
+    uint64_t faults;                                         /* since the machine was opened; not state */
+    uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
+    struct index indexes[INDEXES_MAX];
+};
+
+/* Memory for any record, aligned for a handler. */
+struct record_capacity {
+    uint64_t words[LOCKSTEP_RECORD_BYTES_MAX / 8];
+};
+
+/* Y34: the id of a command's idempotency key. All zero = the command has no key. */
+struct kept_id {
+    uint64_t high, low;
+};
+
+enum { CASCADES_ENDED = 7 };
+
+/* The state besides the rows. Snapshots and the hash take these bytes as they are. */
+struct metadata {
+    struct limits {
+        uint64_t quota; /* in bytes; 0 = no operator has set one */
+        uint64_t turns, messages;
+    } limits;
+    struct background_state background;
+    uint64_t last_numbers[SYSTEM_ROW_PENDING - SYSTEM_ROW_OWN]; /* by the type of system row */
+    uint64_t last_reply, pending_replies;
+    struct list waiting;
+    uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
+    uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
+    /* All zero = the cluster is no shard. */
+    struct membership {
+        uint64_t number, group;              /* as in struct shard_map */
+        uint64_t cluster_id;                 /* SH9: with any other id the shard is fenced */
+        uint64_t fenced_position, fenced_ns; /* of the last command before the fence; 0 = no command has come since */
+        uint64_t mark, mark_position;        /* SH10 */
+        uint64_t is_rejoining, outbox_bytes;
+        uint64_t ended[CASCADES_ENDED];        /* SH6: the latest cascades whose messages become dead letters */
+        uint8_t secret[LOCKSTEP_SECRET_BYTES]; /* that of shard 1; all zero in shard 1 itself */
+    } shard;
+};
+
+struct entities {
+    const struct lockstep_host *host;
+    struct type types[LOCKSTEP_TYPES_MAX];
+    uint8_t type_count;
+
+    /* The state: the entities, the machine's own data, the kept replies, and the newest command's place in the log. */
+    struct rows *rows, *system_rows, *kept_rows;
+    struct metadata metadata;
+    uint64_t position, resumed_ns;
+    /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
+    uint64_t kept_lag_ns;
+
+    uint64_t index_bytes;                        /* Y37: the indexes follow from the rows */
+    uint64_t cluster_id;                         /* of the present command or query */
+    uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* Y18: made from the cluster's secret, which so stays here */
+    bool has_failed;                             /* out of memory, outside the rows */
+
+    /* The parts of the modules of these names. Both of the last two are NULL if the cluster is no shard. */
+    struct turn *turn;
+    struct replies *replies;
+    struct run_queue *run_queue;
+    struct cause *cause;
+    struct shards *shards;
+    struct outbox *outbox;
+
+    /* The present command or query. */
+    const struct lockstep_command *command;
+    char kept_client[CLIENT_NAME_BYTES]; /* `client` points here while a kept message is delivered */
+    bool is_for_operator;                /* the command is KIND_ASK_AS_OPERATOR */
+    bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
+    bool is_dry_run;                     /* all changes will be undone */
+    bool has_error;                      /* `reply` is the Error of a refusal, in place of `why` */
+
+    /* The members of struct background are members of this struct, too. The memory from `reply` on is not zeroed. */
+    union {
+        struct background background;
+        struct background;
+    };
+
+    /* Buffers that are too large for the stack. Only the file of a member's name uses that member. */
+    struct {
+        char system_rows[ROW_BYTES_MAX], dispatcher[ROW_BYTES_MAX], jobs[ROW_BYTES_MAX], outbox[ROW_BYTES_MAX],
+            message[ROW_BYTES_MAX], dead_letters[ROW_BYTES_MAX], reply[LOCKSTEP_REPLY_BYTES_MAX];
+        struct {
+            char record[ROW_BYTES_MAX], event[ROW_BYTES_MAX];
+        } entity;
+        struct {
+            char loaded[ROW_BYTES_MAX], added[ROW_BYTES_MAX];
+        } waiting;
+        struct {
+            char chunk[ROW_BYTES_MAX], item[ROW_BYTES_MAX];
+        } chunks;
+        struct address described[2]; /* of a job or a dead letter */
+    } scratch;
+};
+
+static inline struct entities *entities_of(const struct background *b)
+{
+    return (struct entities *)((uintptr_t)b - offsetof(struct entities, background));
+}
+
+/* Whether memory has run out. The state must then be thrown away. */
+static inline bool entities_have_failed(const struct entities *e)
+{
+    return e->has_failed || rows_have_failed(e->rows) || rows_have_failed(e->system_rows) ||
+           rows_have_failed(e->kept_rows);
+}
+
+/* The store for the rows of a type. */
+static inline struct rows *entities_store_of(const struct entities *e, uint8_t type)
+{
+    return type < SYSTEM_ROW_FIRST ? e->rows : type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
+}
+
+/* Take the bytes out of the reply, so that they can become a part of another message. Valid until the next call. */
+static inline struct word entities_take_reply(struct entities *e)
+{
+    const char *end = mempcpy(e->scratch.reply, e->reply, (size_t)(e->reply_end - e->reply));
+    e->reply_end = e->reply;
+    return word_between(e->scratch.reply, end);
+}
+
+/* Make the reply this Error, with the reason in `why`. Returns the code. */
+static inline int32_t entities_reply_error(struct entities *e, struct pb_error error)
+{
+    error.message = word_of(e->why);
+    e->reply_end = pb_write(e->reply, &error);
+    e->has_error = true;
+    return (int32_t)error.code;
+}
+
+#endif

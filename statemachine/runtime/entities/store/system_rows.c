@@ -1,0 +1,90 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* system_rows.c - keeps the system rows of statemachine/runtime/background/ in the store of the entities. */
+#include <sys/param.h>
+
+#include "statemachine/runtime/entities/store/store.h"
+
+uint64_t system_row_new_number(struct entities *e, uint8_t type)
+{
+    lk_assert(type >= SYSTEM_ROW_OWN && type < SYSTEM_ROW_PENDING);
+    return ++e->metadata.last_numbers[type - SYSTEM_ROW_OWN];
+}
+
+uint64_t system_row_new_number_in(struct entities *e, uint8_t type, uint32_t bucket)
+{
+    lk_assert(bucket < BUCKETS);
+    return system_row_new_number(e, type) * BUCKETS + bucket;
+}
+
+static uint32_t bucket_of_address_text(const char *text, size_t bytes)
+{
+    const char *slash = memchr(text, '/', bytes);
+    return slash != NULL ? bucket_of_key(slash + 1, (size_t)(text + bytes - slash - 1)) : BUCKET_NONE;
+}
+
+uint32_t system_row_bucket(uint8_t type, const char *key, size_t key_bytes)
+{
+    uint64_t number;
+    switch (type) {
+    case SYSTEM_ROW_JOB:
+    case SYSTEM_ROW_WORKER:
+    case SYSTEM_ROW_OUTBOX:
+    case SYSTEM_ROW_SENT:
+    case SYSTEM_ROW_HANDLED:
+        if (key_bytes != sizeof number) return BUCKET_NONE;
+        memcpy(&number, key, sizeof number);
+        return number % BUCKETS;
+    case SYSTEM_ROW_SENDER:
+    case SYSTEM_ROW_PENDING: return bucket_of_address_text(key, key_bytes);
+    case KEPT_ROW_RESULT: return bucket_of_address_text(key, key_bytes - MIN(key_bytes, sizeof number));
+    case KEPT_ROW_KEY: return bucket_of_key(key, key_bytes - MIN(key_bytes, sizeof(struct kept_id)));
+    default: return BUCKET_NONE;
+    }
+}
+
+bool system_row_is_sound(const struct row *head)
+{
+    switch (head->type) {
+    case SYSTEM_ROW_JOB: return head->key_bytes == sizeof(uint64_t);
+    case SYSTEM_ROW_PENDING: return head->key_bytes < ADDRESS_BYTES;
+    case KEPT_ROW_RESULT:
+    case KEPT_ROW_KEY: return true;
+    default: return head->type > SYSTEM_ROW_JOB && head->type < TYPE_UNKNOWN && head->due_ns == NEVER;
+    }
+}
+
+struct slot system_row_find(const struct entities *e, uint8_t type, struct word key)
+{
+    lk_assert(type >= SYSTEM_ROW_FIRST && type < TYPE_UNKNOWN);
+    return rows_find(entities_store_of(e, type), type, key.text, key.bytes);
+}
+
+/* Most machines have no row of many types, so the count saves a search. */
+bool system_rows_on_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret)
+{
+    const struct entities *e = entities_of(b);
+    const struct row *row =
+        rows_count(entities_store_of(e, type), type) != 0 ? system_row_find(e, type, key).row : NULL;
+    if (row != NULL) *ret = (struct system_row){{row_record(row), row->record_bytes}, row->due_ns};
+    return row != NULL;
+}
+
+void system_rows_on_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+                          uint64_t due_ns)
+{
+    struct entities *e = entities_of(b);
+    lk_assert(head.bytes + text.bytes <= sizeof e->scratch.system_rows);
+    const struct slot slot = system_row_find(e, type, key);
+    if (text.bytes > 0) memcpy(mempcpy(e->scratch.system_rows, head.text, head.bytes), text.text, text.bytes);
+    rows_put(entities_store_of(e, type), &slot,
+             (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head.bytes + text.bytes)},
+             text.bytes > 0 ? e->scratch.system_rows : head.text);
+}
+
+void system_rows_on_remove(struct background *b, uint8_t type, struct word key)
+{
+    struct entities *e = entities_of(b);
+    if (rows_count(entities_store_of(e, type), type) == 0) return;
+    const struct slot slot = system_row_find(e, type, key);
+    rows_remove(entities_store_of(e, type), &slot);
+}

@@ -1,0 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* hash_avx2.c - see tree.h. xxHash once more, for which gcc may use AVX2. */
+#if defined(__x86_64__) && !defined(__clang__)
+#pragma GCC target("avx2")
+#pragma GCC optimize("peel-loops")
+#endif
+#define XXH_INLINE_ALL
+#define XXH_NO_PREFETCH
+#include <xxhash.h>
+
+#include "statemachine/runtime/tree.h"
+
+__attribute__((flatten)) uint64_t tree_hash_avx2(const void *bytes, size_t count)
+{
+    return XXH3_64bits(bytes, count);
+}

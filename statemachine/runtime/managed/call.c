@@ -1,0 +1,501 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
+ * Thread: the machine's. Owns: the trees, and a call's reply, events, scratch memory and replaced pairs.
+ * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
+ * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS11 long-is-not-hung. */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "base/copy.h"
+#include "statemachine/runtime/managed/managed_internal.h"
+
+enum {
+    LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
+    PROGRESS_CHANGES_PER_PAIR = 8,
+};
+
+struct change {
+    struct tree *tree;
+    struct pair *removed;     /* belongs to the call; NULL = the key was absent */
+    const struct pair *added; /* NULL = the key was deleted */
+};
+
+/* The name and the bytes follow. */
+struct held_event {
+    uint32_t name_bytes, count;
+};
+
+struct scratch_chunk {
+    struct scratch_chunk *older;
+    _Alignas(max_align_t) uint8_t bytes[];
+};
+
+static struct managed_call *managed_call_of(struct lockstep_state *state)
+{
+    return (struct managed_call *)(void *)state;
+}
+
+static struct managed *managed_of_call(struct managed_call *call)
+{
+    return (struct managed *)((uintptr_t)call - offsetof(struct managed, call));
+}
+
+/* --- failures --- */
+
+void managed_call_refuse(struct managed_call *call, int code, const char *format, ...)
+{
+    if (call->failure != 0) return;
+    va_list arguments;
+    va_start(arguments, format);
+    call->reply_bytes = (size_t)vsnprintf(call->reply, sizeof call->reply, format, arguments);
+    va_end(arguments);
+    call->failure = code;
+}
+
+/* This overrides a refusal, because another replica may have enough memory to reach another refusal. */
+static void managed_call_lacks_memory(struct managed_call *call)
+{
+    call->failure = 0;
+    managed_call_refuse(call, LOCKSTEP_ENOMEM, "out of memory");
+}
+
+static bool managed_call_allows_size(struct managed_call *call, const char *what, size_t bytes, size_t least,
+                                     size_t most)
+{
+    if (bytes >= least && bytes <= most) return true;
+    managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "%s must have %zu to %zu bytes, but has %zu", what, least, most,
+                        bytes);
+    return false;
+}
+
+static bool managed_call_allows_key(struct managed_call *call, struct lockstep_bytes key)
+{
+    return managed_call_allows_size(call, "a key", key.count, 1, LOCKSTEP_STATE_KEY_BYTES_MAX);
+}
+
+static bool managed_call_allows_change(struct managed_call *call, const char *function)
+{
+    if (!call->may_change)
+        managed_call_refuse(call, LOCKSTEP_READ_ONLY, "only a command may call %s(); %s", function,
+                            call->face.call != NULL ? "give this method the kind LOCKSTEP_METHOD_COMMAND"
+                                                    : "use `lockstep propose`");
+    return call->may_change;
+}
+
+/* --- changes --- */
+
+void managed_call_progresses(const struct managed_call *call)
+{
+    call->face.host->progress(call->face.host->context);
+}
+
+static struct change *managed_changes(struct managed_call *call, size_t *ret_count)
+{
+    *ret_count = buffer_count(&call->changes) / sizeof(struct change);
+    return (struct change *)(void *)call->changes.memory;
+}
+
+/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of memory. */
+static bool managed_changes_undo(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    while (count > 0) {
+        struct change *change = &changes[--count];
+        managed_call_progresses(call);
+        if (change->removed != NULL ? !tree_put(change->tree, change->removed, &change->removed)
+                                    : !tree_remove(change->tree, pair_key(change->added), &change->removed))
+            return false;
+    }
+    return true;
+}
+
+/* false = out of memory; the list keeps the pairs that are left. */
+static inline bool managed_changes_release(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    for (size_t i = 0; i < count; i++) {
+        if (!tree_release(changes[i].tree, changes[i].removed)) return false;
+        changes[i].removed = NULL;
+        managed_call_progresses(call);
+    }
+    return true;
+}
+
+/* The list only ever grows by whole changes, so they are aligned. */
+static inline struct change *managed_change_claim(struct managed_call *call)
+{
+    if (call->progress_left > 0) {
+        call->progress_left--;
+        managed_call_progresses(call);
+    }
+    return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
+}
+
+static void managed_change_commit(struct managed_call *call, size_t bytes)
+{
+    call->change_count += 1 + bytes / 1024;
+    buffer_commit(&call->changes, sizeof(struct change));
+    if (call->is_open) return;
+    if (managed_changes_release(call))
+        buffer_clear(&call->changes);
+    else
+        managed_call_lacks_memory(call);
+}
+
+/* pair  NULL = there was no memory for the pair */
+static void managed_call_store(struct managed_call *call, struct tree *tree, struct pair *pair)
+{
+    struct change *change = managed_change_claim(call);
+    if (change == NULL || pair == NULL || !tree_put(tree, pair, &change->removed)) {
+        free(pair);
+        managed_call_lacks_memory(call);
+        return;
+    }
+    change->tree = tree;
+    change->added = pair;
+    managed_change_commit(call, pair->value_bytes);
+}
+
+void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
+                      const struct lockstep_bytes *parts, size_t part_count)
+{
+    size_t value_bytes = 0;
+    for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
+    struct pair *pair = tree_allocate_pair(tree, key.count, value_bytes);
+    uint8_t *end = pair != NULL ? mempcpy(pair->bytes, key.at, key.count) : NULL;
+    for (size_t i = 0; pair != NULL && i < part_count; i++)
+        if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
+    managed_call_store(call, tree, pair);
+}
+
+bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key)
+{
+    struct change *change = managed_change_claim(call);
+    if (change == NULL || !tree_remove(tree, key, &change->removed)) {
+        managed_call_lacks_memory(call);
+        return false;
+    }
+    if (change->removed == NULL) return false;
+    change->tree = tree;
+    change->added = NULL;
+    managed_change_commit(call, change->removed->value_bytes);
+    return true;
+}
+
+/* --- the map --- */
+
+static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
+{
+    struct managed_call *call = managed_call_of(state);
+    const struct pair *pair = managed_call_allows_key(call, key) ? tree_find(call->tree, key) : NULL;
+    if (pair != NULL && ret_value != NULL) *ret_value = pair_value(pair);
+    return pair != NULL;
+}
+
+static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||
+        !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
+        return;
+    struct pair *pair = tree_allocate_pair(call->tree, key.count, value.count);
+    if (pair != NULL) copy_bytes(copy_bytes(pair->bytes, key.at, key.count), value.at, value.count);
+    managed_call_store(call, call->tree, pair);
+}
+
+static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    struct managed_call *call = managed_call_of(state);
+    return managed_call_allows_change(call, "lockstep_delete") && managed_call_allows_key(call, key) &&
+           managed_call_remove(call, call->tree, key);
+}
+
+/* After a failure there is no next pair. So a loop ends even if its deletions do nothing, or its reply is too long already. */
+static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
+{
+    struct managed_call *call = managed_call_of(state);
+    const struct pair *pair = call->failure == 0 ? tree_next(call->tree, range) : NULL;
+    if (pair == NULL) return false;
+    range->key = pair_key(pair);
+    range->value = pair_value(pair);
+    return true;
+}
+
+static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
+{
+    struct managed_call *call = managed_call_of(state);
+    return call->failure == 0 ? tree_count(call->tree, range) : 0;
+}
+
+static struct lockstep_usage managed_usage(struct lockstep_state *state)
+{
+    const struct managed *managed = managed_of_call(managed_call_of(state));
+    return (struct lockstep_usage){managed_usage_bytes(managed), managed_quota_bytes(managed)};
+}
+
+/* --- scratch memory --- */
+
+static void *managed_scratch(struct lockstep_state *state, size_t bytes)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (bytes <= sizeof call->scratch - call->scratch_used_bytes) {
+        uint8_t *memory = call->scratch + call->scratch_used_bytes;
+        call->scratch_used_bytes += roundup(bytes, _Alignof(max_align_t));
+        return memory;
+    }
+    struct scratch_chunk *chunk = malloc(sizeof *chunk + MIN(bytes, SIZE_MAX / 4));
+    if (chunk == NULL) {
+        managed_call_lacks_memory(call);
+        return NULL;
+    }
+    chunk->older = call->scratch_chunks;
+    call->scratch_chunks = chunk;
+    return chunk->bytes;
+}
+
+__attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_format(struct lockstep_state *state,
+                                                                                  const char *format, va_list arguments)
+{
+    char first_try[256];
+    va_list again;
+    va_copy(again, arguments);
+    int result = vsnprintf(first_try, sizeof first_try, format, arguments);
+    size_t count = (size_t)MAX(result, 0);
+    char *text = result >= 0 ? managed_scratch(state, count + 1) : NULL;
+    if (text != NULL && count < sizeof first_try) memcpy(text, first_try, count + 1);
+    if (text != NULL && count >= sizeof first_try) result = vsnprintf(text, count + 1, format, again);
+    va_end(again);
+    if (result < 0 && errno == ENOMEM) managed_call_lacks_memory(managed_call_of(state)); /* printf may allocate */
+    if (result < 0) managed_call_refuse(managed_call_of(state), LOCKSTEP_BAD_SIZE, "printf cannot format this text");
+    return text != NULL && result >= 0 ? (struct lockstep_bytes){text, count} : lockstep_text("");
+}
+
+/* --- replies and events --- */
+
+static void managed_reply_append(struct managed_call *call, struct lockstep_bytes bytes)
+{
+    size_t total = call->reply_bytes + MIN(bytes.count, SIZE_MAX / 4);
+    if (call->failure != 0 || !managed_call_allows_size(call, "a reply", total, 0, sizeof call->reply)) return;
+    if (bytes.count > 0) memcpy(call->reply + call->reply_bytes, bytes.at, bytes.count);
+    call->reply_bytes = total;
+}
+
+static void managed_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    if (state->call != NULL)
+        state->call->write(state->call, bytes.at, bytes.count);
+    else
+        managed_reply_append(managed_call_of(state), bytes);
+}
+
+static void managed_reject(struct lockstep_state *state, struct lockstep_bytes why)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (call->failure == 0) call->reply_bytes = 0;
+    managed_reply_append(call, why);
+}
+
+static void managed_emit(struct lockstep_state *state, struct lockstep_bytes name, const struct lockstep_bytes *parts,
+                         size_t part_count)
+{
+    struct managed_call *call = managed_call_of(state);
+    size_t bytes = 0;
+    for (size_t i = 0; i < part_count; i++)
+        if (__builtin_add_overflow(bytes, parts[i].count, &bytes)) bytes = SIZE_MAX;
+    if (!managed_call_allows_change(call, "lockstep_emit") ||
+        !managed_call_allows_size(call, "the name of an event", name.count, 1, LOCKSTEP_EVENT_NAME_BYTES_MAX) ||
+        !managed_call_allows_size(call, "an event", bytes, 0, LOCKSTEP_EVENT_BYTES_MAX))
+        return;
+    const struct held_event event = {(uint32_t)name.count, (uint32_t)bytes};
+    uint8_t *to = buffer_claim(&call->events, sizeof event + name.count + bytes);
+    if (to == NULL) {
+        managed_call_lacks_memory(call);
+        return;
+    }
+    memcpy(to, &event, sizeof event);
+    to = copy_bytes(to + sizeof event, name.at, name.count);
+    for (size_t i = 0; i < part_count; i++) to = copy_bytes(to, parts[i].at, parts[i].count);
+    buffer_commit(&call->events, sizeof event + name.count + bytes);
+}
+
+/* --- timers and jobs --- */
+
+static bool managed_call_allows_timer(struct managed_call *call, struct lockstep_bytes name)
+{
+    return managed_call_allows_size(call, "the name of a timer", name.count, 1, LOCKSTEP_TIMER_NAME_BYTES_MAX);
+}
+
+/* MS13: a timer is due only after the present command. So no timer that sets itself again can keep the others from firing. */
+static void managed_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
+                              struct lockstep_bytes bytes)
+{
+    struct managed_call *call = managed_call_of(state);
+    struct managed *managed = managed_of_call(call);
+    if (!managed_call_allows_change(call, "lockstep_timer_set") || !managed_call_allows_timer(call, name) ||
+        !managed_call_allows_size(call, "a timer", bytes.count, 0, LOCKSTEP_WORK_BYTES_MAX))
+        return;
+    if (managed->definition->on_timer == NULL)
+        managed_call_refuse(call, LOCKSTEP_NO_RULE, "a timer needs .on_timer in LOCKSTEP_MANAGED");
+    system_row_store(&managed->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count), "", 0,
+                     word_of_bytes(bytes.at, bytes.count), MAX(time_ns, managed->time_ns + 1));
+}
+
+static bool managed_timer_get(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns)
+{
+    struct managed_call *call = managed_call_of(state);
+    struct system_row row;
+    const bool exists = managed_call_allows_timer(call, name) &&
+                        managed_rows_find(&managed_of_call(call)->background, MANAGED_ROW_TIMER,
+                                          word_of_bytes(name.at, name.count), &row);
+    if (exists && ret_time_ns != NULL) *ret_time_ns = row.due_ns;
+    return exists;
+}
+
+static bool managed_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (!managed_call_allows_change(call, "lockstep_timer_cancel") || !managed_timer_get(state, name, NULL))
+        return false;
+    system_row_remove(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count));
+    return true;
+}
+
+static void managed_hold_job_event(struct lockstep_replies *events, const void *name, size_t name_bytes,
+                                   const void *bytes, size_t count)
+{
+    struct managed_call *call = (void *)((char *)events - offsetof(struct managed_call, job_events));
+    managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, &(struct lockstep_bytes){bytes, count}, 1);
+}
+
+static const char *managed_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
+{
+    struct managed_call *call = managed_call_of(state);
+    struct managed *managed = managed_of_call(call);
+    struct lockstep_replies *events = managed->events;
+    struct job job;
+    char id[JOB_ID_BYTES];
+    if (!name_is_valid(queue)) managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "the name of a queue must have " NAME_FORM);
+    if (!managed_call_allows_change(call, "lockstep_job") ||
+        !managed_call_allows_size(call, "the request of a job", request.count, 0, LOCKSTEP_WORK_BYTES_MAX) ||
+        call->failure != 0)
+        return "";
+    if (!call->has_jobs) call->before_jobs = managed->counts;
+    call->has_jobs = true;
+    managed->events = &call->job_events;
+    jobs_add(&managed->background, queue, 0, 0, word_of_bytes(request.at, request.count), &job);
+    managed->events = events;
+    return lockstep_string(state, bytes_of_word(job_id(&job, id)));
+}
+
+static const struct lockstep_state_calls managed_calls = {
+    .size = sizeof managed_calls,
+    .get = managed_get,
+    .put = managed_put,
+    .remove = managed_remove,
+    .next = managed_next,
+    .count = managed_count,
+    .reply = managed_reply,
+    .reject = managed_reject,
+    .emit = managed_emit,
+    .scratch = managed_scratch,
+    .format = managed_format,
+    .usage = managed_usage,
+    .timer_set = managed_timer_set,
+    .timer_get = managed_timer_get,
+    .timer_cancel = managed_timer_cancel,
+    .job = managed_job,
+};
+
+/* --- the beginning and the end of a call --- */
+
+struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
+                                          bool may_change)
+{
+    call->no_command.time_ns = managed_of_call(call)->time_ns;
+    call->face.command = command != NULL ? command : &call->no_command;
+    call->face.call = NULL;
+    call->is_open = true;
+    call->may_change = may_change;
+    call->has_jobs = false;
+    call->progress_left = PROGRESS_CHANGES_PER_PAIR * (tree_totals(call->tree)->count + tree_totals(call->rows)->count);
+    call->failure = 0;
+    call->reply_bytes = 0;
+    return &call->face;
+}
+
+static void managed_events_publish(const struct managed_call *call, struct lockstep_replies *replies)
+{
+    struct held_event event;
+    const uint8_t *at = buffer_bytes(&call->events), *end = at + buffer_count(&call->events);
+    for (; at < end; at += sizeof event + event.name_bytes + event.count) {
+        memcpy(&event, at, sizeof event);
+        replies->event(replies, at + sizeof event, event.name_bytes, at + sizeof event + event.name_bytes, event.count);
+        managed_call_progresses(call);
+    }
+}
+
+static void managed_list_clear(struct buffer *list)
+{
+    buffer_clear(list);
+    if (list->capacity_bytes <= LIST_KEPT_BYTES_MAX) return;
+    buffer_close(list);
+    buffer_open(list, SIZE_MAX / 4);
+}
+
+static void managed_scratch_free(struct managed_call *call)
+{
+    call->scratch_used_bytes = 0;
+    while (call->scratch_chunks != NULL) {
+        struct scratch_chunk *chunk = call->scratch_chunks;
+        call->scratch_chunks = chunk->older;
+        free(chunk);
+    }
+}
+
+int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events)
+{
+    if (!managed_is_result(returned) && (returned > 0 || call->reply_bytes == 0))
+        managed_call_refuse(call, returned < 0 ? returned : LOCKSTEP_EINVAL,
+                            "it returned %d; return 0, or a code of 1 to %d to refuse", returned, MANAGED_CODE_MAX);
+    int result = call->failure != 0 ? call->failure : returned;
+    call->is_open = false;
+    if (result > 0 && call->has_jobs) managed_of_call(call)->counts = call->before_jobs;
+    if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
+        managed_call_lacks_memory(call);
+        return LOCKSTEP_ENOMEM;
+    }
+    if (result == 0 && events != NULL) managed_events_publish(call, events);
+    managed_list_clear(&call->changes);
+    managed_list_clear(&call->events);
+    managed_scratch_free(call);
+    return result;
+}
+
+bool managed_call_open(struct managed_call *call, const struct lockstep_host *host)
+{
+    memset(call, 0, offsetof(struct managed_call, scratch));
+    call->face = (struct lockstep_state){.size = sizeof call->face, .calls = &managed_calls, .host = host};
+    buffer_open(&call->changes, SIZE_MAX / 4);
+    buffer_open(&call->events, SIZE_MAX / 4);
+    call->job_events.event = managed_hold_job_event;
+    call->no_command = (struct lockstep_command){.size = sizeof call->no_command, .client = ""};
+    call->tree = tree_open();
+    call->rows = tree_open();
+    return call->tree != NULL && call->rows != NULL;
+}
+
+void managed_call_close(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    for (size_t i = 0; i < count; i++) free(changes[i].removed);
+    buffer_close(&call->changes);
+    buffer_close(&call->events);
+    managed_scratch_free(call);
+    tree_close(call->tree);
+    tree_close(call->rows);
+}

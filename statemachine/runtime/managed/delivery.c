@@ -1,0 +1,251 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* delivery.c - hands timers and the ends of jobs to the author's functions, each as a call of its own.
+ * Thread: the machine's.
+ *
+ * A delivery that cannot be made now stays in the state as text: the name of its client, a zero, and a DeadLetter. That is the
+ * form of a dead letter, and of an answer that waits for space.
+ * Rules, worded in README.md: MS6 quota; MS13 each-timer-once; MS14 each-answer-once. */
+#include <stdio.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "statemachine/runtime/managed/managed_internal.h"
+
+enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after so many changes */
+
+struct delivery {
+    struct pb_kept_message message; /* of the kind "timer", "answer" or "failure" */
+    struct word client;
+};
+
+static struct pb_dead_letter managed_describe_dead_letter(struct background *b, struct word text)
+{
+    struct pb_dead_letter kept;
+    (void)b;
+    (void)word_split(&text, 0);
+    if (!pb_read(text, &kept)) (void)pb_read(word_of(""), &kept);
+    return kept;
+}
+
+static struct delivery delivery_decode(struct word text)
+{
+    return (struct delivery){managed_describe_dead_letter(NULL, text).message, word_before(text, 0)};
+}
+
+/* The text is valid until the next call. */
+static struct word delivery_encode(struct managed *managed, const struct delivery *delivery, const char *why)
+{
+    char *end = mempcpy(managed->written, delivery->client.text, delivery->client.bytes);
+    *end++ = 0;
+    end = pb_write(end, &(struct pb_dead_letter){.message = delivery->message, .why = word_of(why)});
+    return word_between(managed->written, end);
+}
+
+static struct delivery delivery_of_job(const struct job *job, const char *kind, struct word data, char id[JOB_ID_BYTES])
+{
+    struct word request = job_request(job);
+    request.bytes = MIN(request.bytes, LOCKSTEP_WORK_BYTES_MAX); /* a snapshot is input */
+    return (struct delivery){{.kind = word_of(kind),
+                              .queue = word_of(job->queue.name),
+                              .job = job_id(job, id),
+                              .request = request,
+                              .data = data},
+                             word_of("")};
+}
+
+static int delivery_call_handler(struct managed *managed, const struct pb_kept_message *message)
+{
+    const struct lockstep_managed *author = managed->definition;
+    struct lockstep_state *state = &managed->call.face;
+    const struct lockstep_bytes data = bytes_of_word(message->data);
+    const bool is_timer = word_is(message->kind, "timer"), is_answer = word_is(message->kind, "answer");
+    if (is_timer && author->on_timer != NULL) return author->on_timer(state, bytes_of_word(message->timer), data);
+    const struct lockstep_job job = {.size = sizeof job,
+                                     .id = lockstep_string(state, bytes_of_word(message->job)),
+                                     .queue = lockstep_string(state, bytes_of_word(message->queue)),
+                                     .request = bytes_of_word(message->request)};
+    if (is_answer && author->on_answer != NULL) return author->on_answer(state, &job, data);
+    if (!is_timer && !is_answer && author->on_failure != NULL) return author->on_failure(state, &job, data);
+    if (!is_answer || data.count > 0)
+        managed_call_refuse(&managed->call, LOCKSTEP_NO_RULE, "this version of the machine has no on_%.*s()",
+                            WORD_SHOWN(message->kind));
+    return 0;
+}
+
+/* Returns 0; the code of a refusal, with the reason in `why`; or a fault, which also stays in call.failure.
+ * before_bytes  the usage before the work was taken out of the state */
+static int delivery_make(struct managed *managed, const struct delivery *delivery, uint64_t before_bytes,
+                         enum managed_growth growth)
+{
+    struct managed_call *call = &managed->call;
+    struct lockstep_command command = *managed->command;
+    char client[CLIENT_NAME_BYTES];
+    if (call->failure < 0) return call->failure;
+    snprintf(client, sizeof client, "%.*s", WORD_WHOLE(delivery->client));
+    command.client = client;
+    (void)managed_call_begin(call, &command, true);
+    const int returned = delivery_call_handler(managed, &delivery->message);
+    if (returned == 0) managed_check_quota(managed, before_bytes, growth);
+    const int result = managed_call_end(call, returned, managed->events);
+    call->failure = MIN(result, 0);
+    if (result > 0 && call->reply_bytes == 0) return REFUSE(managed, result, "refused with code %d", result);
+    return result > 0 ? REFUSE(managed, result, "%.*s", (int)MIN(call->reply_bytes, WHY_BYTES), call->reply) : result;
+}
+
+/* Equal timers are different calls, so the position keeps them from counting as copies of one dead letter. */
+static void delivery_keep(struct managed *managed, struct delivery *delivery, int code)
+{
+    delivery->message.code = (uint32_t)code;
+    dead_letters_keep(&managed->background, delivery_encode(managed, delivery, managed->why),
+                      managed->command->position);
+}
+
+/* Make a delivery whose row is removed. If the quota refuses the delivery, put the row back for a later time.
+ * record  of that row. Returns whether the delivery has become a dead letter. */
+static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes,
+                            struct due_row row, struct word record)
+{
+    const int result = delivery_make(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
+    if (result == LOCKSTEP_OVER_QUOTA)
+        system_row_store(&managed->background, row.type, row.key, "", 0, record,
+                         managed->time_ns + BACKGROUND_RETRY_NS);
+    if (result <= 0 || result == LOCKSTEP_OVER_QUOTA) return false;
+    delivery_keep(managed, delivery, result);
+    return true;
+}
+
+/* --- ticks --- */
+
+static bool managed_tick_has_budget(struct background *b)
+{
+    return managed_of(b)->call.change_count - managed_of(b)->tick_first_change < TICK_CHANGES_MAX;
+}
+
+static bool managed_tick_find_work(struct background *b, uint64_t *ret_mark)
+{
+    const struct due_row row = managed_rows_earliest(managed_of(b));
+    if (row.due_ns > b->time_ns || managed_of(b)->call.failure < 0) return false;
+    if (ret_mark != NULL) *ret_mark = XXH3_64bits_withSeed(row.key.text, row.key.bytes, row.type) ^ row.due_ns;
+    return true;
+}
+
+/* MS6: a timer's own row counts as a saving, so that a timer can always repeat. A waiting answer's row was never checked. */
+static void managed_tick_deliver(struct managed *managed, struct due_row row, bool is_blamed)
+{
+    const uint64_t with_row_bytes = managed_usage_bytes(managed);
+    const bool is_timer = row.type == MANAGED_ROW_TIMER;
+    struct word record;
+    (void)system_row_load(&managed->background, row.type, row.key, managed->loaded, 0, managed->loaded, &record);
+    system_row_remove(&managed->background, row.type, row.key);
+    struct delivery delivery =
+        is_timer ? (struct delivery){{.kind = word_of("timer"), .timer = row.key, .data = record}, word_of("")}
+                 : delivery_decode(record);
+    if (is_blamed)
+        delivery_keep(managed, &delivery,
+                      REFUSE(managed, LOCKSTEP_FAULTED, "this %s broke the machine; see `lockstep machine skip --list`",
+                             is_timer ? "timer" : "answer"));
+    else
+        (void)delivery_settle(managed, &delivery, is_timer ? with_row_bytes : managed_usage_bytes(managed), row,
+                              record);
+}
+
+static void managed_tick_do_work(struct background *b, bool is_blamed)
+{
+    struct managed *managed = managed_of(b);
+    struct due_row row = managed_rows_earliest(managed);
+    char key[MANAGED_ROW_KEY_BYTES_MAX];
+    uint64_t number = 0;
+    row.key.text = memcpy(key, row.key.text, row.key.bytes);
+    memcpy(&number, key, MIN(row.key.bytes, sizeof number));
+    if (row.type == SYSTEM_ROW_JOB)
+        jobs_timer(b, number, managed->command->resumed_ns, is_blamed);
+    else
+        managed_tick_deliver(managed, row, is_blamed);
+}
+
+void managed_tick(struct managed *managed, bool follows_skip)
+{
+    managed->tick_first_change = managed->call.change_count;
+    background_tick(&managed->background, follows_skip);
+}
+
+/* --- jobs --- */
+
+static struct pb_job managed_describe_job(struct background *b, struct word request)
+{
+    (void)b;
+    return (struct pb_job){.data = request};
+}
+
+static enum job_return managed_return_job(struct background *b, const struct job *job)
+{
+    struct managed *managed = managed_of(b);
+    char id[JOB_ID_BYTES];
+    const struct delivery delivery = delivery_of_job(job, "failure", job_why(job), id);
+    const int result = delivery_make(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
+    return result == 0 ? JOB_RETURN_HANDLED : result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
+}
+
+/* Returns 0 if the machine can get the answer. LOCKSTEP_MALFORMED: only a part is kept, which the machine must never get. */
+static int32_t answer_check(struct managed *managed, const struct pb_finish_request *answer, struct word *data)
+{
+    int32_t code = 0;
+    if (answer->message.bytes + answer->fields.bytes > 0) {
+        *data = answer->fields.bytes > 0 ? answer->fields : answer->message;
+        code = REFUSE(managed, LOCKSTEP_MALFORMED, "a managed machine takes bytes as an answer, and no message");
+    } else if (data->bytes > LOCKSTEP_WORK_BYTES_MAX) {
+        code = REFUSE(managed, LOCKSTEP_MALFORMED, "an answer may have %d bytes, but this one has %zu",
+                      LOCKSTEP_WORK_BYTES_MAX, data->bytes);
+    }
+    data->bytes = MIN(data->bytes, LOCKSTEP_WORK_BYTES_MAX);
+    const struct word why = answer->dead_letter;
+    if (why.bytes == 0) return code;
+    return REFUSE(managed, code != 0 ? code : LOCKSTEP_FAULTED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
+}
+
+int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer)
+{
+    const uint64_t before_bytes = managed_usage_bytes(managed);
+    struct job job;
+    char id[JOB_ID_BYTES];
+    int32_t code = jobs_finish(&managed->background, answer, &job);
+    if (code != 0) return code;
+    struct delivery delivery = delivery_of_job(&job, "answer", answer->data, id);
+    delivery.client = word_of(managed->client);
+    code = answer_check(managed, answer, &delivery.message.data);
+    const struct due_row row = {.type = MANAGED_ROW_ANSWER, .key = NUMBER_KEY(job.number)};
+    if (code != 0)
+        delivery_keep(managed, &delivery, code);
+    else if (!delivery_settle(managed, &delivery, before_bytes, row, delivery_encode(managed, &delivery, "")))
+        return 0;
+    return REPLY(managed, &(struct pb_finish_response){word_of(managed->why[0] != 0 ? managed->why : "kept")});
+}
+
+/* --- dead letters --- */
+
+/* Y14: the call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails again.
+ * MS6: the dead letter's text counts as a saving. */
+int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
+{
+    struct dead_letter dead_letter;
+    int32_t code = dead_letter_find(&managed->background, id, &dead_letter);
+    if (code != 0) return code;
+    const struct delivery delivery = delivery_decode(dead_letter.text);
+    if (delivery.message.code == LOCKSTEP_MALFORMED)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
+    code = delivery_make(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
+    if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
+    return code;
+}
+
+const struct background_hooks managed_hooks = {
+    .find = managed_rows_find,
+    .write = managed_rows_write,
+    .remove = managed_rows_remove,
+    .describe_job = managed_describe_job,
+    .describe_dead_letter = managed_describe_dead_letter,
+    .return_job = managed_return_job,
+    .has_budget = managed_tick_has_budget,
+    .find_work = managed_tick_find_work,
+    .do_work = managed_tick_do_work,
+};

@@ -1,0 +1,156 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* managed_internal.h - the data that the files of this folder share. Thread: the machine's. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_MANAGED_INTERNAL_H
+#define LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_MANAGED_INTERNAL_H
+
+#include "base/buffer.h"
+#include "lockstep/service.h"
+#include "statemachine/runtime/background/background.h"
+#include "statemachine/runtime/managed/managed.h"
+#include "statemachine/runtime/tree.h"
+
+enum {
+    SCRATCH_INLINE_BYTES = 64 << 10,
+    MANAGED_ROW_KEY_BYTES_MAX = LOCKSTEP_TIMER_NAME_BYTES_MAX + 10,
+    MANAGED_ROW_BYTES_MAX = 2 * LOCKSTEP_WORK_BYTES_MAX + 2048, /* the longest row has a request and an answer */
+};
+static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX,
+              "any row can become a dead letter, with a name and a reason");
+
+/* The further types of system rows. These numbers are part of a snapshot. */
+enum {
+    MANAGED_ROW_DUE = 0, /* no row, but the timer of a row */
+    MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
+    MANAGED_ROW_ANSWER, /* MS6: waits for space */
+};
+
+/* One run of one of the author's functions, and all that the run has done so far. */
+struct managed_call {
+    struct lockstep_state face; /* must be first: the author gets a pointer to this member */
+    struct tree *tree, *rows;   /* the map, and the system rows */
+    bool is_open;               /* false: the runtime itself changes the rows, and nothing is undone */
+    bool may_change, has_jobs;
+    struct background_state before_jobs; /* if has_jobs: for the undo */
+    struct lockstep_replies job_events;  /* holds the events of a queue back with the author's */
+    struct lockstep_command no_command;
+    /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
+    int failure;
+    uint64_t progress_left; /* MS11: so many further changes count as progress */
+    uint64_t change_count;  /* since the start; a change counts once more for each KiB */
+    struct buffer changes, events;
+    struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
+    size_t scratch_used_bytes, reply_bytes;
+    _Alignas(max_align_t) uint8_t scratch[SCRATCH_INLINE_BYTES];
+    char reply[LOCKSTEP_REPLY_BYTES_MAX];
+};
+
+struct managed {
+    const struct lockstep_managed *definition;
+    uint64_t quota_bytes;           /* replicated, like the trees. 0 = no operator has set a quota */
+    struct background_state counts; /* replicated */
+
+    /* The present command. */
+    const struct lockstep_command *command;
+    uint64_t tick_first_change; /* call.change_count when the tick began */
+
+    /* These only decide what the operator sees, and when memory goes back. */
+    uint64_t refused_bytes; /* what the quota has refused to add; 0 = a later command has added something */
+    uint64_t peak_bytes;    /* MS12: the highest usage since memory was last given back */
+
+    /* The rest is large, so open does not zero all of it. The members of struct background are members of this struct, too. */
+    union {
+        struct background background;
+        struct background;
+    };
+    char loaded[SYSTEM_ROW_BYTES_MAX], written[SYSTEM_ROW_BYTES_MAX]; /* a row's record; the text of a delivery */
+    struct managed_call call;
+};
+
+static inline struct managed *managed_of(const struct background *b)
+{
+    return (struct managed *)((uintptr_t)b - offsetof(struct managed, background));
+}
+
+static inline struct lockstep_bytes bytes_of_word(struct word word)
+{
+    return (struct lockstep_bytes){word.text, word.bytes};
+}
+
+/* --- call.c --- */
+
+/* false = out of memory; close the call anyway. */
+bool managed_call_open(struct managed_call *call, const struct lockstep_host *host);
+void managed_call_close(struct managed_call *call);
+
+/* Begin a call, and return the argument for the author's function. command: NULL = there is none. */
+struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
+                                          bool may_change);
+/* Let the call fail with this code and reply, unless it has failed already. */
+__attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_call *call, int code, const char *format,
+                                                               ...);
+/* MS2: keep or undo the changes. The reply stays in the call.
+ * returned  the result of the author's function
+ * events    takes the events if the changes are kept; NULL = drop them
+ * Returns 0, the code of a refusal, or a negative number for a fault. After a fault the state must not be used any more. */
+int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events);
+
+/* Change one of the call's trees, without a check of sizes. The value consists of the parts. A lack of memory sets call->failure. */
+void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
+                      const struct lockstep_bytes *parts, size_t part_count);
+bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key);
+void managed_call_progresses(const struct managed_call *call); /* MS11 */
+
+/* --- rows.c --- */
+
+struct due_row {
+    uint64_t due_ns; /* NEVER = no row has a timer */
+    uint8_t type;
+    struct word key; /* valid until the next change */
+};
+
+/* Members of struct background_hooks. */
+bool managed_rows_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
+void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+                        uint64_t due_ns);
+void managed_rows_remove(struct background *b, uint8_t type, struct word key);
+/* The row in a pair of call.rows. false = the pair is NULL, or is no row. */
+bool managed_row_read(const struct pair *pair, struct system_row *ret);
+/* Whether a pair with a key may be stored in call.rows. */
+bool managed_row_fits(const struct pair *pair);
+uint64_t managed_rows_count(const struct managed *managed, uint8_t type);
+struct due_row managed_rows_earliest(const struct managed *managed);
+/* Y28: log time has fallen from `old_ns`. O(rows). */
+void managed_rows_rewind(struct managed *managed, uint64_t old_ns);
+
+/* --- quota.c: MS6 --- */
+
+enum managed_growth { GROWTH_OF_COMMAND, GROWTH_OF_PROMISED_WORK };
+
+uint64_t managed_usage_bytes(const struct managed *managed);
+uint64_t managed_quota_bytes(const struct managed *managed);
+/* Refuse the open call if the usage has risen from `before_bytes` to more than such growth may reach. */
+void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth);
+
+/* --- delivery.c. After a fault of the author's function, call.failure is negative. --- */
+
+extern const struct background_hooks managed_hooks;
+void managed_tick(struct managed *managed, bool follows_skip);
+int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer);
+int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
+
+/* --- operator.c: MS8 --- */
+
+/* Serve the request of a method, outside a call. The reply is the response, or an Error. Returns 0, or the code of the refusal. */
+int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);
+void managed_report(void *machine, struct application *ret);
+
+/* --- snapshot.c: a checksum, and members of struct lockstep_machine --- */
+
+/* What the last 8 bytes of a snapshot's head must be. */
+uint64_t managed_head_checksum(const void *head);
+int managed_snapshot_begin(void *machine, void **ret_snapshot);
+int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);
+void managed_snapshot_end(void *machine, void *snapshot);
+int managed_restore(void *machine, struct lockstep_reader *reader);
+
+#endif

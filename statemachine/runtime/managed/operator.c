@@ -1,0 +1,123 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* operator.c - serves the methods of workers and operators, and gives the figures for `status`.
+ * Thread: the machine's.
+ * Rules, worded in README.md: MS8 operator's-methods; MS10 full-before-the-quota. */
+#include <sys/param.h>
+
+#include "statemachine/runtime/managed/managed_internal.h"
+
+enum {
+    PAGE_PAIRS_MAX = 10000, /* commands wait while a page is written */
+    PAGE_ITEM_BYTES_MAX = LOCKSTEP_STATE_KEY_BYTES_MAX + MANAGED_LISTED_BYTES_MAX + 32,
+};
+
+static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool is_timer)
+{
+    struct word key = word_of_bytes(pair->bytes, pair->key_bytes);
+    struct system_row row = {word_of_bytes(pair_value(pair).at, pair->value_bytes), 0};
+    if (is_timer) key = word_between(key.text + 1, key.text + key.bytes);
+    if (is_timer) (void)managed_row_read(pair, &row);
+    return (struct pb_stored_pair){
+        key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
+}
+
+/* The key of a timer's row begins with the row's type. */
+static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct word key, char *to)
+{
+    to[0] = (char)MANAGED_ROW_TIMER;
+    memcpy(to + request->timers, key.text, key.bytes);
+    return (struct lockstep_bytes){to, request->timers + key.bytes};
+}
+
+static int32_t managed_list_keys(struct managed *managed, const struct pb_list_keys_request *request)
+{
+    char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX + 1], after[LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
+    if (MAX(request->prefix.bytes, request->after.bytes) > LOCKSTEP_STATE_KEY_BYTES_MAX)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "a key has at most %d bytes", LOCKSTEP_STATE_KEY_BYTES_MAX);
+    const struct tree *tree = request->timers ? managed->call.rows : managed->call.tree;
+    struct lockstep_range range = {.prefix = managed_list_bound(request, request->prefix, prefix),
+                                   .key = managed_list_bound(request, request->after, after)};
+    const char *full = managed->reply + sizeof managed->reply - 2 * PAGE_ITEM_BYTES_MAX;
+    uint32_t count_left = request->count != 0 ? MIN(request->count, PAGE_PAIRS_MAX) : PAGE_PAIRS_MAX;
+    for (const struct pair *pair;
+         count_left-- > 0 && managed->reply_end <= full && (pair = tree_next(tree, &range)) != NULL;) {
+        const struct pb_stored_pair item = managed_describe_pair(pair, request->timers);
+        (void)REPLY(managed, &(struct pb_list_keys_response){.pairs = PB_ITEMS(&item, 1)});
+        range.key = pair_key(pair);
+    }
+    return REPLY(managed, &(struct pb_list_keys_response){.left = tree_count(tree, &range)});
+}
+
+static int32_t managed_describe_usage(struct managed *managed)
+{
+    const struct pb_usage usage = {.bytes = managed_usage_bytes(managed),
+                                   .quota = managed_quota_bytes(managed),
+                                   .managed = true,
+                                   .keys = tree_totals(managed->call.tree)->count,
+                                   .timers = managed_rows_count(managed, MANAGED_ROW_TIMER),
+                                   .jobs = managed->counts.jobs - managed->counts.failed_jobs,
+                                   .failed_jobs = managed->counts.failed_jobs,
+                                   .dead_letters = managed->counts.dead_letter_copies,
+                                   .waiting_messages = managed_rows_count(managed, MANAGED_ROW_ANSWER)};
+    return REPLY(managed, &usage);
+}
+
+static int32_t managed_set_limits(struct managed *managed, const struct pb_limits *limits)
+{
+    if (limits->turns != 0 || limits->messages != 0)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "the only limit of a managed machine is its quota");
+    if (limits->quota != 0) managed->quota_bytes = limits->quota;
+    return managed_describe_usage(managed);
+}
+
+static int32_t managed_drop_dead_letter(struct managed *managed, uint64_t id)
+{
+    struct dead_letter dead_letter;
+    const int32_t code = dead_letter_find(&managed->background, id, &dead_letter);
+    if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, dead_letter.head.copies);
+    return code;
+}
+
+static int32_t managed_dispatch(struct managed *managed, enum pb_kind kind, const union pb_any *request)
+{
+    switch (kind) {
+    case KIND_GET_USAGE: return managed_describe_usage(managed);
+    case KIND_SET_LIMITS: return managed_set_limits(managed, &request->limits);
+    case KIND_LIST_KEYS: return managed_list_keys(managed, &request->list_keys_request);
+    case KIND_FINISH: return managed_finish_job(managed, &request->finish_request);
+    case KIND_RESEND_DEAD_LETTER: return managed_resend_dead_letter(managed, request->dead_letter_id.id);
+    case KIND_DROP_DEAD_LETTER: return managed_drop_dead_letter(managed, request->drop_dead_letter_request.id);
+    default: return background_serve(&managed->background, kind, request);
+    }
+}
+
+int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word bytes)
+{
+    union pb_any request;
+    int32_t code = background_read_request(&managed->background, kind, is_query, bytes, &request);
+    if (code == 0) code = managed_dispatch(managed, (enum pb_kind)kind, &request);
+    if (code > 0) (void)REPLY(managed, &(struct pb_error){.code = (uint32_t)code, .message = word_of(managed->why)});
+    return code;
+}
+
+/* MS10: a snapshot does not hold refused_bytes, so the other two margins follow from the state alone. */
+void managed_report(void *machine, struct application *ret)
+{
+    struct managed *managed = machine;
+    uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
+    uint64_t keys = tree_totals(managed->call.tree)->count;
+    uint64_t average_bytes = bytes / MAX(keys + tree_totals(managed->call.rows)->count, 1);
+    ret->totals = (struct application_totals){
+        .bytes = bytes,
+        .quota_bytes = quota_bytes,
+        .timer_ns = managed->time_ns != 0 ? managed_rows_earliest(managed).due_ns : NEVER,
+        .is_managed = true,
+        .keys = keys,
+        .waiting_messages = managed_rows_count(managed, MANAGED_ROW_ANSWER),
+        .margin_bytes = MAX(managed->refused_bytes, MAX(average_bytes, quota_bytes / 100)),
+    };
+    queues_report(&managed->background, ret);
+    if (managed->definition->report == NULL) return;
+    managed->definition->report(managed_call_begin(&managed->call, NULL, false));
+    (void)managed_call_end(&managed->call, 0, NULL);
+}

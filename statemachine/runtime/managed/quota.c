@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* quota.c - the size of the state, and how far a call may let the state grow.
+ * Thread: the machine's. Rule, worded in README.md: MS6 quota. */
+#include <inttypes.h>
+
+#include "statemachine/runtime/managed/managed_internal.h"
+
+uint64_t managed_usage_bytes(const struct managed *managed)
+{
+    const struct tree_totals *map = tree_totals(managed->call.tree), *rows = tree_totals(managed->call.rows);
+    return map->bytes + rows->bytes + LOCKSTEP_STATE_OVERHEAD_BYTES * (map->count + rows->count);
+}
+
+uint64_t managed_quota_bytes(const struct managed *managed)
+{
+    return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.face.host->first_quota_bytes;
+}
+
+/* Only the end of the call counts, and a call that does not add to the state always passes. Promised work may exceed the quota.
+ * Above twice the quota that work waits, rather than use up the memory. */
+void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth)
+{
+    const uint64_t bytes = managed_usage_bytes(managed);
+    if (managed->call.failure != 0 || bytes <= before_bytes) return;
+    const uint64_t quota_bytes = managed_quota_bytes(managed);
+    if (growth == GROWTH_OF_COMMAND) managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
+    if ((growth == GROWTH_OF_COMMAND ? bytes : bytes / 2) > quota_bytes)
+        managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
+                            "the state has %" PRIu64 " bytes, its quota is %" PRIu64
+                            ", and this command would add %" PRIu64
+                            "; see `lockstep state quota`, and delete data or run `lockstep state quota SIZE`",
+                            before_bytes, quota_bytes, bytes - before_bytes);
+}
