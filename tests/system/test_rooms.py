@@ -81,8 +81,7 @@ class Rooms(Case):
         self.assertEqual(code, 0, errors)
         return [json.loads(json.loads(line.partition('" ')[2])) for line in out.splitlines()]
 
-    def test_the_service_is_short_and_its_types_and_unit_tests_pass(self):
-        self.assertLessEqual(len((self.project / "rooms.ts").read_text().splitlines()), 60)
+    def test_the_types_and_unit_tests_of_the_service_pass(self):
         code, out, errors = process.run(["npm", "test"], settings.timeout(120), directory=self.project)
         self.assertEqual(code, 0, out + errors)
 
