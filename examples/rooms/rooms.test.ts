@@ -25,6 +25,9 @@ test('the reminder goes out ten minutes before, unless the booking was cancelled
   rooms.advance(new Date('2030-01-07T08:49:59Z'));
   assert.deepEqual(rooms.work('mail'), []);
   rooms.advance(new Date('2030-02-01'));
-  assert.deepEqual(rooms.work('mail').map(({ id }) => id), [first.id]);
+  assert.deepEqual(
+    rooms.work('mail').map(({ id }) => id),
+    [first.id],
+  );
   assert.deepEqual(rooms.rows('bookings'), [{ ...first, isReminded: true }]);
 });

@@ -19,10 +19,14 @@ async function pay(job) {
 module.exports = { pay };
 
 if (require.main === module) {
-  const client = new Client(process.argv[2]), worker = new Worker(client, 'payments', pay);
+  const client = new Client(process.argv[2]),
+    worker = new Worker(client, 'payments', pay);
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => worker.stop());
-  worker.run().catch((error) => {
-    console.error(error.message);
-    process.exitCode = 1;
-  }).finally(() => client.close());
+  worker
+    .run()
+    .catch((error) => {
+      console.error(error.message);
+      process.exitCode = 1;
+    })
+    .finally(() => client.close());
 }

@@ -19,7 +19,8 @@ export const printer = {
   printed: new Map(),
   async print(token, idempotencyKey, seat) {
     await sleep(20);
-    if (token < this.highestToken) throw new Error(`the printer has seen the token ${this.highestToken}, and refuses ${token}`);
+    if (token < this.highestToken)
+      throw new Error(`the printer has seen the token ${this.highestToken}, and refuses ${token}`);
     this.highestToken = token;
     this.printed.set(idempotencyKey, seat);
   },

@@ -13,15 +13,22 @@ const payments = new Worker(client, 'payments', async ({ id, fields }) => {
 
 // The printer takes one ticket at a time, so a lock guards it. The lock is a lease: a holder that stalls loses the lock, and
 // cannot know that. So the printer gets the fencing token, and refuses a holder once it has seen a later holder.
-const printing = new Worker(client, 'printing', async ({ id, key: seat }) => {
-  const { answer: { token } } = await client.ask('lock/printer', 'acquire', {}, { timeoutMs: 70000 });
-  try {
-    await printer.print(token, id, seat);
-    return ['printed', { token }];
-  } finally {
-    await client.ask('lock/printer', 'release', { token }).catch(() => {}); // or the lease ends
-  }
-}, { concurrency: 4 });
+const printing = new Worker(
+  client,
+  'printing',
+  async ({ id, key: seat }) => {
+    const {
+      answer: { token },
+    } = await client.ask('lock/printer', 'acquire', {}, { timeoutMs: 70000 });
+    try {
+      await printer.print(token, id, seat);
+      return ['printed', { token }];
+    } finally {
+      await client.ask('lock/printer', 'release', { token }).catch(() => {}); // or the lease ends
+    }
+  },
+  { concurrency: 4 },
+);
 
 process.once('SIGTERM', () => [payments, printing].forEach((worker) => worker.stop()));
 await Promise.all([payments.run(), printing.run()]);

@@ -5,7 +5,9 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { SourceMap, createRequire, isBuiltin } from 'node:module';
 import { basename, dirname, extname, join, resolve } from 'node:path';
 
-const folder = process.argv[2], source = resolve(process.argv[3]), name = basename(source, extname(source));
+const folder = process.argv[2],
+  source = resolve(process.argv[3]),
+  name = basename(source, extname(source));
 const require = createRequire(source);
 
 function refuse(why) {
@@ -17,7 +19,9 @@ function locate(dependency) {
   try {
     return require.resolve(dependency);
   } catch {
-    return refuse(`the package ${dependency} is missing; run 'npm install' in a project such as 'lockstep machine new NAME --typescript' writes`);
+    return refuse(
+      `the package ${dependency} is missing; run 'npm install' in a project such as 'lockstep machine new NAME --typescript' writes`,
+    );
   }
 }
 
@@ -26,7 +30,9 @@ const plugin = {
   name: OWN,
   setup(build) {
     build.onResolve({ filter: /^lockstep:globals$/ }, () => ({ path: 'globals', namespace: OWN }));
-    build.onLoad({ filter: /^/, namespace: OWN }, () => ({ contents: readFileSync(new URL('globals.js', import.meta.url)) }));
+    build.onLoad({ filter: /^/, namespace: OWN }, () => ({
+      contents: readFileSync(new URL('globals.js', import.meta.url)),
+    }));
   },
 };
 
@@ -38,16 +44,31 @@ async function bundle() {
     globalThis.lockstep = serve(exports, host);`;
   try {
     return await esbuild.build({
-      stdin: { contents, resolveDir: dirname(source), sourcefile: `${OWN}:main` }, absWorkingDir: dirname(source), outfile: 'bundle.js',
-      bundle: true, write: false, format: 'iife', platform: 'browser', target: 'es2022', plugins: [plugin], logLevel: 'silent',
-      sourcemap: 'external', sourcesContent: false, legalComments: 'eof',
+      stdin: { contents, resolveDir: dirname(source), sourcefile: `${OWN}:main` },
+      absWorkingDir: dirname(source),
+      outfile: 'bundle.js',
+      bundle: true,
+      write: false,
+      format: 'iife',
+      platform: 'browser',
+      target: 'es2022',
+      plugins: [plugin],
+      logLevel: 'silent',
+      sourcemap: 'external',
+      sourcesContent: false,
+      legalComments: 'eof',
     });
   } catch ({ errors = [], message }) {
     for (const { text, location } of errors) {
       const [, wanted = ''] = /^Could not resolve "(.*)"/.exec(text) ?? [];
-      if (isBuiltin(wanted)) refuse(`${location.file}:${location.line} imports Node's module ${wanted}, but a machine has no I/O; use a pure package, or let a worker do that work as a job`);
+      if (isBuiltin(wanted))
+        refuse(
+          `${location.file}:${location.line} imports Node's module ${wanted}, but a machine has no I/O; use a pure package, or let a worker do that work as a job`,
+        );
     }
-    console.error(errors.length > 0 ? esbuild.formatMessagesSync(errors, { kind: 'error' }).join('').trimEnd() : message);
+    console.error(
+      errors.length > 0 ? esbuild.formatMessagesSync(errors, { kind: 'error' }).join('').trimEnd() : message,
+    );
     return process.exit(1);
   }
 }
@@ -60,19 +81,26 @@ function* placesOf(text, map) {
     for (const { index: column } of words.matchAll(/[\w$]+/g)) {
       const { originalSource, originalLine = 0 } = sourceMap.findEntry(line, column);
       const origin = `${map.sources.indexOf(originalSource) + 1}, ${originalLine + 1}`;
-      if (origin !== last) yield `{${line + 1}, ${last ? column + 1 : 0}, ${last = origin}}`;
+      if (origin !== last) yield `{${line + 1}, ${last ? column + 1 : 0}, ${(last = origin)}}`;
     }
   }
 }
 
-const literal = (text) => `"${Buffer.from(text).toString('latin1').replace(/[^ -~]|["?\\]/g, (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, '0')}`)}"`;
+const literal = (text) =>
+  `"${Buffer.from(text)
+    .toString('latin1')
+    .replace(/[^ -~]|["?\\]/g, (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, '0')}`)}"`;
 
-if (!/^[a-z0-9_-]{1,63}$/.test(name)) refuse(`the file's name is the machine's name, so it must have 1 to 63 of a-z 0-9 - _`);
+if (!/^[a-z0-9_-]{1,63}$/.test(name))
+  refuse(`the file's name is the machine's name, so it must have 1 to 63 of a-z 0-9 - _`);
 const [map, text] = (await bundle()).outputFiles.map((file, at) => (at === 0 ? JSON.parse(file.text) : file.text));
 const sources = map.sources.map((file) => (/(^|\/)(lockstep:|lockstep-machine\/)/.test(file) ? 'NULL' : literal(file)));
-writeFileSync(join(folder, 'script.c'), `#include "typescript/script.h"
+writeFileSync(
+  join(folder, 'script.c'),
+  `#include "typescript/script.h"
 static const char *const sources[] = {NULL, ${sources.join(', ')}};
 static const struct script_place places[] = {${[...placesOf(text, map)].join(',\n')}};
 static const struct script script = {"${name}", ${literal(text)}, sources, places, sizeof places / sizeof *places};
 LOCKSTEP_WITH_RUNTIME(lockstep_typescript_load, script);
-`);
+`,
+);

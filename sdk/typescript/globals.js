@@ -5,22 +5,48 @@ export const host = globalThis.lockstep;
 
 // These methods loop in C, where QuickJS counts no steps: always, or over the holes of an array.
 const LOOPS = ['copyWithin', 'fill', 'includes', 'indexOf', 'join', 'lastIndexOf', 'reverse', 'sort'];
-const ARRAY_LOOPS = ['concat', 'every', 'filter', 'flat', 'flatMap', 'forEach', 'map', 'reduce', 'reduceRight', 'shift', 'slice', 'some', 'splice', 'unshift'];
-for (const [prototype, names] of [[Array.prototype, [...LOOPS, ...ARRAY_LOOPS]], [Object.getPrototypeOf(Uint8Array.prototype), LOOPS]]) {
+const ARRAY_LOOPS = [
+  'concat',
+  'every',
+  'filter',
+  'flat',
+  'flatMap',
+  'forEach',
+  'map',
+  'reduce',
+  'reduceRight',
+  'shift',
+  'slice',
+  'some',
+  'splice',
+  'unshift',
+];
+for (const [prototype, names] of [
+  [Array.prototype, [...LOOPS, ...ARRAY_LOOPS]],
+  [Object.getPrototypeOf(Uint8Array.prototype), LOOPS],
+]) {
   for (const name of names) prototype[name] = host.metered(prototype[name]);
 }
 
 // QuickJS 2025-04-26 gets these wrong if the highest bit of a 64-bit word is set.
-const { asIntN } = BigInt, { toString } = BigInt.prototype;
-BigInt.asUintN = (bits, value) => { const signed = asIntN(bits, value); return signed < 0n ? signed + (1n << BigInt(Math.trunc(bits))) : signed; };
-BigInt.prototype.toString = function (radix) { return toString.call(this, radix).replace(/^(-?)0+(?=.)/, '$1'); };
+const { asIntN } = BigInt,
+  { toString } = BigInt.prototype;
+BigInt.asUintN = (bits, value) => {
+  const signed = asIntN(bits, value);
+  return signed < 0n ? signed + (1n << BigInt(Math.trunc(bits))) : signed;
+};
+BigInt.prototype.toString = function (radix) {
+  return toString.call(this, radix).replace(/^(-?)0+(?=.)/, '$1');
+};
 
 // QuickJS makes a built-in function at its first use. No call leaves a trace, so each call would be that first use.
-for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, String, DataView]) [type, type.prototype ?? {}].forEach(Object.getOwnPropertyDescriptors);
+for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, String, DataView])
+  [type, type.prototype ?? {}].forEach(Object.getOwnPropertyDescriptors);
 
 Math.random = () => ((host.random() >>> 11) * 2 ** 32 + host.random()) / 2 ** 53;
 
-const bytesOf = (data) => (ArrayBuffer.isView(data) ? new Uint8Array(data.buffer, data.byteOffset, data.byteLength) : new Uint8Array(data));
+const bytesOf = (data) =>
+  ArrayBuffer.isView(data) ? new Uint8Array(data.buffer, data.byteOffset, data.byteLength) : new Uint8Array(data);
 
 const crypto = {
   getRandomValues(array) {
@@ -28,35 +54,61 @@ const crypto = {
     for (let at = 0; at < bytes.length; at++) bytes[at] = host.random();
     return array;
   },
-  randomUUID: () => 'xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx'.replace(/[xy]/g, (place) => (place === 'x' ? host.random() & 15 : host.random() & 3 | 8).toString(16)),
+  randomUUID: () =>
+    'xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx'.replace(/[xy]/g, (place) =>
+      (place === 'x' ? host.random() & 15 : (host.random() & 3) | 8).toString(16),
+    ),
 };
 
-const show = (value) => (typeof value !== 'object' || value instanceof Error ? String(value)
-  : JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `${part}n` : part)));
+const show = (value) =>
+  typeof value !== 'object' || value instanceof Error
+    ? String(value)
+    : JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `${part}n` : part));
 const log = (...values) => host.log(values.map(show).join(' '));
 
 class TextEncoder {
-  encode(text = '') { return new Uint8Array(host.encode(String(text).toWellFormed())); }
+  encode(text = '') {
+    return new Uint8Array(host.encode(String(text).toWellFormed()));
+  }
 }
 
 class TextDecoder {
-  constructor(encoding = 'utf-8') { if (!/^utf-?8$/i.test(encoding)) throw new RangeError('the only encoding is utf-8'); }
-  decode(data = []) { return host.decode(bytesOf(data).slice().buffer).toWellFormed(); }
+  constructor(encoding = 'utf-8') {
+    if (!/^utf-?8$/i.test(encoding)) throw new RangeError('the only encoding is utf-8');
+  }
+  decode(data = []) {
+    return host.decode(bytesOf(data).slice().buffer).toWellFormed();
+  }
 }
 
 const BASE64 = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/';
-const bitsOf = (text, valueOf, width) => Array.from(text, (letter) => valueOf(letter).toString(2).padStart(width, '0')).join('');
+const bitsOf = (text, valueOf, width) =>
+  Array.from(text, (letter) => valueOf(letter).toString(2).padStart(width, '0')).join('');
 
 function btoa(text) {
   if (/[^\0-\xff]/.test(text)) throw new Error('btoa() takes only Latin-1');
-  const digits = bitsOf(String(text), (letter) => letter.charCodeAt(0), 8).replace(/.{1,6}/g, (bits) => BASE64[parseInt(bits.padEnd(6, '0'), 2)]);
+  const digits = bitsOf(String(text), (letter) => letter.charCodeAt(0), 8).replace(
+    /.{1,6}/g,
+    (bits) => BASE64[parseInt(bits.padEnd(6, '0'), 2)],
+  );
   return digits.padEnd(4 * Math.ceil(digits.length / 4), '=');
 }
 
 function atob(text) {
-  const whole = String(text).replace(/[\t\n\f\r ]/g, ''), digits = whole.length % 4 === 0 ? whole.replace(/==?$/, '') : whole;
+  const whole = String(text).replace(/[\t\n\f\r ]/g, ''),
+    digits = whole.length % 4 === 0 ? whole.replace(/==?$/, '') : whole;
   if (digits.length % 4 === 1 || /[^A-Za-z0-9+/]/.test(digits)) throw new Error('atob() takes only base64');
-  return bitsOf(digits, (letter) => BASE64.indexOf(letter), 6).replace(/.{1,8}/g, (bits) => (bits.length < 8 ? '' : String.fromCharCode(parseInt(bits, 2))));
+  return bitsOf(digits, (letter) => BASE64.indexOf(letter), 6).replace(/.{1,8}/g, (bits) =>
+    bits.length < 8 ? '' : String.fromCharCode(parseInt(bits, 2)),
+  );
 }
 
-Object.assign(globalThis, { self: globalThis, atob, btoa, crypto, console: { log, debug: log, info: log, warn: log, error: log }, TextEncoder, TextDecoder });
+Object.assign(globalThis, {
+  self: globalThis,
+  atob,
+  btoa,
+  crypto,
+  console: { log, debug: log, info: log, warn: log, error: log },
+  TextEncoder,
+  TextDecoder,
+});

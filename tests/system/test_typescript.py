@@ -52,7 +52,7 @@ class Engine(Project):
 
     def test_each_mistake_costs_one_command_and_nothing_comes_from_the_host(self):
         file = self.build("vandal")
-        self.assertIn("log:     at vandal.ts:21", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
+        self.assertIn("log:     at vandal.ts:43", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
         self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
         self.assertNotRegex(
             self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|sqrt|gettimeofday|localtime_r)\b"

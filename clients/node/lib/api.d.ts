@@ -32,7 +32,9 @@ export interface ClientOptions {
   /** The time for one call, with all its attempts. Default: 10,000. `Infinity` is allowed. */
   timeoutMs?: number;
   /** The files for TLS, which are read again when they are renewed. Default: `$LOCKSTEP_CA`, `$LOCKSTEP_CERTIFICATE`, `$LOCKSTEP_KEY`. */
-  ca?: string; certificate?: string; key?: string;
+  ca?: string;
+  certificate?: string;
+  key?: string;
   /** `URI,...` for nodes whose certificates name no host. Default: `$LOCKSTEP_NODE_URIS`. */
   nodeUris?: string;
 }
@@ -45,10 +47,14 @@ export interface CallOptions {
 }
 
 /** `idempotencyKey`: 1 to 128 ASCII characters. For an hour, the same command with this key gets the first result, also in another process. */
-export interface CommandOptions extends CallOptions { idempotencyKey?: string }
+export interface CommandOptions extends CallOptions {
+  idempotencyKey?: string;
+}
 
 /** `operator`: as `.resume` must be sent. This needs the permission `operate`, and an endpoint of the entity's shard. */
-export interface AskOptions extends CommandOptions { operator?: boolean }
+export interface AskOptions extends CommandOptions {
+  operator?: boolean;
+}
 
 export interface QueryOptions extends CallOptions {
   /** Default: `linearizable`. `follower` is linearizable too, but any node reads. `local` may be arbitrarily old. `bounded-stale` takes `maxStalenessMs`. */
@@ -61,26 +67,47 @@ export interface QueryOptions extends CallOptions {
 /** `by` is `key`, or a field for which the type has an index. Its values are `equal`, or `from` <= value < `to`.
  * `stopped`: only the entities that are stopped after a fault. `cursor`: the `next` of the previous page. */
 export interface ListOptions extends CallOptions {
-  by?: string; equal?: Scalar; from?: Scalar; to?: Scalar; reverse?: boolean;
-  phase?: string; stopped?: boolean; pageSize?: number; cursor?: string | null;
+  by?: string;
+  equal?: Scalar;
+  from?: Scalar;
+  to?: Scalar;
+  reverse?: boolean;
+  phase?: string;
+  stopped?: boolean;
+  pageSize?: number;
+  cursor?: string | null;
 }
 
 /** `start`: the bookmark of an earlier watch. Default: from now on. */
-export interface WatchOptions extends CallOptions { start?: Bookmark }
+export interface WatchOptions extends CallOptions {
+  start?: Bookmark;
+}
 
 /** `exact`: the prefix is a whole name. `commands`: follow the commands of the log in place of the events; needs the permission `tail`. */
-export interface EventOptions extends WatchOptions { exact?: boolean; commands?: boolean }
+export interface EventOptions extends WatchOptions {
+  exact?: boolean;
+  commands?: boolean;
+}
 
 /** A whole number of a record. It is a bigint only beyond `Number.MAX_SAFE_INTEGER`. Requests take both. */
 export type Whole = number | bigint;
 export type Scalar = Whole | string | boolean;
 export type Value = Scalar | Value[] | Fields;
-export interface Fields { [name: string]: Value }
+export interface Fields {
+  [name: string]: Value;
+}
 
 /** `answer` is `{}` if the entity gave no answer. */
-export interface Reply<A = Fields> { phase: string; answer: A }
+export interface Reply<A = Fields> {
+  phase: string;
+  answer: A;
+}
 
-export interface Address { address: string; type: string; key: string }
+export interface Address {
+  address: string;
+  type: string;
+  key: string;
+}
 export interface Entity<R = Fields> extends Address {
   phase: string;
   record: R;
@@ -95,20 +122,40 @@ export interface Entity<R = Fields> extends Address {
 }
 
 /** `next` is the `cursor` of the next page, which is safe in a URL; null after the last page. Any page may be empty. */
-export interface Page<R = Fields> { entities: Entity<R>[]; next: string | null }
+export interface Page<R = Fields> {
+  entities: Entity<R>[];
+  next: string | null;
+}
 
 /** An index or a position has a meaning only in the cluster of `clusterId`. A restored or recovered cluster has another id. */
-export interface Result { reply: Buffer; index: bigint; clusterId: bigint }
-export interface Applied extends Result { position: bigint }
+export interface Result {
+  reply: Buffer;
+  index: bigint;
+  clusterId: bigint;
+}
+export interface Applied extends Result {
+  position: bigint;
+}
 
 /** A place among the events. A watch of entities has only `text`, which is the node's own bookmark. */
-export interface Bookmark { clusterId: bigint; position: bigint; number: number; text?: string }
+export interface Bookmark {
+  clusterId: bigint;
+  position: bigint;
+  number: number;
+  text?: string;
+}
 
 /** `position` is that of the command that caused the event, and `number` counts the events of that command.
  * With the option `commands`, `data` is the command itself, and `command` the message `Command` of lockstep.proto. */
-export interface Event { name: Buffer; data: Buffer; position: bigint; number: number; command?: Command }
-export type Command = Record<'index' | 'term' | 'timeNs' | 'session' | 'seq', bigint> & Record<'kind' | 'effect' | 'code', number>
-  & { reply: Buffer; replyLeftOut: boolean; client: string };
+export interface Event {
+  name: Buffer;
+  data: Buffer;
+  position: bigint;
+  number: number;
+  command?: Command;
+}
+export type Command = Record<'index' | 'term' | 'timeNs' | 'session' | 'seq', bigint> &
+  Record<'kind' | 'effect' | 'code', number> & { reply: Buffer; replyLeftOut: boolean; client: string };
 
 /** Items for one `for await`, each once and in order, across all failures of nodes. The loop throws `Gap` rather than leave an
  * item out. It ends when the watch is closed, and leaving the loop closes the watch.
@@ -159,32 +206,58 @@ export interface WorkerOptions {
 export class Machine<M> {
   constructor(client: Client);
   /** Apply a command, once. */
-  command<N extends Names<M, 'command'>>(name: N, ...rest: Arguments<M[N], CommandOptions>): Promise<TypeOf<M[N], 'result'>>;
+  command<N extends Names<M, 'command'>>(
+    name: N,
+    ...rest: Arguments<M[N], CommandOptions>
+  ): Promise<TypeOf<M[N], 'result'>>;
   query<N extends Names<M, 'query'>>(name: N, ...rest: Arguments<M[N], QueryOptions>): Promise<TypeOf<M[N], 'result'>>;
   /** Follow the changes of a table, or with `id` those of one row. Resolves once no later change can be missed, so query the present rows afterwards. */
-  watch<N extends Names<M, 'table'>>(table: N, options?: WatchOptions & { id?: IdOf<TypeOf<M[N], 'row'>> }): Promise<Watch<Change<TypeOf<M[N], 'row'>>>>;
+  watch<N extends Names<M, 'table'>>(
+    table: N,
+    options?: WatchOptions & { id?: IdOf<TypeOf<M[N], 'row'>> },
+  ): Promise<Watch<Change<TypeOf<M[N], 'row'>>>>;
   /** A worker for the jobs of a queue. Call its `run()`. After an exception of the handler, the job is offered again later. */
-  worker<N extends Names<M, 'queue'>>(queue: N, handler: (request: TypeOf<M[N], 'request'>, job: Pick<Job, 'id' | 'attempt' | 'signal'>)
-    => TypeOf<M[N], 'answer'> | Promise<TypeOf<M[N], 'answer'>>, options?: WorkerOptions): Worker;
+  worker<N extends Names<M, 'queue'>>(
+    queue: N,
+    handler: (
+      request: TypeOf<M[N], 'request'>,
+      job: Pick<Job, 'id' | 'attempt' | 'signal'>,
+    ) => TypeOf<M[N], 'answer'> | Promise<TypeOf<M[N], 'answer'>>,
+    options?: WorkerOptions,
+  ): Worker;
 }
 
 /** `row` is absent if the row was deleted. */
-export interface Change<Row> { id: IdOf<Row>; row?: Row }
+export interface Change<Row> {
+  id: IdOf<Row>;
+  row?: Row;
+}
 
 /** `path` leads to the wrong part of an argument, such as `['guests', 0]`. */
-export interface Issue { path: (string | number)[]; message: string }
+export interface Issue {
+  path: (string | number)[];
+  message: string;
+}
 
 /** These types read the declarations of the package lockstep-machine. */
 export type Names<M, Kind> = { [N in keyof M]: M[N] extends { kind: Kind } ? N : never }[keyof M] & string;
 export type TypeOf<Export, Which extends string> = Export extends { '~types'?: Record<Which, infer T> } ? T : never;
 export type IdOf<Row> = Row extends { id: infer Id } ? Id : never;
-export type Arguments<Export, Options> = undefined extends TypeOf<Export, 'input'>
-  ? [argument?: TypeOf<Export, 'input'>, options?: Options] : [argument: TypeOf<Export, 'input'>, options?: Options];
+export type Arguments<Export, Options> =
+  undefined extends TypeOf<Export, 'input'>
+    ? [argument?: TypeOf<Export, 'input'>, options?: Options]
+    : [argument: TypeOf<Export, 'input'>, options?: Options];
 
 export class LockstepError extends Error {}
 /** The machine has refused. The codes 1 to 999 are a handler's own, and `Code` has the others. `reply` is the reason as bytes.
  * `issues`: what is wrong with the argument of a call through `Machine`. */
-export class Refused extends LockstepError { constructor(code: number, reply: Buffer); code: number; reason: string; reply: Buffer; issues: Issue[] | undefined }
+export class Refused extends LockstepError {
+  constructor(code: number, reply: Buffer);
+  code: number;
+  reason: string;
+  reply: Buffer;
+  issues: Issue[] | undefined;
+}
 /** The command was surely not applied, or the query was not answered. */
 export class NotApplied extends LockstepError {}
 /** No leader took the request in time. Try again later. */
@@ -202,8 +275,23 @@ export class OutcomeUnknown extends LockstepError {}
 /** The command was applied once, but the cluster no longer keeps its reply. */
 export class ReplyGone extends LockstepError {}
 /** No node keeps a watch's next event. `oldest` is the oldest position that is kept; 0 after a restore, or for another shard. */
-export class Gap extends LockstepError { constructor(oldest: bigint, why?: string); oldest: bigint }
+export class Gap extends LockstepError {
+  constructor(oldest: bigint, why?: string);
+  oldest: bigint;
+}
 
 /** The codes with which the entities machine refuses. docs/builtin-commands.md has their causes. */
-export const Code: Readonly<{ NO_RULE: 1000; MALFORMED: 1001; FAULTED: 1002; STOPPED: 1003; ABSENT: 1004; TOO_MANY: 1005;
-  OVER_QUOTA: 1007; ENDED: 1011; KEY_REUSED: 1012; INTERNAL: 1013; NO_SUCH_NAME: 1014; NO_METHOD: 1017 }>;
+export const Code: Readonly<{
+  NO_RULE: 1000;
+  MALFORMED: 1001;
+  FAULTED: 1002;
+  STOPPED: 1003;
+  ABSENT: 1004;
+  TOO_MANY: 1005;
+  OVER_QUOTA: 1007;
+  ENDED: 1011;
+  KEY_REUSED: 1012;
+  INTERNAL: 1013;
+  NO_SUCH_NAME: 1014;
+  NO_METHOD: 1017;
+}>;

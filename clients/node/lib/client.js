@@ -20,8 +20,13 @@ const clusters = new WeakMap();
 
 /** The reply of Propose or Query. A machine of entities refuses with an Error, also if the request was plain. @param {Message} response */
 function accepted(response, isTyped = false) {
-  const reply = response.data(1), code = response.number(2);
-  if (code !== 0) throw new Refused(code, isTyped || reply.indexOf(encode(Code.NO_METHOD)) === 0 ? new Message(reply).data(2) : reply);
+  const reply = response.data(1),
+    code = response.number(2);
+  if (code !== 0)
+    throw new Refused(
+      code,
+      isTyped || reply.indexOf(encode(Code.NO_METHOD)) === 0 ? new Message(reply).data(2) : reply,
+    );
   return reply;
 }
 
@@ -32,19 +37,53 @@ function checked(value, form = /(?:)/, rule = 'a command or a query is a string 
 }
 
 /** An operator's message, such as .resume, begins with a dot. */
-const name = (/** @type {string} */ text) => checked(text, /^\.?\w+$/, 'the name of a type, a message or a queue has only a-z A-Z 0-9 _');
-const keyed = (/** @type {string} */ key) => ({ 'idempotency-key':
-  checked(key, /^(?! )[ -~]{1,128}(?<! )$/, 'an idempotency key has 1 to 128 printable ASCII characters, and no space at either end') });
-const split = (/** @type {string} */ address) => ({ address, type: address.split('/')[0], key: address.split('/').slice(1).join('/') });
+const name = (/** @type {string} */ text) =>
+  checked(text, /^\.?\w+$/, 'the name of a type, a message or a queue has only a-z A-Z 0-9 _');
+const keyed = (/** @type {string} */ key) => ({
+  'idempotency-key': checked(
+    key,
+    /^(?! )[ -~]{1,128}(?<! )$/,
+    'an idempotency key has 1 to 128 printable ASCII characters, and no space at either end',
+  ),
+});
+const split = (/** @type {string} */ address) => ({
+  address,
+  type: address.split('/')[0],
+  key: address.split('/').slice(1).join('/'),
+});
 const replyOf = (/** @type {Message} */ response) => ({ phase: response.text(1), answer: parse(response.text(2)) });
 /** @type {(entity: Message) => api.Entity<any>} */
-const entityOf = (entity) => ({ ...split(entity.text(1)), phase: entity.text(2), stopped: entity.number(3) !== 0, ended: entity.number(4) !== 0,
-  timerNs: entity.big(5) || null, record: parse(entity.text(6)), ...(entity.number(7) && { epoch: entity.number(7) }) });
+const entityOf = (entity) => ({
+  ...split(entity.text(1)),
+  phase: entity.text(2),
+  stopped: entity.number(3) !== 0,
+  ended: entity.number(4) !== 0,
+  timerNs: entity.big(5) || null,
+  record: parse(entity.text(6)),
+  ...(entity.number(7) && { epoch: entity.number(7) }),
+});
 /** @type {(event: Message) => api.Event} */
-const eventOf = (event) => ({ position: event.big(1), number: event.number(2), name: event.data(3), data: event.data(4),
-  command: event.messages(5).map((command) => ({ index: command.big(1), term: command.big(2), timeNs: command.big(3), session: command.big(4),
-    seq: command.big(5), kind: command.number(7), effect: command.number(8), code: command.number(9), reply: command.data(10),
-    replyLeftOut: command.number(11) !== 0, client: command.text(12) }))[0] });
+const eventOf = (event) => ({
+  position: event.big(1),
+  number: event.number(2),
+  name: event.data(3),
+  data: event.data(4),
+  command: event
+    .messages(5)
+    .map((command) => ({
+      index: command.big(1),
+      term: command.big(2),
+      timeNs: command.big(3),
+      session: command.big(4),
+      seq: command.big(5),
+      kind: command.number(7),
+      effect: command.number(8),
+      code: command.number(9),
+      reply: command.data(10),
+      replyLeftOut: command.number(11) !== 0,
+      client: command.text(12),
+    }))[0],
+});
 
 /** @implements {api.Client} */
 class Client {
@@ -58,7 +97,7 @@ class Client {
     if (!Array.isArray(list) || list.length === 0 || !list.every((endpoint) => /^[^\s/]+:\d+$/.test(endpoint))) {
       throw new TypeError(`the endpoints must be a list of HOST:PORT, and not ${JSON.stringify(endpoints)}`);
     }
-    clusters.set(this, this.#cluster = new Cluster([...new Set(list)], options));
+    clusters.set(this, (this.#cluster = new Cluster([...new Set(list)], options)));
   }
 
   async close() {
@@ -69,18 +108,25 @@ class Client {
 
   /** One request opens the session, and the others wait for it. If that request gives up, the next one tries. @param {import('./cluster').Request} request */
   #openSession(request) {
-    const opened = this.#cluster.send('Lockstep/OpenSession', encode(), request).then((answer) => { this.#session = new Session(this.#cluster, answer); });
-    this.#opening = opened.catch(() => {}).then(() => { this.#opening = undefined; });
+    const opened = this.#cluster.send('Lockstep/OpenSession', encode(), request).then((answer) => {
+      this.#session = new Session(this.#cluster, answer);
+    });
+    this.#opening = opened
+      .catch(() => {})
+      .then(() => {
+        this.#opening = undefined;
+      });
     return opened;
   }
 
   /** @type {api.Client['propose']} */
   async propose(command, options = {}) {
-    const cluster = this.#cluster, { idempotencyKey: key } = options;
+    const cluster = this.#cluster,
+      { idempotencyKey: key } = options;
     const response = await cluster.within(options, async (request) => {
       if (key !== undefined) return cluster.send('Lockstep/Propose', encode(checked(command)), request, keyed(key));
       for (;;) {
-        const answer = this.#session?.hasEnded === false && await this.#session.propose(checked(command), request);
+        const answer = this.#session?.hasEnded === false && (await this.#session.propose(checked(command), request));
         if (answer) return answer;
         if (this.#opening) await request.wait(this.#opening);
         else if (this.#session?.hasEnded !== false) await this.#openSession(request);
@@ -91,8 +137,13 @@ class Client {
 
   /** @param {string | Uint8Array} query @param {number} kind @param {api.QueryOptions} options @param {import('./cluster').Request} request */
   async #query(query, kind, { consistency = 'linearizable', after, maxStalenessMs }, request) {
-    if (!CONSISTENCIES.includes(consistency)) throw new Invalid(`the consistency must be one of ${CONSISTENCIES.join(', ')}`);
-    return this.#cluster.send('Lockstep/Query', encode(query, kind, CONSISTENCIES.indexOf(consistency), after?.index, maxStalenessMs, after?.clusterId), request);
+    if (!CONSISTENCIES.includes(consistency))
+      throw new Invalid(`the consistency must be one of ${CONSISTENCIES.join(', ')}`);
+    return this.#cluster.send(
+      'Lockstep/Query',
+      encode(query, kind, CONSISTENCIES.indexOf(consistency), after?.index, maxStalenessMs, after?.clusterId),
+      request,
+    );
   }
 
   /** @type {api.Client['query']} */
@@ -104,28 +155,49 @@ class Client {
   /** @type {api.Client['watchEvents']} */
   async watchEvents(prefix = '', options = {}) {
     if (options.start?.text) throw new Invalid('the bookmark is one of watch()');
-    const requestOf = (/** @type {api.Bookmark} */ at) => encode(checked(prefix), encode(at.clusterId, at.position, at.number), options.commands, options.exact);
+    const requestOf = (/** @type {api.Bookmark} */ at) =>
+      encode(checked(prefix), encode(at.clusterId, at.position, at.number), options.commands, options.exact);
     return new Watch(this.#cluster, 'Lockstep/Watch', options, requestOf, (response) => {
-      if (response.number(3) && !options.commands) throw new Invalid('the application has shards, and watchEvents() would miss the events of all but one; use watch()');
-      const after = new Message(response.data(2)), clusterId = after.big(1);
-      return [response.messages(1).map(eventOf).map((event) => [{ clusterId, position: event.position, number: event.number }, event]),
-        { clusterId, position: after.big(2), number: after.number(3) }];
+      if (response.number(3) && !options.commands)
+        throw new Invalid(
+          'the application has shards, and watchEvents() would miss the events of all but one; use watch()',
+        );
+      const after = new Message(response.data(2)),
+        clusterId = after.big(1);
+      return [
+        response
+          .messages(1)
+          .map(eventOf)
+          .map((event) => [{ clusterId, position: event.position, number: event.number }, event]),
+        { clusterId, position: after.big(2), number: after.number(3) },
+      ];
     }).opened;
   }
 
   /** The wait for a deferred reply is a call of its own, which may outlast the key. @type {api.Client['ask']} */
   async ask(address, message, fields = {}, options = {}) {
-    const { idempotencyKey: key, operator } = options, bytes = encode(checked(address), name(message), record(fields));
-    const metadata = { ...keyed(key ?? randomUUID()), 'lockstep-wait': 'no', ...(key === undefined && { 'lockstep-key-minutes': '1' }) };
-    return replyOf(await this.#cluster.call(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, options, metadata));
+    const { idempotencyKey: key, operator } = options,
+      bytes = encode(checked(address), name(message), record(fields));
+    const metadata = {
+      ...keyed(key ?? randomUUID()),
+      'lockstep-wait': 'no',
+      ...(key === undefined && { 'lockstep-key-minutes': '1' }),
+    };
+    return replyOf(
+      await this.#cluster.call(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, options, metadata),
+    );
   }
 
   /** Only Query has the weaker levels of consistency. It does not leave its shard, and a linearizable read satisfies every level.
    * @param {keyof KINDS} method @param {Buffer} bytes @param {api.QueryOptions} options */
   #read(method, bytes, options = {}) {
     return this.#cluster.within(options, async (request) => {
-      const response = !['linearizable', 'follower', undefined].includes(options.consistency) && await this.#query(bytes, KINDS[method], options, request);
-      return response && !ELSEWHERE.includes(response.number(2)) ? new Message(accepted(response, true)) : this.#cluster.send(method, bytes, request);
+      const response =
+        !['linearizable', 'follower', undefined].includes(options.consistency) &&
+        (await this.#query(bytes, KINDS[method], options, request));
+      return response && !ELSEWHERE.includes(response.number(2))
+        ? new Message(accepted(response, true))
+        : this.#cluster.send(method, bytes, request);
     });
   }
 
@@ -136,20 +208,37 @@ class Client {
 
   /** @type {api.Client['show']} */
   async show(address, options) {
-    return (await this.#read('Entities/Show', encode(checked(address), true), options)).messages(1).map(entityOf)[0] ?? null;
+    return (
+      (await this.#read('Entities/Show', encode(checked(address), true), options)).messages(1).map(entityOf)[0] ?? null
+    );
   }
 
   /** @type {api.Client['page']} */
   async page(prefix, options = {}) {
-    const { by, equal, from, to, reverse, phase, stopped, pageSize, cursor } = options, { type, key } = split(checked(prefix));
-    const bytes = encode(name(type), key, phase, stopped, by, ...[equal, from, to].map((value) => value?.toString()), reverse, pageSize, cursor);
+    const { by, equal, from, to, reverse, phase, stopped, pageSize, cursor } = options,
+      { type, key } = split(checked(prefix));
+    const bytes = encode(
+      name(type),
+      key,
+      phase,
+      stopped,
+      by,
+      ...[equal, from, to].map((value) => value?.toString()),
+      reverse,
+      pageSize,
+      cursor,
+    );
     const response = await this.#cluster.call('Entities/List', bytes, options);
     return { entities: response.messages(1).map(entityOf), next: response.text(2) || null };
   }
 
   /** @template R @param {string} type @param {api.ListOptions} options @returns {AsyncGenerator<api.Entity<R>, void>} */
-  async* list(type, options = {}) {
-    for (let page = /** @type {api.Page<R>} */ (await this.page(type, options)); ; page = await this.page(type, { ...options, cursor: page.next })) {
+  async *list(type, options = {}) {
+    for (
+      let page = /** @type {api.Page<R>} */ (await this.page(type, options));
+      ;
+      page = await this.page(type, { ...options, cursor: page.next })
+    ) {
       yield* page.entities;
       if (!page.next) return;
     }
@@ -159,12 +248,21 @@ class Client {
   async watch(target, options = {}) {
     if (options.start?.position) throw new Invalid('the bookmark is one of watchEvents()');
     let last = options.start?.text ? entityOf(new Message(encode(target))) : undefined;
-    return new Watch(this.#cluster, 'Entities/Watch', options, ({ text }) => encode(checked(target), text), (response, before) => {
-      const hasEnded = response.number(2) && last?.ended === false; // at the shard to which the entity has moved
-      const entities = hasEnded && last ? [{ ...last, ended: true }] : response.messages(1).map(entityOf);
-      last = entities[0] ?? last;
-      return [entities.map((entity) => [before, entity]), { clusterId: 0n, position: 0n, number: 0, text: response.text(3) }];
-    }).opened;
+    return new Watch(
+      this.#cluster,
+      'Entities/Watch',
+      options,
+      ({ text }) => encode(checked(target), text),
+      (response, before) => {
+        const hasEnded = response.number(2) && last?.ended === false; // at the shard to which the entity has moved
+        const entities = hasEnded && last ? [{ ...last, ended: true }] : response.messages(1).map(entityOf);
+        last = entities[0] ?? last;
+        return [
+          entities.map((entity) => [before, entity]),
+          { clusterId: 0n, position: 0n, number: 0, text: response.text(3) },
+        ];
+      },
+    ).opened;
   }
 }
 

@@ -2,7 +2,9 @@
 // The errors of a request. api.d.ts says what each of them means.
 'use strict';
 
-class LockstepError extends Error { name = this.constructor.name; }
+class LockstepError extends Error {
+  name = this.constructor.name;
+}
 
 class Refused extends LockstepError {
   constructor(/** @type {number} */ code, /** @type {Buffer} */ reply) {
@@ -32,7 +34,32 @@ class Gap extends LockstepError {
 }
 
 /** @type {typeof import('./api').Code} */
-const Code = Object.freeze({ NO_RULE: 1000, MALFORMED: 1001, FAULTED: 1002, STOPPED: 1003, ABSENT: 1004, TOO_MANY: 1005,
-  OVER_QUOTA: 1007, ENDED: 1011, KEY_REUSED: 1012, INTERNAL: 1013, NO_SUCH_NAME: 1014, NO_METHOD: 1017 });
+const Code = Object.freeze({
+  NO_RULE: 1000,
+  MALFORMED: 1001,
+  FAULTED: 1002,
+  STOPPED: 1003,
+  ABSENT: 1004,
+  TOO_MANY: 1005,
+  OVER_QUOTA: 1007,
+  ENDED: 1011,
+  KEY_REUSED: 1012,
+  INTERNAL: 1013,
+  NO_SUCH_NAME: 1014,
+  NO_METHOD: 1017,
+});
 
-module.exports = { Code, Denied, Gap, HandshakeFailed, LockstepError, NotApplied, OutcomeUnknown, Refused, Invalid, ReplyGone, Skipped, Unavailable };
+module.exports = {
+  Code,
+  Denied,
+  Gap,
+  HandshakeFailed,
+  LockstepError,
+  NotApplied,
+  OutcomeUnknown,
+  Refused,
+  Invalid,
+  ReplyGone,
+  Skipped,
+  Unavailable,
+};

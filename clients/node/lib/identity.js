@@ -9,13 +9,15 @@ const net = require('node:net');
 const tls = require('node:tls');
 const { isDeepStrictEqual } = require('node:util');
 
-const CAUSES = { // by the end of OpenSSL's name for the error
+const CAUSES = {
+  // by the end of OpenSSL's name for the error
   WRONG_VERSION_NUMBER: 'the other end answered TLS with plain text; turn TLS on at both ends or at neither',
   UNKNOWN_CA: "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
   CERTIFICATE_EXPIRED: "the other end refused our certificate ({}) as expired; renew it with 'lockstep cert'",
   HANDSHAKE_FAILURE: 'the other end expects another cluster than our certificate names ({}); check the address',
   BAD_CERTIFICATE: 'the other end refused our certificate ({}); check the clocks',
-  UNSUPPORTED_CERTIFICATE: "the other end refused our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
+  UNSUPPORTED_CERTIFICATE:
+    "the other end refused our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
 };
 
 function describe(/** @type {Buffer} */ bytes) {
@@ -29,17 +31,29 @@ function describe(/** @type {Buffer} */ bytes) {
  * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18. @param {Buffer} file */
 function anchors(file) {
   const trust = Buffer.from('300c300a06082b06010505070301', 'hex');
-  return file.toString().match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g)?.map((pem) => {
-    const lines = Buffer.concat([new X509Certificate(pem).raw, trust]).toString('base64').match(/.{1,64}/g) ?? [];
-    return ['-----BEGIN TRUSTED CERTIFICATE-----', ...lines, '-----END TRUSTED CERTIFICATE-----'].join('\n');
-  });
+  return file
+    .toString()
+    .match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g)
+    ?.map((pem) => {
+      const lines =
+        Buffer.concat([new X509Certificate(pem).raw, trust])
+          .toString('base64')
+          .match(/.{1,64}/g) ?? [];
+      return ['-----BEGIN TRUSTED CERTIFICATE-----', ...lines, '-----END TRUSTED CERTIFICATE-----'].join('\n');
+    });
 }
 
 /** The files of a client. A path that is not given comes from the environment. Without any file: plain text. */
 class Identity {
   /** @param {import('./api').ClientOptions} options */
-  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY, nodeUris = process.env.LOCKSTEP_NODE_URIS }) {
-    if ((certificate || key) && !(ca && certificate && key)) throw new Error('TLS: a certificate needs its key and the CA; name all three files');
+  constructor({
+    ca = process.env.LOCKSTEP_CA,
+    certificate = process.env.LOCKSTEP_CERTIFICATE,
+    key = process.env.LOCKSTEP_KEY,
+    nodeUris = process.env.LOCKSTEP_NODE_URIS,
+  }) {
+    if ((certificate || key) && !(ca && certificate && key))
+      throw new Error('TLS: a certificate needs its key and the CA; name all three files');
     if (nodeUris && !ca) throw new Error("TLS: the nodes' URIs need a CA file; name it");
     this.paths = [ca, certificate, key];
     this.nodeUris = nodeUris;
@@ -74,7 +88,11 @@ class Identity {
    * @param {string} host @param {tls.PeerCertificate} certificate */
   checkNode(host, certificate) {
     const names = certificate.subjectaltname;
-    if (!this.nodeUris) return tls.checkServerIdentity(host, names ? { ...certificate, subject: { ...certificate.subject, CN: '' } } : certificate);
+    if (!this.nodeUris)
+      return tls.checkServerIdentity(
+        host,
+        names ? { ...certificate, subject: { ...certificate.subject, CN: '' } } : certificate,
+      );
     if (this.nodeUris.split(',').some((uri) => names?.split(', ').includes(`URI:${uri}`))) return undefined;
     return new Error(`name mismatch: it has none of the URIs ${this.nodeUris}`);
   }
@@ -83,12 +101,25 @@ class Identity {
    * @param {net.Socket} socket @param {string} host @param {AbortSignal} signal */
   async secure(socket, host, signal) {
     if (!this.context) return socket;
-    const secure = tls.connect({ socket, servername: net.isIP(host) ? undefined : host, secureContext: this.context, ALPNProtocols: ['h2'],
-      checkServerIdentity: (_, certificate) => this.checkNode(host, certificate), rejectUnauthorized: false }); // to name the refused certificate
-    await once(secure.on('error', () => {}), 'secureConnect', { signal });
+    const secure = tls.connect({
+      socket,
+      servername: net.isIP(host) ? undefined : host,
+      secureContext: this.context,
+      ALPNProtocols: ['h2'],
+      checkServerIdentity: (_, certificate) => this.checkNode(host, certificate),
+      rejectUnauthorized: false,
+    }); // to name the refused certificate
+    await once(
+      secure.on('error', () => {}),
+      'secureConnect',
+      { signal },
+    );
     if (secure.authorized) return secure;
-    throw Object.assign(new Error(), { tlsCause: `we do not trust the other end's certificate (${describe(secure.getPeerCertificate().raw)}) `
-      + `with the CA file ${this.paths[0]}: ${secure.authorizationError}` });
+    throw Object.assign(new Error(), {
+      tlsCause:
+        `we do not trust the other end's certificate (${describe(secure.getPeerCertificate().raw)}) ` +
+        `with the CA file ${this.paths[0]}: ${secure.authorizationError}`,
+    });
   }
 
   /** The cause of a failed dial; nothing if TLS is not the problem. @param {{code?: unknown, tlsCause?: string}} error */

@@ -3,8 +3,37 @@
 'use strict';
 
 const { Client } = require('./client');
-const { Code, Denied, Gap, HandshakeFailed, Invalid, LockstepError, NotApplied, OutcomeUnknown, Refused, ReplyGone, Skipped, Unavailable } = require('./errors');
+const {
+  Code,
+  Denied,
+  Gap,
+  HandshakeFailed,
+  Invalid,
+  LockstepError,
+  NotApplied,
+  OutcomeUnknown,
+  Refused,
+  ReplyGone,
+  Skipped,
+  Unavailable,
+} = require('./errors');
 const { Machine } = require('./machine');
 const { Worker } = require('./worker');
 
-module.exports = { Client, Code, Denied, Gap, HandshakeFailed, Invalid, LockstepError, Machine, NotApplied, OutcomeUnknown, Refused, ReplyGone, Skipped, Unavailable, Worker };
+module.exports = {
+  Client,
+  Code,
+  Denied,
+  Gap,
+  HandshakeFailed,
+  Invalid,
+  LockstepError,
+  Machine,
+  NotApplied,
+  OutcomeUnknown,
+  Refused,
+  ReplyGone,
+  Skipped,
+  Unavailable,
+  Worker,
+};

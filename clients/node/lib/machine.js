@@ -9,7 +9,12 @@ const { Worker } = require('./worker');
 /** @import * as api from './api' */
 
 /** @type {Record<string, (text: string) => unknown>} */
-const TAGS = { __proto__: /** @type {any} */ (null), $bigint: BigInt, $date: (text) => new Date(text), $bytes: (text) => new Uint8Array(Buffer.from(text, 'base64')) };
+const TAGS = {
+  __proto__: /** @type {any} */ (null),
+  $bigint: BigInt,
+  $date: (text) => new Date(text),
+  $bytes: (text) => new Uint8Array(Buffer.from(text, 'base64')),
+};
 
 /** @param {any} value @param {string} path @returns {unknown} */
 function tagged(value, path) {
@@ -18,19 +23,33 @@ function tagged(value, path) {
   if (value instanceof Date && value.toJSON()) return { $date: value.toJSON() };
   if (value instanceof Uint8Array) return { $bytes: Buffer.from(value).toString('base64') };
   if (Array.isArray(value)) return Array.from(value, (element, at) => tagged(element, `${path}[${at}]`));
-  if (typeof value !== 'object' || ![null, Object.prototype].includes(Object.getPrototypeOf(value)) || Object.keys(value).some((key) => key in TAGS)) {
-    throw new Invalid(`${path} cannot be sent: a machine takes only JSON, bigint, Date and Uint8Array, and no field named $bigint, $date or $bytes`);
+  if (
+    typeof value !== 'object' ||
+    ![null, Object.prototype].includes(Object.getPrototypeOf(value)) ||
+    Object.keys(value).some((key) => key in TAGS)
+  ) {
+    throw new Invalid(
+      `${path} cannot be sent: a machine takes only JSON, bigint, Date and Uint8Array, and no field named $bigint, $date or $bytes`,
+    );
   }
-  return Object.fromEntries(Object.entries(value).filter(([, field]) => field !== undefined).map(([key, field]) => [key, tagged(field, `${path}.${key}`)]));
+  return Object.fromEntries(
+    Object.entries(value)
+      .filter(([, field]) => field !== undefined)
+      .map(([key, field]) => [key, tagged(field, `${path}.${key}`)]),
+  );
 }
 
 /** @param {Buffer} bytes @returns {any} */
 function parse(bytes) {
   const text = String(bytes);
-  return text === '' ? undefined : !text.includes('"$') ? JSON.parse(text) : JSON.parse(text, (_, value) => {
-    const [key] = value !== null && typeof value === 'object' ? Object.keys(value) : [];
-    return key in TAGS ? TAGS[key](value[key]) : value;
-  });
+  return text === ''
+    ? undefined
+    : !text.includes('"$')
+      ? JSON.parse(text)
+      : JSON.parse(text, (_, value) => {
+          const [key] = value !== null && typeof value === 'object' ? Object.keys(value) : [];
+          return key in TAGS ? TAGS[key](value[key]) : value;
+        });
 }
 
 /** @template M @implements {api.Machine<M>} */
@@ -38,44 +57,64 @@ class Machine {
   #client;
 
   /** @param {api.Client} client */
-  constructor(client) { this.#client = client; }
+  constructor(client) {
+    this.#client = client;
+  }
 
   /** @param {'propose' | 'query'} how @param {string} method @param {any[]} rest */
   async #call(how, method, [argument, options]) {
-    const request = argument === undefined ? name(method) : JSON.stringify({ [name(method)]: tagged(argument, 'argument') });
+    const request =
+      argument === undefined ? name(method) : JSON.stringify({ [name(method)]: tagged(argument, 'argument') });
     const { reply } = await this.#client[how](request, options).catch((error) => {
-      if (error instanceof Refused && error.code === Code.MALFORMED && error.reason[0] === '{') error.issues = parse(error.reply).issues;
+      if (error instanceof Refused && error.code === Code.MALFORMED && error.reason[0] === '{')
+        error.issues = parse(error.reply).issues;
       throw error;
     });
     return parse(reply);
   }
 
   /** @type {api.Machine<M>['command']} */
-  command(method, ...rest) { return this.#call('propose', method, rest); }
+  command(method, ...rest) {
+    return this.#call('propose', method, rest);
+  }
 
   /** @type {api.Machine<M>['query']} */
-  query(method, ...rest) { return this.#call('query', method, rest); }
+  query(method, ...rest) {
+    return this.#call('query', method, rest);
+  }
 
   /** @type {api.Machine<M>['watch']} */
   async watch(table, { id, ...options } = {}) {
-    const events = await this.#client.watchEvents(`${name(table)}/${id ?? ''}`, { ...options, exact: id !== undefined });
+    const events = await this.#client.watchEvents(`${name(table)}/${id ?? ''}`, {
+      ...options,
+      exact: id !== undefined,
+    });
     return {
-      get bookmark() { return events.bookmark; },
+      get bookmark() {
+        return events.bookmark;
+      },
       close: () => events.close(),
-      async* [Symbol.asyncIterator]() { for await (const { data } of events) yield parse(data); },
+      async *[Symbol.asyncIterator]() {
+        for await (const { data } of events) yield parse(data);
+      },
     };
   }
 
   /** @type {api.Machine<M>['worker']} */
   worker(queue, handler, options) {
-    return new Worker(this.#client, queue, async ({ data, id, attempt, signal }) => {
-      const answer = await handler(parse(data), { id, attempt, signal });
-      try {
-        return answer === undefined ? undefined : JSON.stringify(tagged(answer, 'answer'));
-      } catch (error) {
-        return String(error); // the work is done, so the job must not fail. This is no JSON, and so a dead letter if the machine reads it
-      }
-    }, options);
+    return new Worker(
+      this.#client,
+      queue,
+      async ({ data, id, attempt, signal }) => {
+        const answer = await handler(parse(data), { id, attempt, signal });
+        try {
+          return answer === undefined ? undefined : JSON.stringify(tagged(answer, 'answer'));
+        } catch (error) {
+          return String(error); // the work is done, so the job must not fail. This is no JSON, and so a dead letter if the machine reads it
+        }
+      },
+      options,
+    );
   }
 }
 

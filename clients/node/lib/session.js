@@ -17,8 +17,13 @@ class Session {
     this.cluster = cluster;
     this.id = opened.big(1);
     this.window = opened.number(3);
-    this.timer = setInterval(() => cluster.call('Lockstep/KeepAlive', encode(this.id), { timeoutMs: thirdMs })
-      .catch((error) => error instanceof Stale && this.#end()), thirdMs).unref();
+    this.timer = setInterval(
+      () =>
+        cluster
+          .call('Lockstep/KeepAlive', encode(this.id), { timeoutMs: thirdMs })
+          .catch((error) => error instanceof Stale && this.#end()),
+      thirdMs,
+    ).unref();
   }
 
   #end() {
@@ -28,10 +33,14 @@ class Session {
 
   /** Resolves to the response; to null if the session has ended and the command was surely not applied. @param {string | Uint8Array} command @param {Request} request */
   async propose(command, request) {
-    const seq = this.#next++, oldest = this.#running.get(seq - this.window);
+    const seq = this.#next++,
+      oldest = this.#running.get(seq - this.window);
     const send = async () => this.cluster.send('Lockstep/Propose', encode(command, this.id, BigInt(seq)), request);
     const sending = oldest ? request.wait(oldest).then(send) : send(); // C5
-    this.#running.set(seq, Promise.allSettled([sending, this.#running.get(seq - 1)]).then(() => this.#running.delete(seq)));
+    this.#running.set(
+      seq,
+      Promise.allSettled([sending, this.#running.get(seq - 1)]).then(() => this.#running.delete(seq)),
+    );
     return sending.catch((error) => {
       if (!(error instanceof Stale)) throw error; // after an attempt that may be applied, the error is OutcomeUnknown
       this.#end();

@@ -34,52 +34,70 @@ class Watch {
       if (!this.#hasBegun) this.close();
       this.#wake();
     });
-    this.opened = new Promise((resolve, reject) => { this.#wake = () => (this.#hasBegun ? resolve(this) : reject(this.#failure)); });
+    this.opened = new Promise((resolve, reject) => {
+      this.#wake = () => (this.#hasBegun ? resolve(this) : reject(this.#failure));
+    });
   }
 
   /** @param {import('./cluster').Cluster} cluster @param {string} method @param {RequestOf} requestOf @param {ItemsOf<T>} itemsOf */
   async #read(cluster, method, requestOf, itemsOf) {
-    const request = this.#request, { endpoints } = cluster;
+    const request = this.#request,
+      { endpoints } = cluster;
     let refusals = /** @type {{endpoint: string, oldest: bigint, at: number}[]} */ ([]);
     for (let endpoint = cluster.current; ; endpoint = cluster.leave(endpoint)) {
       const failure = await cluster.connect(endpoint, request, async (connection) => {
         const call = connection.begin(method, requestOf(this.#next), {});
         try {
           for (let read; ; refusals = []) {
-            if (!Buffer.isBuffer(read = await request.wait(call.read(SILENCE_MS)))) return read;
+            if (!Buffer.isBuffer((read = await request.wait(call.read(SILENCE_MS))))) return read;
             [[this.#items, this.#next], this.#hasBegun] = [itemsOf(new Message(read), this.#next), true];
             clearTimeout(request.timer);
             this.#wake();
-            if (this.#items.length > 0) await request.wait(new Promise((resolve) => { this.#goOn = () => resolve(null); }));
+            if (this.#items.length > 0)
+              await request.wait(
+                new Promise((resolve) => {
+                  this.#goOn = () => resolve(null);
+                }),
+              );
           }
         } finally {
           call.end();
         }
       });
       if (failure) request.why = `${endpoint}: ${failure.why}`;
-      if (failure?.status === Status.NOT_FOUND && failure.trailers['lockstep-outcome'] !== 'refused') throw new Gap(0n, failure.why);
-      if (failure?.status === Status.OUT_OF_RANGE) { // W1: another node may keep more events, so wait a while for that node
+      if (failure?.status === Status.NOT_FOUND && failure.trailers['lockstep-outcome'] !== 'refused')
+        throw new Gap(0n, failure.why);
+      if (failure?.status === Status.OUT_OF_RANGE) {
+        // W1: another node may keep more events, so wait a while for that node
         refusals.push({ endpoint, oldest: BigInt(failure.trailers['lockstep-position'] ?? 0), at: performance.now() });
         const isLate = refusals.length > endpoints.length && performance.now() - refusals[0].at >= SILENCE_MS;
         const oldest = refusals.map((refusal) => refusal.oldest).reduce((a, b) => (a < b ? a : b));
-        if (isLate || new Set(refusals.map((refusal) => refusal.endpoint)).size === endpoints.length) throw new Gap(oldest, failure.why);
+        if (isLate || new Set(refusals.map((refusal) => refusal.endpoint)).size === endpoints.length)
+          throw new Gap(oldest, failure.why);
       }
       await request.pause(failure && failure.status !== Status.OUT_OF_RANGE ? judge(failure, request) : 0);
     }
   }
 
-  get bookmark() { return this.#items[0]?.[0] ?? this.#next; }
+  get bookmark() {
+    return this.#items[0]?.[0] ?? this.#next;
+  }
 
-  close() { this.#request.end(); }
+  close() {
+    this.#request.end();
+  }
 
-  async* [Symbol.asyncIterator]() {
+  async *[Symbol.asyncIterator]() {
     try {
       while (!this.#request.isOver) {
         const [, item] = this.#items.shift() ?? [];
         if (this.#items.length === 0) this.#goOn();
         if (item) yield item;
         else if (this.#failure) throw this.#failure;
-        else await new Promise((resolve) => { this.#wake = () => resolve(null); });
+        else
+          await new Promise((resolve) => {
+            this.#wake = () => resolve(null);
+          });
       }
     } finally {
       this.close();

@@ -10,23 +10,45 @@ const { Client, Invalid, Unavailable, Worker } = require('lockstep-client');
 const { Message, parse, record: write } = require('../lib/wire');
 
 test('a whole number is a bigint only beyond 2^53, and no text or double is taken for one', () => {
-  const record = { safe: 2 ** 53 - 1, list: [2n ** 53n, -(2n ** 63n), 2n ** 64n - 1n], text: '"\\ 18446744073709551615', double: 1e300,
-    nested: { fraction: 0.12345678901234568, yes: true } };
+  const record = {
+    safe: 2 ** 53 - 1,
+    list: [2n ** 53n, -(2n ** 63n), 2n ** 64n - 1n],
+    text: '"\\ 18446744073709551615',
+    double: 1e300,
+    nested: { fraction: 0.12345678901234568, yes: true },
+  };
   assert.deepEqual(parse(write(record)), record);
   assert.deepEqual(parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
 });
 
 test('a value that would arrive as something else is not sent, and the error names its field', () => {
-  for (const value of [2 ** 53, -(2 ** 63), 2 ** 64, NaN, Infinity, null, new Date(), new Set([1]), [undefined], () => 1]) {
+  for (const value of [
+    2 ** 53,
+    -(2 ** 63),
+    2 ** 64,
+    NaN,
+    Infinity,
+    null,
+    new Date(),
+    new Set([1]),
+    [undefined],
+    () => 1,
+  ]) {
     assert.throws(() => write({ lines: [{ cents: value }] }), /fields\.lines\[0\]\.cents/);
   }
   assert.equal(write({ cents: undefined }), '{}');
 });
 
 test('a response may have unknown fields and a negative code, but may not be truncated', () => {
-  const response = Buffer.from('0a026869' + '10ffffffffffffffffff01' + '19ffffffffffffffff' + '78ac02' + '7a0100' + '7d00000000', 'hex');
+  const response = Buffer.from(
+    '0a026869' + '10ffffffffffffffffff01' + '19ffffffffffffffff' + '78ac02' + '7a0100' + '7d00000000',
+    'hex',
+  );
   const message = new Message(response);
-  assert.deepEqual([message.text(1), message.number(2), message.big(3), message.big(4)], ['hi', -1, 2n ** 64n - 1n, 0n]);
+  assert.deepEqual(
+    [message.text(1), message.number(2), message.big(3), message.big(4)],
+    ['hi', -1, 2n ** 64n - 1n, 0n],
+  );
   assert.throws(() => new Message(response.subarray(0, 3)), RangeError);
 });
 
@@ -34,9 +56,16 @@ test('a signal or close() ends a call that waits for a silent node', async (t) =
   const server = net.createServer((socket) => t.after(() => socket.destroy())).listen(0, '127.0.0.1');
   t.after(() => server.close());
   await once(server, 'listening');
-  const client = new Client(`127.0.0.1:${/** @type {net.AddressInfo} */ (server.address()).port}`, { timeoutMs: Infinity });
-  const controller = new AbortController(), { signal } = controller;
-  const aborted = [client.ask('a/1', 'b', {}, { signal }), client.show('a/1', { signal }), client.watch('a', { signal })];
+  const client = new Client(`127.0.0.1:${/** @type {net.AddressInfo} */ (server.address()).port}`, {
+    timeoutMs: Infinity,
+  });
+  const controller = new AbortController(),
+    { signal } = controller;
+  const aborted = [
+    client.ask('a/1', 'b', {}, { signal }),
+    client.show('a/1', { signal }),
+    client.watch('a', { signal }),
+  ];
   const closed = assert.rejects(client.ask('a/1', 'b'), Unavailable);
   await once(server, 'connection');
   controller.abort('enough');

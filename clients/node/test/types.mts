@@ -5,10 +5,18 @@ import * as code from '../lib/index.js';
 
 export const declared: typeof api = code;
 
-interface Order { customer: api.Whole; cents: number }
+interface Order {
+  customer: api.Whole;
+  cents: number;
+}
 
 export async function application(client: api.Client): Promise<number> {
-  const { answer } = await client.ask<{ total: number }>('order/42', 'place', { customer: 7n }, { idempotencyKey: 'a' });
+  const { answer } = await client.ask<{ total: number }>(
+    'order/42',
+    'place',
+    { customer: 7n },
+    { idempotencyKey: 'a' },
+  );
   // @ts-expect-error: the answer has no such field
   answer.cents;
   // @ts-expect-error: the entity may not exist

@@ -56,6 +56,7 @@ export class Refused extends Error {
 
 /** Refuse the command, and undo all that it has done. `code` is 1 to 999, for clients that must tell refusals apart. */
 export function refuse(reason: string, code = 1): never {
-  if (!Number.isInteger(code) || code < 1 || code > 999) throw new RangeError(`the code of a refusal must be 1 to 999, but is ${code}`);
+  if (!Number.isInteger(code) || code < 1 || code > 999)
+    throw new RangeError(`the code of a refusal must be 1 to 999, but is ${code}`);
   throw new Refused(code, reason);
 }

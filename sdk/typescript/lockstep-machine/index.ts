@@ -35,7 +35,10 @@ export interface Method<Kind extends 'command' | 'query', Input, Result> {
 }
 
 export interface Declare<Kind extends 'command' | 'query'> {
-  <Input, Output, Result>(schema: Schema<Input, Output>, handler: (argument: Output, context: Context) => Result): Method<Kind, Input, Result>;
+  <Input, Output, Result>(
+    schema: Schema<Input, Output>,
+    handler: (argument: Output, context: Context) => Result,
+  ): Method<Kind, Input, Result>;
   <Result>(handler: (argument: undefined, context: Context) => Result): Method<Kind, undefined, Result>;
 }
 
@@ -43,13 +46,17 @@ export interface Declare<Kind extends 'command' | 'query'> {
 export function checked<Handler>(handler: Handler): Handler {
   if (typeof handler !== 'function') throw new TypeError('a handler must be a function');
   if (handler.constructor.name === 'Function') return handler;
-  throw new TypeError('a handler cannot be async, nor a generator: it is one transaction, and waits for nothing. For work outside, add a job to a queue');
+  throw new TypeError(
+    'a handler cannot be async, nor a generator: it is one transaction, and waits for nothing. For work outside, add a job to a queue',
+  );
 }
 
-const declare = <Kind extends 'command' | 'query'>(kind: Kind) => ((first: any, second: any) => {
-  if (second && !first?.['~standard']) throw new TypeError(`the first argument of ${kind}() must be a Standard Schema, such as z.object({ ... })`);
-  return { kind, schema: second && first, handler: checked(second ?? first) };
-}) as Declare<Kind>;
+const declare = <Kind extends 'command' | 'query'>(kind: Kind) =>
+  ((first: any, second: any) => {
+    if (second && !first?.['~standard'])
+      throw new TypeError(`the first argument of ${kind}() must be a Standard Schema, such as z.object({ ... })`);
+    return { kind, schema: second && first, handler: checked(second ?? first) };
+  }) as Declare<Kind>;
 
 /** A transaction. Commands run one at a time, and an exception undoes all that its command has done. */
 export const command = declare('command');
@@ -90,7 +97,8 @@ export class Timer<Key extends Id, Data> extends Part {
 }
 
 /** A function that runs later, once for each key. If it throws, the timer becomes a dead letter. */
-export const timer = <Key extends Id, Data = undefined>(handler: (key: Key, data: Data) => void) => new Timer<Key, Data>(handler);
+export const timer = <Key extends Id, Data = undefined>(handler: (key: Key, data: Data) => void) =>
+  new Timer<Key, Data>(handler);
 
 /** Each of these is a transaction of its own. */
 export interface JobHandlers<Request, Answer> {
@@ -108,7 +116,7 @@ export class Queue<Request, Answer> extends Part {
 
   constructor(handlers: JobHandlers<Request, Answer>) {
     super();
-    Object.values(this.handlers = handlers).forEach(checked);
+    Object.values((this.handlers = handlers)).forEach(checked);
   }
 
   /** Have a worker outside the cluster do this work, at least once, if the present call succeeds. Returns the job's id. */
@@ -118,4 +126,5 @@ export class Queue<Request, Answer> extends Part {
 }
 
 /** Jobs for workers, which do all that needs I/O. */
-export const queue = <Request, Answer = void>(handlers: JobHandlers<Request, Answer> = {}) => new Queue<Request, Answer>(handlers);
+export const queue = <Request, Answer = void>(handlers: JobHandlers<Request, Answer> = {}) =>
+  new Queue<Request, Answer>(handlers);

@@ -4,27 +4,37 @@
 
 const DIGITS = new TextEncoder().encode('ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/');
 const VALUES = new Int8Array(256).fill(-1);
-DIGITS.forEach((digit, value) => { VALUES[digit] = value; });
+DIGITS.forEach((digit, value) => {
+  VALUES[digit] = value;
+});
 
 // Neither loop calls a function, because each call would count as a step.
 function toBase64(bytes: Uint8Array): string {
   const digits = new Uint8Array(4 * Math.ceil(bytes.length / 3));
   for (let from = 0, to = 0; from < bytes.length; from += 3, to += 4) {
-    const bits = bytes[from]! << 16 | bytes[from + 1]! << 8 | bytes[from + 2]!;
+    const bits = (bytes[from]! << 16) | (bytes[from + 1]! << 8) | bytes[from + 2]!;
     digits[to] = DIGITS[bits >> 18]!;
-    digits[to + 1] = DIGITS[bits >> 12 & 63]!;
-    digits[to + 2] = DIGITS[bits >> 6 & 63]!;
+    digits[to + 1] = DIGITS[(bits >> 12) & 63]!;
+    digits[to + 2] = DIGITS[(bits >> 6) & 63]!;
     digits[to + 3] = DIGITS[bits & 63]!;
   }
-  return new TextDecoder().decode(digits.subarray(0, Math.ceil(4 * bytes.length / 3))).padEnd(digits.length, '=');
+  return new TextDecoder().decode(digits.subarray(0, Math.ceil((4 * bytes.length) / 3))).padEnd(digits.length, '=');
 }
 
 function fromBase64(text: string): Uint8Array {
-  const digits = new TextEncoder().encode(text.endsWith('==') ? `${text.slice(0, -2)}AA` : text.endsWith('=') ? `${text.slice(0, -1)}A` : text);
-  const bytes = new Uint8Array(Math.floor(digits.length * 3 / 4) - (text.endsWith('==') ? 2 : text.endsWith('=') ? 1 : 0));
+  const digits = new TextEncoder().encode(
+    text.endsWith('==') ? `${text.slice(0, -2)}AA` : text.endsWith('=') ? `${text.slice(0, -1)}A` : text,
+  );
+  const bytes = new Uint8Array(
+    Math.floor((digits.length * 3) / 4) - (text.endsWith('==') ? 2 : text.endsWith('=') ? 1 : 0),
+  );
   let all = digits.length % 4 === 0 ? 0 : -1;
   for (let from = 0, to = 0; from < digits.length; from += 4, to += 3) {
-    const bits = VALUES[digits[from]!]! << 18 | VALUES[digits[from + 1]!]! << 12 | VALUES[digits[from + 2]!]! << 6 | VALUES[digits[from + 3]!]!;
+    const bits =
+      (VALUES[digits[from]!]! << 18) |
+      (VALUES[digits[from + 1]!]! << 12) |
+      (VALUES[digits[from + 2]!]! << 6) |
+      VALUES[digits[from + 3]!]!;
     all |= bits;
     bytes[to] = bits >> 16;
     bytes[to + 1] = bits >> 8;
@@ -36,7 +46,13 @@ function fromBase64(text: string): Uint8Array {
 
 /** The value with its tags. Only the objects that need a tag are copied. `name`: the field that has the value, for an error. */
 function tagged(value: any, name: string): unknown {
-  if (typeof value === 'string' || (typeof value === 'number' && value - value === 0) || typeof value === 'boolean' || value === null) return value;
+  if (
+    typeof value === 'string' ||
+    (typeof value === 'number' && value - value === 0) ||
+    typeof value === 'boolean' ||
+    value === null
+  )
+    return value;
   if (typeof value === 'bigint') return { $bigint: String(value) };
   const prototype = typeof value === 'object' && Object.getPrototypeOf(value);
   if (prototype === Object.prototype || prototype === null) return taggedFields(value);
@@ -47,16 +63,25 @@ function tagged(value: any, name: string): unknown {
     return elements;
   }
   if (value instanceof Uint8Array) return { $bytes: toBase64(value) };
-  const what = value instanceof Date ? 'an invalid Date' : Object(value) === value ? `a ${value.constructor?.name || value[Symbol.toStringTag]}` : String(value);
-  throw new TypeError(`${name ? `the field ${name}` : 'the value'} has ${what}, but only JSON, bigint, Date and Uint8Array can be stored or sent`);
+  const what =
+    value instanceof Date
+      ? 'an invalid Date'
+      : Object(value) === value
+        ? `a ${value.constructor?.name || value[Symbol.toStringTag]}`
+        : String(value);
+  throw new TypeError(
+    `${name ? `the field ${name}` : 'the value'} has ${what}, but only JSON, bigint, Date and Uint8Array can be stored or sent`,
+  );
 }
 
 function taggedFields(fields: Record<string, unknown>): unknown {
-  if ('$bigint' in fields || '$date' in fields || '$bytes' in fields) throw new TypeError('a field cannot have the name $bigint, $date or $bytes');
+  if ('$bigint' in fields || '$date' in fields || '$bytes' in fields)
+    throw new TypeError('a field cannot have the name $bigint, $date or $bytes');
   let result = fields;
   for (const name in fields) {
     const value = fields[name];
-    if (typeof value === 'string' || (typeof value === 'number' && value - value === 0) || value === undefined) continue; // saves most calls
+    if (typeof value === 'string' || (typeof value === 'number' && value - value === 0) || value === undefined)
+      continue; // saves most calls
     const other = tagged(value, name);
     if (other !== value) (result = result === fields ? { ...fields } : result)[name] = other;
   }
@@ -79,4 +104,5 @@ function revive(_: string, value: any): unknown {
 /** `undefined` is the empty text. */
 export const encode = (value: unknown): string => (value === undefined ? '' : JSON.stringify(tagged(value, '')));
 
-export const decode = (text: string): any => (text ? JSON.parse(text, text.includes('"$') ? revive : undefined) : undefined);
+export const decode = (text: string): any =>
+  text ? JSON.parse(text, text.includes('"$') ? revive : undefined) : undefined;

@@ -13,17 +13,21 @@ function ofNumber(value: number): string {
   if (Number.isNaN(value)) throw new TypeError('NaN and an invalid Date have no order');
   float.setFloat64(0, value || 0);
   const flipped = value < 0 ? -1 : 0;
-  return hex((float.getInt32(0) ^ (flipped | 1 << 31)) >>> 0, 8) + hex((float.getInt32(4) ^ flipped) >>> 0, 8);
+  return hex((float.getInt32(0) ^ (flipped | (1 << 31))) >>> 0, 8) + hex((float.getInt32(4) ^ flipped) >>> 0, 8);
 }
 
 function ofBigint(value: bigint): string {
   const digits = (value < 0n ? -value : value).toString(16).length;
-  return value < 0n ? `B${hex(0xfffff - digits, 5)}${hex(16n ** BigInt(digits) + value, digits)}` : `b${hex(digits, 5)}${hex(value, digits)}`;
+  return value < 0n
+    ? `B${hex(0xfffff - digits, 5)}${hex(16n ** BigInt(digits) + value, digits)}`
+    : `b${hex(digits, 5)}${hex(value, digits)}`;
 }
 
 // The map compares UTF-8. With the last code units escaped, that is the order of JavaScript's `<`.
-const ESCAPED = /[\0-!\ud7ff-\uffff]/, ALL_ESCAPED = new RegExp(ESCAPED, 'g');
-const escape = (unit: string) => (unit <= '!' ? `!${hex(unit.charCodeAt(0), 2)}` : `\ud7ff${hex(unit.charCodeAt(0), 4)}`);
+const ESCAPED = /[\0-!\ud7ff-\uffff]/,
+  ALL_ESCAPED = new RegExp(ESCAPED, 'g');
+const escape = (unit: string) =>
+  unit <= '!' ? `!${hex(unit.charCodeAt(0), 2)}` : `\ud7ff${hex(unit.charCodeAt(0), 4)}`;
 
 /** The part of a key for this value. `field` is for an error. */
 export function keyOf(value: unknown, field = 'id'): string {

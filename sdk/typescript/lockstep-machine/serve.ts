@@ -7,7 +7,8 @@ import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
 import { decode, encode } from './json.js';
 import { Upgrade } from './upgrade.js';
 
-const ISSUES_MAX = 10, FIELDS_MAX = 5000;
+const ISSUES_MAX = 10,
+  FIELDS_MAX = 5000;
 
 export type Kind = 'command' | 'query' | 'timer' | 'answer' | 'failure' | 'init' | 'convert' | 'invariant';
 
@@ -18,17 +19,26 @@ export interface Served {
   call(kind: Kind, client: string, ...texts: string[]): [code: number, reply: string];
 }
 
-interface Issue { message: string; path?: readonly (PropertyKey | { key: PropertyKey })[] }
+interface Issue {
+  message: string;
+  path?: readonly (PropertyKey | { key: PropertyKey })[];
+}
 
 /** The reason is JSON, so that a program can show each message beside its field. */
 function malformed(issues: readonly Issue[]): never {
   const keysOf = ({ path = [] }: Issue) => Array.from(path, (step) => (typeof step === 'object' ? step.key : step));
-  throw new Refused(MALFORMED, JSON.stringify({ issues: issues.slice(0, ISSUES_MAX).map((issue) => ({ path: keysOf(issue), message: issue.message })) }));
+  throw new Refused(
+    MALFORMED,
+    JSON.stringify({
+      issues: issues.slice(0, ISSUES_MAX).map((issue) => ({ path: keysOf(issue), message: issue.message })),
+    }),
+  );
 }
 
 // QuickJS hashes the names of fields without a secret, so a client could choose names that take quadratic time.
 function parse(text: string): any {
-  if (text.length > 4 * FIELDS_MAX && (text.match(/"\s*:/g)?.length ?? 0) > FIELDS_MAX) malformed([{ message: `the JSON has more than ${FIELDS_MAX} fields` }]);
+  if (text.length > 4 * FIELDS_MAX && (text.match(/"\s*:/g)?.length ?? 0) > FIELDS_MAX)
+    malformed([{ message: `the JSON has more than ${FIELDS_MAX} fields` }]);
   try {
     return decode(text);
   } catch (error) {
@@ -40,11 +50,19 @@ function parse(text: string): any {
 function split(request: string): { name: string; argument: unknown } {
   const text = request.trim();
   if (text[0] === '{') {
-    const fields = parse(text), names = Object.keys(fields), name = names[0]!;
-    return names.length === 1 ? { name, argument: fields[name] } : malformed([{ message: 'a request is {"NAME":ARGUMENT}' }]);
+    const fields = parse(text),
+      names = Object.keys(fields),
+      name = names[0]!;
+    return names.length === 1
+      ? { name, argument: fields[name] }
+      : malformed([{ message: 'a request is {"NAME":ARGUMENT}' }]);
   }
-  const blank = text.indexOf(' '), argument = blank < 0 ? undefined : parse(text.slice(blank));
-  return { name: blank < 0 ? text : text.slice(0, blank), argument: typeof argument === 'string' && /^[{["]/.test(argument) ? parse(argument) : argument };
+  const blank = text.indexOf(' '),
+    argument = blank < 0 ? undefined : parse(text.slice(blank));
+  return {
+    name: blank < 0 ? text : text.slice(0, blank),
+    argument: typeof argument === 'string' && /^[{["]/.test(argument) ? parse(argument) : argument,
+  };
 }
 
 function validate(schema: Schema | undefined, argument: unknown): unknown {
@@ -66,18 +84,27 @@ function prepare(schema: Schema | undefined): void {
 function nameParts(exports: Record<string, unknown>): void {
   for (const [name, part] of Object.entries(exports)) {
     if (!(part instanceof Part)) continue;
-    if (!/^\w{1,31}$/.test(name)) throw new TypeError(`the name of the ${part.kind} ${name} must have 1 to 31 of a-z A-Z 0-9 _`);
-    if (part.name !== name && exports[part.name] === part) throw new TypeError(`the ${part.kind} ${name} is also exported as ${part.name}`);
+    if (!/^\w{1,31}$/.test(name))
+      throw new TypeError(`the name of the ${part.kind} ${name} must have 1 to 31 of a-z A-Z 0-9 _`);
+    if (part.name !== name && exports[part.name] === part)
+      throw new TypeError(`the ${part.kind} ${name} is also exported as ${part.name}`);
     part.name = name;
   }
 }
 
 export function serve(exports: Record<string, any>, host: Host): Served {
-  const all = <Export>(kind: string) => new Map<string, Export>(Object.entries(exports).filter(([, value]) => value?.kind === kind).sort(([a], [b]) => (a < b ? -1 : 1)));
+  const all = <Export>(kind: string) =>
+    new Map<string, Export>(
+      Object.entries(exports)
+        .filter(([, value]) => value?.kind === kind)
+        .sort(([a], [b]) => (a < b ? -1 : 1)),
+    );
   const methods = { command: all<Method<any, any, any>>('command'), query: all<Method<any, any, any>>('query') };
-  const timers = all<Timer<any, any>>('timer'), queues = all<Queue<any, any>>('queue');
+  const timers = all<Timer<any, any>>('timer'),
+    queues = all<Queue<any, any>>('queue');
   const { init, invariant, migrations = {} } = exports;
-  if (methods.command.size === 0) throw new TypeError('the machine has no command; write: export const NAME = command(...)');
+  if (methods.command.size === 0)
+    throw new TypeError('the machine has no command; write: export const NAME = command(...)');
   [init, invariant, ...Object.values(migrations)].filter(Boolean).forEach(checked);
   nameParts(exports);
   for (const { schema } of [...methods.command.values(), ...methods.query.values()]) prepare(schema);
@@ -85,8 +112,13 @@ export function serve(exports: Record<string, any>, host: Host): Served {
 
   function run(kind: 'command' | 'query', context: Context, request: string): string {
     const { name, argument } = split(request);
-    const { schema, handler } = methods[kind].get(name)
-      ?? malformed([{ message: `there is no ${kind} '${name.slice(0, 100)}'; commands: ${[...methods.command.keys()].join(', ')}; queries: ${[...methods.query.keys()].join(', ')}` }]);
+    const { schema, handler } =
+      methods[kind].get(name) ??
+      malformed([
+        {
+          message: `there is no ${kind} '${name.slice(0, 100)}'; commands: ${[...methods.command.keys()].join(', ')}; queries: ${[...methods.query.keys()].join(', ')}`,
+        },
+      ]);
     return encode(handler(validate(schema, argument), context));
   }
 
@@ -96,16 +128,36 @@ export function serve(exports: Record<string, any>, host: Host): Served {
 
   function dispatch(kind: Kind, client: string, first = '', second = '', request = '', answer = ''): string | void {
     switch (kind) {
-      case 'command': case 'query': return run(kind, { client }, first);
+      case 'command':
+      case 'query':
+        return run(kind, { client }, first);
       case 'timer': {
-        const slash = first.indexOf('/'), name = first.slice(0, slash);
-        return void (timers.get(name) ?? lacks(`timer ${name}`)).handler(decode(first.slice(slash + 1)), decode(second));
+        const slash = first.indexOf('/'),
+          name = first.slice(0, slash);
+        return void (timers.get(name) ?? lacks(`timer ${name}`)).handler(
+          decode(first.slice(slash + 1)),
+          decode(second),
+        );
       }
-      case 'answer': return void (queues.get(second) ?? lacks(`queue ${second}`)).handlers.onAnswer?.(decode(request), parse(answer), { client, id: first });
-      case 'failure': return void (queues.get(second)?.handlers.onFailure ?? lacks(`onFailure() for ${second}`))(decode(request), answer, { client, id: first });
-      case 'init': upgrade.begin(host); return void init?.();
-      case 'convert': return upgrade.convert(host);
-      case 'invariant': return void invariant?.();
+      case 'answer':
+        return void (queues.get(second) ?? lacks(`queue ${second}`)).handlers.onAnswer?.(
+          decode(request),
+          parse(answer),
+          { client, id: first },
+        );
+      case 'failure':
+        return void (queues.get(second)?.handlers.onFailure ?? lacks(`onFailure() for ${second}`))(
+          decode(request),
+          answer,
+          { client, id: first },
+        );
+      case 'init':
+        upgrade.begin(host);
+        return void init?.();
+      case 'convert':
+        return upgrade.convert(host);
+      case 'invariant':
+        return void invariant?.();
     }
   }
 

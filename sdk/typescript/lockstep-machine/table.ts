@@ -27,11 +27,21 @@ export interface Range<Row, Order extends keyof Row> {
 }
 
 /** @internal The name of an index is that of its table, and the suffix. `sortedBy` has the fields, and then the id. */
-export interface Index { suffix: string; fields: string[]; sortedBy: string[]; isUnique: boolean }
+export interface Index {
+  suffix: string;
+  fields: string[];
+  sortedBy: string[];
+  isUnique: boolean;
+}
 
 const RANGE = new Set(['where', 'orderBy', 'from', 'to', 'reverse', 'after', 'limit']);
 const AFTER_ALL_NUMBERS = keyOf(Infinity);
-const indexOf = (fields: string[], isUnique: boolean): Index => ({ suffix: `:${fields}`, fields, sortedBy: [...fields, 'id'], isUnique });
+const indexOf = (fields: string[], isUnique: boolean): Index => ({
+  suffix: `:${fields}`,
+  fields,
+  sortedBy: [...fields, 'id'],
+  isUnique,
+});
 const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
@@ -86,7 +96,8 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** 1, 2, 3 and so on: a number above all that it has given, and above every id. A number is used up only if its command succeeds. */
   nextId(): number {
-    const host = this.writer, key = `${this.name}#id`;
+    const host = this.writer,
+      key = `${this.name}#id`;
     let id = Number(host.get(key) ?? 0) + 1;
     const highest = host.next(this.name + keyOf(id), this.name + AFTER_ALL_NUMBERS, '', true);
     if (highest) id = Math.floor(decode(highest[1]).id) + 1;
@@ -100,16 +111,22 @@ export class Table<Row extends { id: Id }> extends Part {
   }
 
   /** As list(), but reads one row at a time. The loop may change the table, and may end early. A row that the loop moves ahead in the order comes again. */
-  * scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
-    const host = this.reader, { from, to, after, isIndex } = this.#plan(range);
-    for (let left = range.limit ?? Infinity, pair; left > 0 && (pair = host.next(from, to, pair?.[0] ?? after, range.reverse ?? false)); left--) {
+  *scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
+    const host = this.reader,
+      { from, to, after, isIndex } = this.#plan(range);
+    for (
+      let left = range.limit ?? Infinity, pair;
+      left > 0 && (pair = host.next(from, to, pair?.[0] ?? after, range.reverse ?? false));
+      left--
+    ) {
       yield decode(isIndex ? host.get(pair[1])! : pair[1]);
     }
   }
 
   /** The length of list(), without reading a row. */
   count<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): number {
-    const host = this.reader, { from, to, after } = this.#plan(range);
+    const host = this.reader,
+      { from, to, after } = this.#plan(range);
     return Math.min(host.count(from, to, after, range.reverse ?? false), range.limit ?? Infinity);
   }
 
@@ -120,7 +137,8 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** @internal Give every row its entry. checkUnique() must follow. */
   build(index: Index): void {
-    for (const [key, text] of pairsOf(this.writer, this.name)) this.writer.put(this.#entryOf(index, decode(text), key), key);
+    for (const [key, text] of pairsOf(this.writer, this.name))
+      this.writer.put(this.#entryOf(index, decode(text), key), key);
   }
 
   /** @internal */
@@ -133,14 +151,21 @@ export class Table<Row extends { id: Id }> extends Part {
   }
 
   #checkUnique(index: Index, row: Row, allowed: number): void {
-    const start = this.nameOf(index) + valuesOf(row, index.fields), values = index.fields.map((field) => (row as Fields)[field]);
-    if (this.reader.count(start, `${start}!`, '', false) <= allowed || values.some((value) => value === undefined || value === null)) return;
+    const start = this.nameOf(index) + valuesOf(row, index.fields),
+      values = index.fields.map((field) => (row as Fields)[field]);
+    if (
+      this.reader.count(start, `${start}!`, '', false) <= allowed ||
+      values.some((value) => value === undefined || value === null)
+    )
+      return;
     refuse(`another row of ${this.name} has the same ${index.fields.join(' and ')}: ${values.map(encode).join(', ')}`);
   }
 
   // All that can throw comes before the first change, because a handler may catch the error and go on.
   #change(id: Id, row: Row | undefined): boolean {
-    const host = this.writer, key = this.name + keyOf(id), text = encode(row);
+    const host = this.writer,
+      key = this.name + keyOf(id),
+      text = encode(row);
     if (this.indexes.length > 0) this.#changeEntries(host, key, decode(host.get(key) ?? ''), row);
     if (row) host.put(key, text);
     else if (!host.delete(key)) return false;
@@ -149,9 +174,11 @@ export class Table<Row extends { id: Id }> extends Part {
   }
 
   #changeEntries(host: Host, key: string, old: Row | undefined, row: Row | undefined): void {
-    const stale = [], fresh = [];
+    const stale = [],
+      fresh = [];
     for (let at = 0, index; (index = this.indexes[at]); at++) {
-      const before = old && this.#entryOf(index, old, key), after = row && this.#entryOf(index, row, key);
+      const before = old && this.#entryOf(index, old, key),
+        after = row && this.#entryOf(index, row, key);
       if (before === after) continue;
       if (row && index.isUnique) this.#checkUnique(index, row, 0);
       if (before) stale.push(before);
@@ -163,20 +190,32 @@ export class Table<Row extends { id: Id }> extends Part {
 
   // The table itself is an index without fields, and every index ends with the id.
   #plan(range: Range<Row, any>): { from: string; to: string; after: string; isIndex: boolean } {
-    const { where = {}, from, to, after } = range, equal = Object.keys(where);
-    for (const part in range) if (!RANGE.has(part)) throw new TypeError(`a range has no '${part}'; it has ${[...RANGE].join(', ')}`);
-    if (after !== undefined && after?.id === undefined) throw new TypeError('`after` must be a row: the last of the previous page');
+    const { where = {}, from, to, after } = range,
+      equal = Object.keys(where);
+    for (const part in range)
+      if (!RANGE.has(part)) throw new TypeError(`a range has no '${part}'; it has ${[...RANGE].join(', ')}`);
+    if (after !== undefined && after?.id === undefined)
+      throw new TypeError('`after` must be a row: the last of the previous page');
     const order: string | undefined = range.orderBy ?? (from === undefined && to === undefined ? undefined : 'id');
     for (let at = 0, index: Index | undefined = BY_ID; index; index = this.indexes[at++]) {
       const { sortedBy } = index;
-      if ((order !== undefined && order !== sortedBy[equal.length]) || !equal.every((field) => sortedBy.lastIndexOf(field, equal.length - 1) >= 0)) continue;
-      const name = this.nameOf(index), start = name + valuesOf(where, sortedBy, equal.length);
+      if (
+        (order !== undefined && order !== sortedBy[equal.length]) ||
+        !equal.every((field) => sortedBy.lastIndexOf(field, equal.length - 1) >= 0)
+      )
+        continue;
+      const name = this.nameOf(index),
+        start = name + valuesOf(where, sortedBy, equal.length);
       return {
-        from: from === undefined ? start : start + keyOf(from), to: to === undefined ? `${start}!` : start + keyOf(to),
-        after: after ? name + valuesOf(after, sortedBy) : '', isIndex: index !== BY_ID,
+        from: from === undefined ? start : start + keyOf(from),
+        to: to === undefined ? `${start}!` : start + keyOf(to),
+        after: after ? name + valuesOf(after, sortedBy) : '',
+        isIndex: index !== BY_ID,
       };
     }
     const wanted = order === undefined || order === 'id' ? equal : [...equal, order];
-    throw new TypeError(`${this.name} has no index for this range; declare .index(${wanted.map((field) => `'${field}'`).join(', ')})`);
+    throw new TypeError(
+      `${this.name} has no index for this range; declare .index(${wanted.map((field) => `'${field}'`).join(', ')})`,
+    );
   }
 }

@@ -9,22 +9,37 @@ import type { Kind, Served } from './serve.js';
 
 export { Refused };
 
-type Names<Machine, Kind> = { [Name in keyof Machine]: Machine[Name] extends { kind: Kind } ? Name : never }[keyof Machine] & string;
+type Names<Machine, Kind> = {
+  [Name in keyof Machine]: Machine[Name] extends { kind: Kind } ? Name : never;
+}[keyof Machine] &
+  string;
 type Type<Export, Which extends string> = Export extends { '~types'?: Record<Which, infer Found> } ? Found : never;
-type Arguments<Input> = undefined extends Input ? [argument?: Input, options?: CallOptions] : [argument: Input, options?: CallOptions];
+type Arguments<Input> = undefined extends Input
+  ? [argument?: Input, options?: CallOptions]
+  : [argument: Input, options?: CallOptions];
 
 /** `client`: the name that the handler sees. */
-export interface CallOptions { client?: string }
+export interface CallOptions {
+  client?: string;
+}
 
-interface Timer { text: string; timeMs: number }
-interface Job { queue: string; request: string }
+interface Timer {
+  text: string;
+  timeMs: number;
+}
+interface Job {
+  queue: string;
+  request: string;
+}
 
 /** A map whose changes can be undone. */
 class Store<Value> {
   #values = new Map<string, Value>();
   readonly keys: string[] = [];
 
-  get(key: string) { return this.#values.get(key); }
+  get(key: string) {
+    return this.#values.get(key);
+  }
 
   /** How many keys are lower. */
   rank(key: string): number {
@@ -57,14 +72,24 @@ class State implements Host {
   #jobCount = 0;
 
   #span(from: string, to: string, after: string, reverse: boolean): [number, number] {
-    return [this.map.rank(!reverse && after >= from ? `${after}\0` : from), this.map.rank(reverse && after && after < to ? after : to)];
+    return [
+      this.map.rank(!reverse && after >= from ? `${after}\0` : from),
+      this.map.rank(reverse && after && after < to ? after : to),
+    ];
   }
 
-  get(key: string) { return this.map.get(key); }
-  put(key: string, value: string) { this.map.set(key, value, this.undo); }
-  delete(key: string) { return this.map.set(key, undefined, this.undo); }
+  get(key: string) {
+    return this.map.get(key);
+  }
+  put(key: string, value: string) {
+    this.map.set(key, value, this.undo);
+  }
+  delete(key: string) {
+    return this.map.set(key, undefined, this.undo);
+  }
   next(from: string, to: string, after: string, reverse: boolean): [string, string] | undefined {
-    const [first, end] = this.#span(from, to, after, reverse), key = this.map.keys[reverse ? end - 1 : first]!;
+    const [first, end] = this.#span(from, to, after, reverse),
+      key = this.map.keys[reverse ? end - 1 : first]!;
     return first < end ? [key, this.get(key)!] : undefined;
   }
   count(from: string, to: string, after: string, reverse: boolean) {
@@ -72,9 +97,15 @@ class State implements Host {
     return Math.max(end - first, 0);
   }
   emit() {}
-  setTimer(name: string, text: string, timeMs: number) { this.timers.set(name, { text, timeMs: Math.max(Math.ceil(timeMs), this.nowMs) }, this.undo); }
-  getTimer(name: string) { return this.timers.get(name)?.timeMs; }
-  cancelTimer(name: string) { return this.timers.set(name, undefined, this.undo); }
+  setTimer(name: string, text: string, timeMs: number) {
+    this.timers.set(name, { text, timeMs: Math.max(Math.ceil(timeMs), this.nowMs) }, this.undo);
+  }
+  getTimer(name: string) {
+    return this.timers.get(name)?.timeMs;
+  }
+  cancelTimer(name: string) {
+    return this.timers.set(name, undefined, this.undo);
+  }
   addJob(queue: string, request: string) {
     const id = String(++this.#jobCount).padStart(9, '0');
     this.jobs.set(id, { queue, request }, this.undo);
@@ -88,7 +119,8 @@ const MISSING = ['Buffer', 'Intl', 'URL', 'URLSearchParams', 'fetch', 'setInterv
 
 /** Run the function with log time as `Date`, in UTC, with these random numbers, and without the globals that a node lacks. */
 function asInANode<Result>(nowMs: number, random: () => number, run: () => Result): Result {
-  const global: any = globalThis, realRandom = Math.random;
+  const global: any = globalThis,
+    realRandom = Math.random;
   const real = ['Date', ...MISSING].map((name) => [name, Object.getOwnPropertyDescriptor(global, name)!] as const);
   global.process.env.TZ = 'UTC';
   Math.random = random;
@@ -120,13 +152,21 @@ export class Simulation<Machine extends object> {
     this.advance(0);
   }
 
-  get now(): Date { return new Date(this.#state.nowMs); }
+  get now(): Date {
+    return new Date(this.#state.nowMs);
+  }
 
-  command<Name extends Names<Machine, 'command'>>(name: Name, ...[argument, options]: Arguments<Type<Machine[Name], 'input'>>): Type<Machine[Name], 'result'> {
+  command<Name extends Names<Machine, 'command'>>(
+    name: Name,
+    ...[argument, options]: Arguments<Type<Machine[Name], 'input'>>
+  ): Type<Machine[Name], 'result'> {
     return decode(this.#call('command', options?.client ?? '', requestOf(name, argument)));
   }
 
-  query<Name extends Names<Machine, 'query'>>(name: Name, ...[argument, options]: Arguments<Type<Machine[Name], 'input'>>): Type<Machine[Name], 'result'> {
+  query<Name extends Names<Machine, 'query'>>(
+    name: Name,
+    ...[argument, options]: Arguments<Type<Machine[Name], 'input'>>
+  ): Type<Machine[Name], 'result'> {
     return decode(this.#call('query', options?.client ?? '', requestOf(name, argument)));
   }
 
@@ -138,10 +178,15 @@ export class Simulation<Machine extends object> {
 
   /** Let so many milliseconds pass, or the time up to a Date. Each timer fires at its moment. */
   advance(time: number | Date): void {
-    const state = this.#state, { timers } = state, endMs = time instanceof Date ? time.getTime() : state.nowMs + time;
+    const state = this.#state,
+      { timers } = state,
+      endMs = time instanceof Date ? time.getTime() : state.nowMs + time;
     if (!(endMs >= state.nowMs)) throw new RangeError('the clock moves only forward');
     for (;;) {
-      const name = timers.keys.reduce((first, other) => (timers.get(other)!.timeMs < timers.get(first)!.timeMs ? other : first), timers.keys[0] ?? '');
+      const name = timers.keys.reduce(
+        (first, other) => (timers.get(other)!.timeMs < timers.get(first)!.timeMs ? other : first),
+        timers.keys[0] ?? '',
+      );
       const timer = timers.get(name);
       if (!timer || timer.timeMs > endMs) break;
       state.nowMs = Math.max(state.nowMs, timer.timeMs);
@@ -152,20 +197,26 @@ export class Simulation<Machine extends object> {
   }
 
   /** Play the worker for each job that waits in the queue, and return the requests. If `worker` throws, that was the job's last attempt. */
-  work<Name extends Names<Machine, 'queue'>>(queue: Name, worker?: (request: Type<Machine[Name], 'request'>) => Type<Machine[Name], 'answer'>): Type<Machine[Name], 'request'>[] {
+  work<Name extends Names<Machine, 'queue'>>(
+    queue: Name,
+    worker?: (request: Type<Machine[Name], 'request'>) => Type<Machine[Name], 'answer'>,
+  ): Type<Machine[Name], 'request'>[] {
     const { jobs } = this.#state;
-    return jobs.keys.filter((id) => jobs.get(id)!.queue === queue).map((id) => {
-      const { request } = jobs.get(id)!;
-      let kind: Kind = 'answer', text;
-      try {
-        text = encode(worker?.(decode(request)));
-      } catch (error) {
-        [kind, text] = ['failure' as const, error instanceof Error ? error.message : String(error)];
-      }
-      jobs.set(id, undefined);
-      this.#call(kind, '', id, queue, request, text);
-      return decode(request);
-    });
+    return jobs.keys
+      .filter((id) => jobs.get(id)!.queue === queue)
+      .map((id) => {
+        const { request } = jobs.get(id)!;
+        let kind: Kind = 'answer',
+          text;
+        try {
+          text = encode(worker?.(decode(request)));
+        } catch (error) {
+          [kind, text] = ['failure' as const, error instanceof Error ? error.message : String(error)];
+        }
+        jobs.set(id, undefined);
+        this.#call(kind, '', id, queue, request, text);
+        return decode(request);
+      });
   }
 
   /** Go on with another version of the machine, whose migrations run now. If they throw, this version stays. */
@@ -174,19 +225,20 @@ export class Simulation<Machine extends object> {
     try {
       this.#start(next as any, 'convert');
     } catch (error) {
-      this.#served = serve(this.#exports = exports, this.#state);
+      this.#served = serve((this.#exports = exports), this.#state);
       throw error;
     }
     return this as any;
   }
 
   #start(machine: Machine, kind: Kind): void {
-    this.#served = serve(this.#exports = machine, this.#state);
+    this.#served = serve((this.#exports = machine), this.#state);
     this.#call(kind, '');
   }
 
   #call(kind: Kind, client: string, ...texts: string[]): string {
-    const state = this.#state, random = () => (this.#seed = this.#seed * 48271 % 0x7fffffff) / 0x7fffffff;
+    const state = this.#state,
+      random = () => (this.#seed = (this.#seed * 48271) % 0x7fffffff) / 0x7fffffff;
     const run = (what: Kind) => asInANode(state.nowMs, random, () => this.#served.call(what, client, ...texts));
     state.undo = [];
     try {

@@ -20,11 +20,18 @@ export class Upgrade {
   #text: string;
 
   constructor(tables: Table<any>[], migrations: Record<string, () => void>) {
-    const numbers = Object.keys(migrations), version = numbers.length > 0 ? Number(numbers.at(-1)) : 1;
-    if (!numbers.every((number, at) => Number(number) > 1 && Number(number) === version - numbers.length + 1 + at && Number.isInteger(version))) {
+    const numbers = Object.keys(migrations),
+      version = numbers.length > 0 ? Number(numbers.at(-1)) : 1;
+    if (
+      !numbers.every(
+        (number, at) =>
+          Number(number) > 1 && Number(number) === version - numbers.length + 1 + at && Number.isInteger(version),
+      )
+    ) {
       throw new TypeError(`the migrations must have the numbers 2, 3, 4 and so on, but have ${numbers.join(', ')}`);
     }
-    const indexesOf = (table: Table<any>) => Object.fromEntries(table.indexes.map((index) => [table.nameOf(index), index.isUnique]));
+    const indexesOf = (table: Table<any>) =>
+      Object.fromEntries(table.indexes.map((index) => [table.nameOf(index), index.isUnique]));
     this.#tables = tables;
     this.#migrations = migrations;
     this.#catalog = { version, tables: tables.map((table) => [table.name, indexesOf(table)]) };
@@ -45,8 +52,12 @@ export class Upgrade {
   convert(host: Host): void {
     const text = host.get(KEY) ?? refuse('the state was not written by a machine in TypeScript');
     if (text === this.#text) return;
-    const old: Catalog = JSON.parse(text), { version } = this.#catalog;
-    if (old.version > version) refuse(`the data has had migration ${old.version}, which this file lacks. To go back, undo it in a new migration ${old.version + 1}`);
+    const old: Catalog = JSON.parse(text),
+      { version } = this.#catalog;
+    if (old.version > version)
+      refuse(
+        `the data has had migration ${old.version}, which this file lacks. To go back, undo it in a new migration ${old.version + 1}`,
+      );
     const added = this.#changeIndexes(host, old);
     for (let number = old.version + 1; number <= version; number++) {
       (this.#migrations[number] ?? refuse(`the data needs migration ${number}, which this file no longer has`))();
@@ -57,10 +68,15 @@ export class Upgrade {
   }
 
   #changeIndexes(host: Host, old: Catalog): [Table<any>, Index][] {
-    const [before, after] = [old, this.#catalog].map(({ tables }) => new Map(tables.flatMap(([, indexes]) => Object.entries(indexes))));
+    const [before, after] = [old, this.#catalog].map(
+      ({ tables }) => new Map(tables.flatMap(([, indexes]) => Object.entries(indexes))),
+    );
     for (const name of before!.keys()) if (!after!.has(name)) for (const [key] of pairsOf(host, name)) host.delete(key);
-    const added = this.#tables.flatMap((table) => table.indexes.filter((index) => before!.get(table.nameOf(index)) !== index.isUnique)
-      .map((index): [Table<any>, Index] => [table, index]));
+    const added = this.#tables.flatMap((table) =>
+      table.indexes
+        .filter((index) => before!.get(table.nameOf(index)) !== index.isUnique)
+        .map((index): [Table<any>, Index] => [table, index]),
+    );
     for (const [table, index] of added) table.build(index);
     return added;
   }
@@ -68,8 +84,12 @@ export class Upgrade {
   // A table that is gone keeps its rows, as a rollback needs. But if another table comes in its place, an export was probably renamed.
   #checkNames(host: Host, old: Catalog): void {
     const lacks = ({ tables }: Catalog, name: string) => !tables.some(([other]) => other === name);
-    const [gone] = old.tables.find(([name]) => lacks(this.#catalog, name) && host.count(name, `${name}!`, '', false) > 0) ?? [];
+    const [gone] =
+      old.tables.find(([name]) => lacks(this.#catalog, name) && host.count(name, `${name}!`, '', false) > 0) ?? [];
     const [added] = this.#catalog.tables.find(([name]) => lacks(old, name)) ?? [];
-    if (gone && added) refuse(`the table ${gone} has rows, but is gone, and ${added} is new. To rename a table, export both, and move the rows in a migration`);
+    if (gone && added)
+      refuse(
+        `the table ${gone} has rows, but is gone, and ${added} is new. To rename a table, export both, and move the rows in a migration`,
+      );
   }
 }

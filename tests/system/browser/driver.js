@@ -4,15 +4,24 @@
 import readline from 'node:readline';
 import puppeteer from 'puppeteer-core';
 
-const WIDE = 1120, NARROW = 390;
+const WIDE = 1120,
+  NARROW = 390;
 const [executablePath, userDataDir] = process.argv.slice(2);
 const browser = await puppeteer.launch({
-  executablePath, userDataDir, timeout: 120000,
+  executablePath,
+  userDataDir,
+  timeout: 120000,
   pipe: true, // Chromium ends when this process does
   acceptInsecureCerts: true,
-  args: ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update', '--no-proxy-server',
-         '--host-resolver-rules=MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1',
-         '--no-sandbox'], // the sandbox refuses root and many containers, and this browser sees only our page
+  args: [
+    '--disable-gpu',
+    '--disable-quic',
+    '--disable-background-networking',
+    '--disable-component-update',
+    '--no-proxy-server',
+    '--host-resolver-rules=MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1',
+    '--no-sandbox',
+  ], // the sandbox refuses root and many containers, and this browser sees only our page
 });
 const faults = [];
 const tabs = new Map();
@@ -22,15 +31,18 @@ let page = null;
 async function openTab(origin, forged, denial) {
   const tab = await browser.newPage();
   tab.setDefaultTimeout(120000);
-  tab.on('pageerror', error => faults.push(`script error: ${error.stack}`));
-  tab.on('console', message => { // Chromium reports violations of the policy here, and also nodes that are down
-    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) faults.push(message.text());
+  tab.on('pageerror', (error) => faults.push(`script error: ${error.stack}`));
+  tab.on('console', (message) => {
+    // Chromium reports violations of the policy here, and also nodes that are down
+    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource'))
+      faults.push(message.text());
   });
-  tab.on('request', request => {
+  tab.on('request', (request) => {
     const url = new URL(request.url());
     if (url.protocol !== 'data:' && url.origin !== origin) faults.push(`a request elsewhere: ${url}`);
     if (forged && url.pathname === '/status.json') request.respond({ body: JSON.stringify(forged) });
-    else if (denial && url.pathname.startsWith('/v1/')) request.respond({ status: 403, contentType: 'application/json', body: denial });
+    else if (denial && url.pathname.startsWith('/v1/'))
+      request.respond({ status: 403, contentType: 'application/json', body: denial });
     else request.continue();
   });
   await tab.setRequestInterception(true);
@@ -40,20 +52,24 @@ async function openTab(origin, forged, denial) {
 // Runs in the page.
 function view() {
   const all = (selector, root = document) => [...root.querySelectorAll(selector)];
-  const texts = (selector, root) => all(selector, root).map(element => element.innerText.trim().replace(/\s+/g, ' '));
+  const texts = (selector, root) => all(selector, root).map((element) => element.innerText.trim().replace(/\s+/g, ' '));
   return {
     text: document.body.innerText,
     level: document.getElementById('health')?.classList[1],
     headline: texts('#health h2')[0] ?? '',
     problems: texts('#health li'),
-    nodes: Object.fromEntries(all('#nodes tbody tr').map(row => [texts('b', row)[0], texts('td', row)])),
-    application: Object.fromEntries(all('#application tbody tr').map(row => [texts('b', row)[0], texts('td', row)])),
+    nodes: Object.fromEntries(all('#nodes tbody tr').map((row) => [texts('b', row)[0], texts('td', row)])),
+    application: Object.fromEntries(all('#application tbody tr').map((row) => [texts('b', row)[0], texts('td', row)])),
     entity: texts('#entity')[0],
-    phases: Object.fromEntries(all('.phase').map(box => all('text', box).map(text => text.textContent)).map(([name, ...rest]) => [name, rest])),
-    current: all('.phase.first .name').map(name => name.textContent),
-    arrows: all('.arrow title').map(title => title.textContent),
+    phases: Object.fromEntries(
+      all('.phase')
+        .map((box) => all('text', box).map((text) => text.textContent))
+        .map(([name, ...rest]) => [name, rest]),
+    ),
+    current: all('.phase.first .name').map((name) => name.textContent),
+    arrows: all('.arrow title').map((title) => title.textContent),
     red: texts('td.bad'),
-    links: all('main a').map(link => link.href),
+    links: all('main a').map((link) => link.href),
     captions: texts('figcaption'),
     seconds: all('#charts path[d^=M]')[0]?.getAttribute('d').match(/[ML]/g).length ?? 0,
     changes: all('figure:first-child .change').length,
@@ -66,19 +82,26 @@ function view() {
 
 // Runs in the page.
 function overflowing() {
-  return [...document.querySelectorAll('html, header, .card, th, td')].filter(box => box.scrollWidth > box.clientWidth + 1)
-    .map(box => box.id || box.tagName);
+  return [...document.querySelectorAll('html, header, .card, th, td')]
+    .filter((box) => box.scrollWidth > box.clientWidth + 1)
+    .map((box) => box.id || box.tagName);
 }
 
 // Runs in the page. The boxes and labels of the diagram of phases that cover another, or are smaller than their text.
 function colliding() {
-  const groups = [...document.querySelectorAll('.phase, .arrow')], frameOf = group => group.querySelector('rect').getBBox();
+  const groups = [...document.querySelectorAll('.phase, .arrow')],
+    frameOf = (group) => group.querySelector('rect').getBBox();
   const meet = (a, b) => a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height && b.y < a.y + a.height;
-  return groups.filter(group => groups.some(other => other !== group && meet(frameOf(group), frameOf(other))) ||
-    [...group.querySelectorAll('text')].some(text => text.getBBox().width > frameOf(group).width + 2)).map(group => group.textContent);
+  return groups
+    .filter(
+      (group) =>
+        groups.some((other) => other !== group && meet(frameOf(group), frameOf(other))) ||
+        [...group.querySelectorAll('text')].some((text) => text.getBBox().width > frameOf(group).width + 2),
+    )
+    .map((group) => group.textContent);
 }
 
-const resize = width => page.setViewport({ width, height: 800 });
+const resize = (width) => page.setViewport({ width, height: 800 });
 
 const actions = {
   // With an answer, the page gets that object instead of the node's status.json. With a denial, /v1/ refuses with that body.
@@ -93,12 +116,13 @@ const actions = {
     page = tabs.set(from, page).get(to);
     await page?.bringToFront();
   },
-  texts: selector => page.$$eval(selector, elements => elements.map(element => element.innerText.replace(/\s+/g, ' '))),
+  texts: (selector) =>
+    page.$$eval(selector, (elements) => elements.map((element) => element.innerText.replace(/\s+/g, ' '))),
   view: () => page.evaluate(view),
-  click: selector => page.click(selector),
+  click: (selector) => page.click(selector),
   fill: (selector, value) => page.locator(selector).fill(value),
-  back: async () => void await page.goBack(),
-  press: key => page.keyboard.press(key),
+  back: async () => void (await page.goBack()),
+  press: (key) => page.keyboard.press(key),
   // Looks for overflows at both widths. With a stem, also writes screenshots.
   async layOut(stem) {
     for (const width of [NARROW, WIDE]) {

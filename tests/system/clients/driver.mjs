@@ -5,13 +5,22 @@ import readline from 'node:readline';
 import { Client, Worker } from 'lockstep-client';
 import wire from '../../../clients/node/lib/wire.js';
 
-const named = new Map(), workers = [];
+const named = new Map(),
+  workers = [];
 const ms = (seconds) => (seconds == null ? undefined : Math.round(1000 * seconds));
 const options = (request) => ({ timeoutMs: ms(request.timeout), idempotencyKey: request.idempotency_key });
-const entity = (found) => found && { address: found.address, phase: found.phase, record: found.record, stopped: found.stopped,
-  ended: found.ended, epoch: found.epoch ?? 0 };
+const entity = (found) =>
+  found && {
+    address: found.address,
+    phase: found.phase,
+    record: found.record,
+    stopped: found.stopped,
+    ended: found.ended,
+    epoch: found.epoch ?? 0,
+  };
 const event = ({ name, data, position }) => ({ name: String(name), data: String(data), position });
-const keepWatch = (name, watch, convert) => void named.set(name, { watch, items: watch[Symbol.asyncIterator](), convert });
+const keepWatch = (name, watch, convert) =>
+  void named.set(name, { watch, items: watch[Symbol.asyncIterator](), convert });
 
 const operations = {
   open: ({ name, endpoints, timeout }) => void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout) })),
@@ -21,19 +30,26 @@ const operations = {
     return { reply: String(reply), index, position, cluster_id: clusterId };
   },
   async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {
-    const { reply, index, clusterId } = await client.query(query, { ...options(request), consistency, maxStalenessMs: ms(staleness),
-      after: after && { index: BigInt(after.index), clusterId: BigInt(after.cluster_id) } });
+    const { reply, index, clusterId } = await client.query(query, {
+      ...options(request),
+      consistency,
+      maxStalenessMs: ms(staleness),
+      after: after && { index: BigInt(after.index), clusterId: BigInt(after.cluster_id) },
+    });
     return { reply: String(reply), index, cluster_id: clusterId };
   },
   ask: ({ client, address, message, fields, ...request }) => client.ask(address, message, fields, options(request)),
   read: ({ client, address, query, fields }) => client.read(address, query, fields),
-  show: async ({ client, address, consistency, ...request }) => entity(await client.show(address, { ...options(request), consistency })),
+  show: async ({ client, address, consistency, ...request }) =>
+    entity(await client.show(address, { ...options(request), consistency })),
   async list({ client, type, limit, page_size: pageSize, ...selection }) {
     const entities = [];
-    for await (const found of client.list(type, { ...selection, pageSize })) if (entities.push(entity(found)) === limit) break;
+    for await (const found of client.list(type, { ...selection, pageSize }))
+      if (entities.push(entity(found)) === limit) break;
     return entities;
   },
-  watch: async ({ client, name, target, resume }) => keepWatch(name, await client.watch(target, { start: named.get(resume)?.watch.bookmark }), entity),
+  watch: async ({ client, name, target, resume }) =>
+    keepWatch(name, await client.watch(target, { start: named.get(resume)?.watch.bookmark }), entity),
   async watch_events({ client, name, prefix, exact, position }) {
     const start = position == null ? undefined : { clusterId: 0n, position: BigInt(position), number: 0 };
     keepWatch(name, await client.watchEvents(prefix, { exact, start }), event);
@@ -44,17 +60,25 @@ const operations = {
   },
   unwatch: ({ watch }) => watch.watch.close(),
   work({ client, name, queue, concurrency, lease }) {
-    const running = new Map(), begun = new EventEmitter();
-    const worker = new Worker(client, queue, ({ id, attempt, address, message, fields, data, signal }) => new Promise((resolve, reject) => {
-      running.set(id, { resolve, reject, signal });
-      begun.emit('job', { id, attempt, address, message, fields, data: String(data) });
-    }), { concurrency, leaseMs: ms(lease), onError() {} });
+    const running = new Map(),
+      begun = new EventEmitter();
+    const worker = new Worker(
+      client,
+      queue,
+      ({ id, attempt, address, message, fields, data, signal }) =>
+        new Promise((resolve, reject) => {
+          running.set(id, { resolve, reject, signal });
+          begun.emit('job', { id, attempt, address, message, fields, data: String(data) });
+        }),
+      { concurrency, leaseMs: ms(lease), onError() {} },
+    );
     named.set(name, { worker, running, jobs: on(begun, 'job') });
     workers.push(worker);
     return worker.run();
   },
   next_job: async ({ worker }) => (await worker.jobs.next()).value[0],
-  finish: ({ worker, job, answer, crash }) => (crash ? worker.running.get(job).reject(new Error(crash)) : worker.running.get(job).resolve(answer)),
+  finish: ({ worker, job, answer, crash }) =>
+    crash ? worker.running.get(job).reject(new Error(crash)) : worker.running.get(job).resolve(answer),
   async lost({ worker, job }) {
     const { signal } = worker.running.get(job);
     if (!signal.aborted) await once(signal, 'abort');
@@ -65,14 +89,19 @@ const operations = {
 async function serve({ id, op, ...request }) {
   try {
     for (const kind of ['client', 'watch', 'worker']) request[kind] &&= named.get(request[kind]);
-    return { id, result: await operations[op](request) ?? null };
+    return { id, result: (await operations[op](request)) ?? null };
   } catch (error) {
     return { id, error: error.name, text: error.message, code: error.code, oldest: error.oldest };
   }
 }
 
-const exact = (value) => JSON.stringify(value, (_, item) => (typeof item === 'bigint' ? { '': String(item) } : item)).replace(/\{"":"(-?\d+)"\}/g, '$1');
+const exact = (value) =>
+  JSON.stringify(value, (_, item) => (typeof item === 'bigint' ? { '': String(item) } : item)).replace(
+    /\{"":"(-?\d+)"\}/g,
+    '$1',
+  );
 
 process.on('SIGTERM', () => workers.forEach((worker) => worker.stop()));
-for await (const line of readline.createInterface({ input: process.stdin })) serve(wire.parse(line)).then((answer) => console.log(exact(answer)));
+for await (const line of readline.createInterface({ input: process.stdin }))
+  serve(wire.parse(line)).then((answer) => console.log(exact(answer)));
 process.exit();

@@ -7,7 +7,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Etcd3, EtcdLockFailedError, isRecoverableError } from 'etcd3';
 
 // By default the package shuns a failed node for 5 s, and the test loses all three within that time.
-const client = new Etcd3({ hosts: process.argv.slice(2), faultHandling: { host: () => ({ execute: async (call) => call() }) } });
+const client = new Etcd3({
+  hosts: process.argv.slice(2),
+  faultHandling: { host: () => ({ execute: async (call) => call() }) },
+});
 
 // The package gives up after three attempts.
 async function again(call) {
@@ -43,8 +46,14 @@ async function check() {
   await again(() => client.if(key, 'Create', '==', 0).then(lease.put(key).value('here')).commit());
   written.push(key);
   await until(() => seen.length >= written.length);
-  assert.deepEqual(seen, written.map((name) => `put ${name}`));
-  await assert.rejects(again(() => client.lock('lock').acquire()), EtcdLockFailedError);
+  assert.deepEqual(
+    seen,
+    written.map((name) => `put ${name}`),
+  );
+  await assert.rejects(
+    again(() => client.lock('lock').acquire()),
+    EtcdLockFailedError,
+  );
   console.log('ok');
 }
 
@@ -55,7 +64,10 @@ for await (const _ of readline.createInterface({ input: process.stdin })) await 
 await until(() => renewals > 1); // the package renews at once when it has moved to another node
 await again(() => lease.revoke());
 await until(() => seen.length >= 2 * written.length);
-assert.deepEqual(seen.slice(written.length), written.map((name) => `delete ${name}`));
+assert.deepEqual(
+  seen.slice(written.length),
+  written.map((name) => `delete ${name}`),
+);
 await again(() => lock.release());
 await again(() => client.lock('lock').acquire());
 process.exit(0);

@@ -5,8 +5,11 @@
 import { Client, Machine, Refused } from 'lockstep-client';
 import pg from 'pg';
 
-const [system, address, ...numbers] = process.argv.slice(2), [rooms, clients, seconds] = numbers.map(Number);
-const HOUR = 3_600_000, FIRST = Date.UTC(2100, 0), WARM_UP_MS = 1000;
+const [system, address, ...numbers] = process.argv.slice(2),
+  [rooms, clients, seconds] = numbers.map(Number);
+const HOUR = 3_600_000,
+  FIRST = Date.UTC(2100, 0),
+  WARM_UP_MS = 1000;
 
 const FIND = 'SELECT ends > $2 AS overlaps FROM bookings WHERE room = $1 AND begins < $3 ORDER BY begins DESC LIMIT 1';
 const INSERT = `WITH booking AS (INSERT INTO bookings (room, begins, ends, person) VALUES ($1, $2, $3, 'ada') RETURNING *),
@@ -30,7 +33,8 @@ async function connect() {
 const transactions = {
   async statements(connection, values) {
     await connection.query('BEGIN');
-    if (!(await connection.query({ name: 'find', text: FIND, values })).rows[0]?.overlaps) await connection.query({ name: 'insert', text: INSERT, values });
+    if (!(await connection.query({ name: 'find', text: FIND, values })).rows[0]?.overlaps)
+      await connection.query({ name: 'insert', text: INSERT, values });
     await connection.query('COMMIT');
   },
   function: (connection, values) => connection.query({ name: 'book', text: 'SELECT * FROM book($1, $2, $3)', values }),
@@ -44,7 +48,13 @@ async function prepare() {
   }
   const machine = new Machine(new Client(address));
   for (let at = 0; at < 2 * rooms; at++) {
-    await machine.command('book', { room: `room ${at >> 1}`, user: 'ada', from: new Date(Date.UTC(2090 + at % 2, 0)), minutes: 60, weeks: 50 });
+    await machine.command('book', {
+      room: `room ${at >> 1}`,
+      user: 'ada',
+      from: new Date(Date.UTC(2090 + (at % 2), 0)),
+      minutes: 60,
+      weeks: 50,
+    });
   }
 }
 
@@ -52,8 +62,11 @@ async function prepare() {
 async function open() {
   if (system === 'lockstep') {
     const machine = new Machine(new Client(address));
-    return Array(clients).fill((room, from) => machine.command('book', { room, user: 'ada', from, minutes: 60, weeks: 1 })
-      .catch((error) => { if (!(error instanceof Refused && error.code === 1)) throw error; }));
+    return Array(clients).fill((room, from) =>
+      machine.command('book', { room, user: 'ada', from, minutes: 60, weeks: 1 }).catch((error) => {
+        if (!(error instanceof Refused && error.code === 1)) throw error;
+      }),
+    );
   }
   return (await Promise.all(Array.from({ length: clients }, connect))).map((connection) => async (room, from) => {
     for (; ; retries++) {
@@ -68,16 +81,31 @@ async function open() {
 }
 
 if (clients === 0) await prepare().then(() => process.exit());
-const bookers = await open(), begin = performance.now() + WARM_UP_MS, end = begin + 1000 * seconds, tookMs = [], below = (count) => Math.floor(Math.random() * count);
-setTimeout(() => { retries = 0; }, WARM_UP_MS);
-await Promise.all(bookers.map(async (book) => {
-  for (let sent; (sent = performance.now()) < end;) {
-    await book(`room ${below(rooms)}`, new Date(FIRST + HOUR * below(3e6)));
-    const now = performance.now();
-    if (now > begin && now < end) tookMs.push(now - sent);
-  }
-}));
+const bookers = await open(),
+  begin = performance.now() + WARM_UP_MS,
+  end = begin + 1000 * seconds,
+  tookMs = [],
+  below = (count) => Math.floor(Math.random() * count);
+setTimeout(() => {
+  retries = 0;
+}, WARM_UP_MS);
+await Promise.all(
+  bookers.map(async (book) => {
+    for (let sent; (sent = performance.now()) < end;) {
+      await book(`room ${below(rooms)}`, new Date(FIRST + HOUR * below(3e6)));
+      const now = performance.now();
+      if (now > begin && now < end) tookMs.push(now - sent);
+    }
+  }),
+);
 tookMs.sort((a, b) => a - b);
 const quantile = (share) => tookMs[Math.floor(share * tookMs.length)];
-console.log(JSON.stringify({ rate: tookMs.length / seconds, p50: quantile(0.5), p99: quantile(0.99), retries: retries / tookMs.length }));
+console.log(
+  JSON.stringify({
+    rate: tookMs.length / seconds,
+    p50: quantile(0.5),
+    p99: quantile(0.99),
+    retries: retries / tookMs.length,
+  }),
+);
 process.exit();

@@ -7,28 +7,59 @@ import { Simulation } from 'lockstep-machine/testing';
 import * as z from 'zod';
 import * as model from './model.js';
 
-interface User { id: number; email?: string; team?: string }
+interface User {
+  id: number;
+  email?: string;
+  team?: string;
+}
 
 /** A machine with these exports, and a function that runs any code as its command. */
 function machineOf<Exports extends object>(exports: Exports) {
   let code = (): unknown => undefined;
   const module = { ...exports, run: command(() => code()) };
-  const runner = (app: Simulation<any>) => (next: () => unknown): any => { code = next; return (app as any).command('run'); };
-  return { module, runner, start() { const app = new Simulation(module); return [app, runner(app)] as const; } };
+  const runner =
+    (app: Simulation<any>) =>
+    (next: () => unknown): any => {
+      code = next;
+      return (app as any).command('run');
+    };
+  return {
+    module,
+    runner,
+    start() {
+      const app = new Simulation(module);
+      return [app, runner(app)] as const;
+    },
+  };
 }
 
 test('every range of every index is that of a sorted array', () => {
-  const app = new Simulation(model), first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;
+  const app = new Simulation(model),
+    first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;
   for (let seed = first; seed < first + 100; seed++) assert.equal(app.command('compare', { seed }), 'equal');
 });
 
 test('bigint, Date and bytes survive, and a value that would change is an error', () => {
-  const things = table<{ id: bigint; value: unknown }>(), [app, run] = machineOf({ things }).start();
+  const things = table<{ id: bigint; value: unknown }>(),
+    [app, run] = machineOf({ things }).start();
   const bytes = [0, 1, 2, 3, 4, 5, 300].map((length) => Uint8Array.from({ length }, (_, at) => 255 - at));
-  const value = { list: [2n ** 80n, new Date(5), bytes, null, '"$date'], deep: JSON.parse('{"__proto__":{"$other":1}}') };
+  const value = {
+    list: [2n ** 80n, new Date(5), bytes, null, '"$date'],
+    deep: JSON.parse('{"__proto__":{"$other":1}}'),
+  };
   run(() => things.put({ id: 1n, value }));
   assert.deepEqual(app.rows('things'), [{ id: 1n, value }]);
-  for (const wrong of [NaN, Infinity, new Date(NaN), new Map(), [undefined], () => 1, Symbol(), new Error(), new Uint16Array(1)]) {
+  for (const wrong of [
+    NaN,
+    Infinity,
+    new Date(NaN),
+    new Map(),
+    [undefined],
+    () => 1,
+    Symbol(),
+    new Error(),
+    new Uint16Array(1),
+  ]) {
     assert.throws(() => run(() => things.put({ id: 2n, value: wrong })), /the field value has .*, but only JSON/);
   }
   assert.throws(() => run(() => things.put({ id: 2n, value: { $date: 'x' } })), /cannot have the name/);
@@ -36,48 +67,88 @@ test('bigint, Date and bytes survive, and a value that would change is an error'
 });
 
 test('a refusal and an exception undo rows, indexes, ids, timers and jobs', () => {
-  const users = table<User>().index('team'), mail = queue<number>(), wake = timer((_: number) => refuse('fired'));
+  const users = table<User>().index('team'),
+    mail = queue<number>(),
+    wake = timer((_: number) => refuse('fired'));
   const [app, run] = machineOf({ users, mail, wake }).start();
-  for (const [end, expected] of [[() => refuse('no', 7), { code: 7, message: 'no' }], [() => (null as any).x, TypeError], [() => refuse('no', 1000), RangeError]] as const) {
-    assert.throws(() => run(() => [users.put({ id: users.nextId(), team: 'a' }), mail.add(1), wake.set(1, 0), end()]), expected);
+  for (const [end, expected] of [
+    [() => refuse('no', 7), { code: 7, message: 'no' }],
+    [() => (null as any).x, TypeError],
+    [() => refuse('no', 1000), RangeError],
+  ] as const) {
+    assert.throws(
+      () => run(() => [users.put({ id: users.nextId(), team: 'a' }), mail.add(1), wake.set(1, 0), end()]),
+      expected,
+    );
   }
   app.advance(1000);
-  assert.deepEqual([run(() => [users.count({ where: { team: 'a' } }), users.nextId()]), app.work('mail')], [[0, 1], []]);
+  assert.deepEqual(
+    [run(() => [users.count({ where: { team: 'a' } }), users.nextId()]), app.work('mail')],
+    [[0, 1], []],
+  );
 });
 
 test('an id is above those of all rows, and of the rows that are gone', () => {
-  const users = table<User>(), [, run] = machineOf({ users }).start();
-  assert.deepEqual(run(() => [users.nextId(), users.put({ id: 2 }).id, users.put({ id: 7 }).id, users.nextId(), users.delete(7), users.nextId()]), [1, 2, 7, 8, true, 9]);
+  const users = table<User>(),
+    [, run] = machineOf({ users }).start();
+  assert.deepEqual(
+    run(() => [
+      users.nextId(),
+      users.put({ id: 2 }).id,
+      users.put({ id: 7 }).id,
+      users.nextId(),
+      users.delete(7),
+      users.nextId(),
+    ]),
+    [1, 2, 7, 8, true, 9],
+  );
 });
 
 test('a unique index refuses a second row before it changes anything, and exempts absent values', () => {
-  const users = table<User>().index('team').unique('email'), [, run] = machineOf({ users }).start();
-  run(() => [{ id: 1, email: 'a' }, { id: 1, email: 'a', team: 't' }, { id: 2 }, { id: 3 }].map((row) => users.put(row)));
-  assert.equal(run(() => {
-    assert.throws(() => users.put({ id: 2, email: 'a', team: 't' }), /another row of users has the same email: "a"/);
-    return users.count({ where: { team: 't' } });
-  }), 1);
+  const users = table<User>().index('team').unique('email'),
+    [, run] = machineOf({ users }).start();
+  run(() =>
+    [{ id: 1, email: 'a' }, { id: 1, email: 'a', team: 't' }, { id: 2 }, { id: 3 }].map((row) => users.put(row)),
+  );
+  assert.equal(
+    run(() => {
+      assert.throws(() => users.put({ id: 2, email: 'a', team: 't' }), /another row of users has the same email: "a"/);
+      return users.count({ where: { team: 't' } });
+    }),
+    1,
+  );
 });
 
 test('a range without an index names the index that it needs', () => {
-  const users = table<User>().index('team'), [, run] = machineOf({ users }).start();
-  assert.throws(() => run(() => users.list({ where: { team: 'a' }, orderBy: 'email' })), /declare \.index\('team', 'email'\)/);
+  const users = table<User>().index('team'),
+    [, run] = machineOf({ users }).start();
+  assert.throws(
+    () => run(() => users.list({ where: { team: 'a' }, orderBy: 'email' })),
+    /declare \.index\('team', 'email'\)/,
+  );
   assert.throws(() => run(() => users.list({ where: { email: 'a' } })), /declare \.index\('email'\)/);
 });
 
 test('a range with an unknown part, or with an id in place of a row, is an error', () => {
-  const users = table<User>(), [, run] = machineOf({ users }).start();
+  const users = table<User>(),
+    [, run] = machineOf({ users }).start();
   assert.throws(() => run(() => users.list({ team: 'a' } as any)), /a range has no 'team'/);
   assert.throws(() => run(() => users.list({ after: 7 as any })), /must be a row/);
 });
 
 test('a handler lacks the globals that a node lacks', () => {
   const [, run] = machineOf({}).start();
-  assert.deepEqual([run(() => [typeof URL, typeof Intl, typeof setTimeout]), typeof URL], [['undefined', 'undefined', 'undefined'], 'function']);
+  assert.deepEqual(
+    [run(() => [typeof URL, typeof Intl, typeof setTimeout]), typeof URL],
+    [['undefined', 'undefined', 'undefined'], 'function'],
+  );
 });
 
 test('a wrong argument is refused with its path, and the handler gets the output of the schema', () => {
-  const invite = query(z.object({ guests: z.array(z.string().trim()) }), ({ guests }, { client }) => [...guests, client]);
+  const invite = query(z.object({ guests: z.array(z.string().trim()) }), ({ guests }, { client }) => [
+    ...guests,
+    client,
+  ]);
   const [app] = machineOf({ invite }).start();
   assert.deepEqual(app.query('invite', { guests: [' a '] }, { client: 'web' }), ['a', 'web']);
   // @ts-expect-error: a guest is a string
@@ -89,36 +160,68 @@ test('a wrong argument is refused with its path, and the handler gets the output
 });
 
 test('timers fire in the order of their times, and see their moment as the date', () => {
-  const fired: unknown[] = [], ring = timer((key: string, rounds: number) => {
-    fired.push([key, +new Date() - begin]);
-    if (rounds > 1) ring.set(key, Date.now() + 10, rounds - 1);
-  });
-  const [app, run] = machineOf({ ring }).start(), begin = +app.now;
-  run(() => [ring.set('a', begin + 1, 1), ring.set('a', begin + 15, 1), ring.set('b', new Date(begin + 10), 3), ring.set('c', begin, 1), ring.cancel('c')].length);
+  const fired: unknown[] = [],
+    ring = timer((key: string, rounds: number) => {
+      fired.push([key, +new Date() - begin]);
+      if (rounds > 1) ring.set(key, Date.now() + 10, rounds - 1);
+    });
+  const [app, run] = machineOf({ ring }).start(),
+    begin = +app.now;
+  run(
+    () =>
+      [
+        ring.set('a', begin + 1, 1),
+        ring.set('a', begin + 15, 1),
+        ring.set('b', new Date(begin + 10), 3),
+        ring.set('c', begin, 1),
+        ring.cancel('c'),
+      ].length,
+  );
   app.advance(25);
-  assert.deepEqual([fired, run(() => ring.get('b'))], [[['b', 10], ['a', 15], ['b', 20]], new Date(begin + 30)]);
+  assert.deepEqual(
+    [fired, run(() => ring.get('b'))],
+    [
+      [
+        ['b', 10],
+        ['a', 15],
+        ['b', 20],
+      ],
+      new Date(begin + 30),
+    ],
+  );
 });
 
 test('a broken invariant fails its command', () => {
-  const users = table<User>(), [app, run] = machineOf({ users, invariant: () => assert.ok(users.count() < 2, 'too many') }).start();
+  const users = table<User>(),
+    [app, run] = machineOf({ users, invariant: () => assert.ok(users.count() < 2, 'too many') }).start();
   run(() => users.put({ id: 1 }));
   assert.throws(() => run(() => users.put({ id: 2 })), /too many/);
   assert.equal(app.rows('users').length, 1);
 });
 
 function withUsers() {
-  const users = table<User>().index('email'), [app, run] = machineOf({ users }).start();
+  const users = table<User>().index('email'),
+    [app, run] = machineOf({ users }).start();
   run(() => [1, 2].map((id) => users.put({ id, email: 'same' })));
-  const upgrade = (exports: object) => { const next = machineOf(exports); return next.runner(app.upgrade(next.module)); };
+  const upgrade = (exports: object) => {
+    const next = machineOf(exports);
+    return next.runner(app.upgrade(next.module));
+  };
   return { app, upgrade };
 }
 
 test('an upgrade builds new indexes, and runs each new migration once, in order', () => {
-  const { app, upgrade } = withUsers(), users = table<User>().index('team');
-  const append = (letter: string) => () => { for (const user of users.scan()) users.put({ ...user, team: (user.team ?? '') + letter }); };
+  const { app, upgrade } = withUsers(),
+    users = table<User>().index('team');
+  const append = (letter: string) => () => {
+    for (const user of users.scan()) users.put({ ...user, team: (user.team ?? '') + letter });
+  };
   upgrade({ users, migrations: { 2: append('a') } });
   const run = upgrade({ users, migrations: { 2: append('a'), 3: append('b'), 4: append('c') } });
-  assert.equal(run(() => users.count({ where: { team: 'abc' } })), 2);
+  assert.equal(
+    run(() => users.count({ where: { team: 'abc' } })),
+    2,
+  );
   assert.throws(() => upgrade({ users, migrations: { 3: append('b') } }), /has had migration 4, which this file lacks/);
   assert.throws(() => upgrade({ users, migrations: { 6: append('f') } }), /needs migration 5/);
   assert.throws(() => upgrade({ users, migrations: { 4: append('c'), 6: append('f') } }), /must have the numbers/);
@@ -126,13 +229,19 @@ test('an upgrade builds new indexes, and runs each new migration once, in order'
 });
 
 test('an index that was dropped comes back without stale entries', () => {
-  const { upgrade } = withUsers(), without = table<User>(), again = table<User>().index('email');
+  const { upgrade } = withUsers(),
+    without = table<User>(),
+    again = table<User>().index('email');
   upgrade({ users: without })(() => without.put({ id: 1, email: 'other' }));
-  assert.deepEqual(upgrade({ users: again })(() => again.list({ orderBy: 'email' }).map(({ id }) => id)), [1, 2]);
+  assert.deepEqual(
+    upgrade({ users: again })(() => again.list({ orderBy: 'email' }).map(({ id }) => id)),
+    [1, 2],
+  );
 });
 
 test('a new unique index refuses the upgrade, unless a migration removes the duplicates', () => {
-  const { upgrade } = withUsers(), users = table<User>().unique('email');
+  const { upgrade } = withUsers(),
+    users = table<User>().unique('email');
   assert.throws(() => upgrade({ users }), /the same email/);
   upgrade({ users, migrations: { 2: () => users.delete(2) } });
 });

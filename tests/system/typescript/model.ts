@@ -23,37 +23,79 @@ const rank = (field: Field, value: unknown) => (VALUES[field] as unknown[]).inde
 const show = (value: unknown) => JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `${part}n` : part));
 
 export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
-  const below = (count: number) => (seed = (seed * 48271 + 1) % 0x7fffffff) % count, pick = <T>(list: T[]) => list[below(list.length)]!;
+  const below = (count: number) => (seed = (seed * 48271 + 1) % 0x7fffffff) % count,
+    pick = <T>(list: T[]) => list[below(list.length)]!;
   const model = new Map<number, Row>();
   for (const { id } of rows.scan()) rows.delete(id);
   for (let step = 0; step < 60; step++) {
-    const id = below(40) - 20, row: any = { id };
+    const id = below(40) - 20,
+      row: any = { id };
     for (const field of FIELDS) if (below(5) > 0) row[field] = pick<unknown>(VALUES[field].slice(0, below(2) ? 2 : 99));
     if (below(4) > 0) model.set(id, rows.put(row));
     else if (rows.delete(id) !== model.delete(id)) throw new Error(`delete(${id}) is wrong`);
   }
   for (let step = 0; step < 30; step++) {
-    const [first, second] = rows.indexes[below(FIELDS.length)]!.fields as [Field, Field], isNarrow = below(2) > 0;
-    const orderBy = isNarrow ? second : first, equal = pick<unknown>([undefined, ...VALUES[first].slice(0, 2)]), reverse = below(2) > 0;
+    const [first, second] = rows.indexes[below(FIELDS.length)]!.fields as [Field, Field],
+      isNarrow = below(2) > 0;
+    const orderBy = isNarrow ? second : first,
+      equal = pick<unknown>([undefined, ...VALUES[first].slice(0, 2)]),
+      reverse = below(2) > 0;
     const [from, to] = [0, 1].map(() => (below(2) ? pick<any>(VALUES[orderBy]) : undefined));
     const expected = [...model.values()]
-      .filter((row) => (!isNarrow || row[first] === equal) && rank(orderBy, row[orderBy]) >= rank(orderBy, from) && (to === undefined || rank(orderBy, row[orderBy]) < rank(orderBy, to)))
-      .sort((a, b) => (reverse ? -1 : 1) * (rank(first, a[first]) - rank(first, b[first]) || rank(second, a[second]) - rank(second, b[second]) || a.id - b.id));
-    const range = { where: isNarrow ? { [first]: equal } : {}, orderBy, from, to, reverse }, page = rows.list({ ...range, limit: 3 });
+      .filter(
+        (row) =>
+          (!isNarrow || row[first] === equal) &&
+          rank(orderBy, row[orderBy]) >= rank(orderBy, from) &&
+          (to === undefined || rank(orderBy, row[orderBy]) < rank(orderBy, to)),
+      )
+      .sort(
+        (a, b) =>
+          (reverse ? -1 : 1) *
+          (rank(first, a[first]) - rank(first, b[first]) ||
+            rank(second, a[second]) - rank(second, b[second]) ||
+            a.id - b.id),
+      );
+    const range = { where: isNarrow ? { [first]: equal } : {}, orderBy, from, to, reverse },
+      page = rows.list({ ...range, limit: 3 });
     const found = [...page, ...(page.length === 3 ? rows.list({ ...range, after: page[2] }) : [])];
-    if (show(found) !== show(expected) || rows.count(range) !== expected.length) throw new Error(`${show(range)} gives ${show(found.map(({ id }) => id))}`);
+    if (show(found) !== show(expected) || rows.count(range) !== expected.length)
+      throw new Error(`${show(range)} gives ${show(found.map(({ id }) => id))}`);
   }
   return 'equal';
 });
 
 // QuickJS must compute what Node.js computes, or a unit test would prove nothing. The guide names the one exception.
 export const arithmetic = query(() => {
-  const edges = [0n, 7n, 31n, 32n, 63n, 64n, 127n, 128n, 192n].flatMap((bits) => [2n ** bits - 1n, 2n ** bits, -(2n ** bits), -(2n ** bits) - 1n]);
+  const edges = [0n, 7n, 31n, 32n, 63n, 64n, 127n, 128n, 192n].flatMap((bits) => [
+    2n ** bits - 1n,
+    2n ** bits,
+    -(2n ** bits),
+    -(2n ** bits) - 1n,
+  ]);
   return [
     ...edges.map((a) => [2, 8, 10, 16, 32, 36].map((radix) => a.toString(radix)).join()),
-    ...edges.map((a) => [1, 63, 64, 65, 128].flatMap((bits) => [BigInt.asIntN(bits, a), BigInt.asUintN(bits, a), a >> BigInt(bits), a << BigInt(bits)]).join()),
-    ...edges.map((a) => [Number(a), BigInt(Number(a)), BigInt(String(a)), -a, ~a, a ** 3n, new BigUint64Array([a])[0], new BigInt64Array([a])[0]].join()),
-    ...edges.flatMap((a) => edges.map((b) => [a + b, a - b, a * b, b && a / b, b && a % b, a & b, a | b, a ^ b, a < b, b < 0n || a < Number(b)].join())),
+    ...edges.map((a) =>
+      [1, 63, 64, 65, 128]
+        .flatMap((bits) => [BigInt.asIntN(bits, a), BigInt.asUintN(bits, a), a >> BigInt(bits), a << BigInt(bits)])
+        .join(),
+    ),
+    ...edges.map((a) =>
+      [
+        Number(a),
+        BigInt(Number(a)),
+        BigInt(String(a)),
+        -a,
+        ~a,
+        a ** 3n,
+        new BigUint64Array([a])[0],
+        new BigInt64Array([a])[0],
+      ].join(),
+    ),
+    ...edges.flatMap((a) =>
+      edges.map((b) =>
+        [a + b, a - b, a * b, b && a / b, b && a % b, a & b, a | b, a ^ b, a < b, b < 0n || a < Number(b)].join(),
+      ),
+    ),
     ...['', 'a', 'ab', '\0\xff\x80', 'abcd'].map((text) => btoa(text) + encodeURI(atob(btoa(text)))),
   ];
 });
