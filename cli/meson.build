@@ -24,7 +24,7 @@ lib_cli = static_library('cli',
   'node/cert.c', 'node/config.c', 'node/serve.c',
   'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_points.c', 'data/backup_replay.c',
   'data/bolt.c', 'data/etcd_client.c', 'data/export_etcd.c', 'data/import_etcd.c', 'data/inspect.c', 'data/offline.c', 'data/recover.c',
-  'replay/past.c', 'replay/replay.c', 'replay/search.c', 'replay/steps.c',
+  'replay/past.c', 'replay/replay.c', 'replay/search.c', 'replay/seek.c', 'replay/steps.c',
   'help/complete.c', 'help/help.c', 'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client, dep_shards], include_directories: inc)

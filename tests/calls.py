@@ -105,7 +105,12 @@ def main():
     calls = read_calls(read_objects(os.path.abspath(sys.argv[1])))
     assert all(
         calls[file]
-        for file in ("server/node/node.c", "raft/raft.c", "clients/c/client.c", "statemachine/runtime/entities/entities.c")
+        for file in (
+            "server/node/node.c",
+            "raft/raft.c",
+            "clients/c/client.c",
+            "statemachine/runtime/entities/entities.c",
+        )
     ), "nm shows no calls"
     for cycle in cycles(calls):
         print(f"cycle of {len(cycle)}: {' '.join(cycle)}")

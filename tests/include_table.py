@@ -70,7 +70,14 @@ FOLDERS = {
     "statemachine/records": ["base/", "lockstep/", "proto/api/", "statemachine/runtime/background/reason.h"],
     "statemachine/runtime": ["base/", "lockstep/"],
     "statemachine/runtime/background": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h"],
-    "statemachine/runtime/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/runtime/tree.h", "statemachine/records/"],
+    "statemachine/runtime/entities": [
+        "base/",
+        "lockstep/",
+        "proto/api/",
+        "statemachine/runtime.h",
+        "statemachine/runtime/tree.h",
+        "statemachine/records/",
+    ],
     **{
         f"statemachine/runtime/entities/{layer}": [
             "base/",
@@ -78,7 +85,8 @@ FOLDERS = {
             "proto/api/",
             "statemachine/runtime/tree.h",
             "statemachine/runtime/background/",
-            "statemachine/runtime/entities/entities.h", "statemachine/records/",
+            "statemachine/runtime/entities/entities.h",
+            "statemachine/records/",
         ]
         + [f"statemachine/runtime/entities/{lower}/" for lower in ENTITY_LAYERS[:height]]
         for height, layer in enumerate(ENTITY_LAYERS)
@@ -128,7 +136,7 @@ FOLDERS = {
     },
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "clients/c": ["lockstep/", "base/", "proto/"],
-    "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h"],
+    "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h", "cli/kit/short_form.h"],
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{
@@ -164,7 +172,7 @@ HOMES = {
         "tests/support/tsan_close.c",
         "tests/bench/baton.c",
     ],
-    "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "cli/kit/check.c"],
+    "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "cli/kit/lint.c"],
     "link.h": ["statemachine/runner/plugin.c", "tests/model/sim/copies.c"],
     "unwind.h": ["statemachine/runner/crash.c"],
     "check.h": ["tests/"],

@@ -9,17 +9,12 @@
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 
 #include "cli/common/output.h"
+#include "cli/kit/short_form.h"
 #include "lockstep/client.h"
 #include "statemachine/records/address.h"
 #include "statemachine/records/notation.h"
 
 /* --- commands --- */
-
-/* Make a command from the words of a shell: plain words and addresses, then NAME=VALUE for each field, or a JSON object.
- * Returns text from malloc, or NULL after writing the reason to `why`. */
-char *entity_text_from_words(const char *const *words, int count, char why[WHY_BYTES]);
-/* The same for a line. An address or a value with blanks is written as a JSON string. */
-char *entity_text_from_line(const char *line, char why[WHY_BYTES]);
 
 /* Whether the cluster's machine has entities. ret  the result of the query that tells */
 bool entity_text_probe(struct lockstep_client *client, struct lockstep_result *ret);

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/assert.h"
 #include "base/text.h"
@@ -347,6 +348,16 @@ void show_progress_end(uint64_t *shown_ns)
 {
     if (*shown_ns != 0) fputs("\r\033[K", stderr);
     *shown_ns = 0;
+}
+
+void show_replay_progress(const char *stage, uint64_t done, uint64_t total)
+{
+    static uint64_t shown_ns;
+
+    if (stage == NULL)
+        show_progress_end(&shown_ns);
+    else if (isatty(STDERR_FILENO))
+        show_progress(&shown_ns, stage, done, total, "");
 }
 
 bool output_is_read(bool left)

@@ -88,6 +88,8 @@ bool shown_word_read(const char *text, char *to, size_t capacity, struct word *r
 /* Draw a bar on standard error, ten times a second at most. *shown_ns  when the bar was drawn; 0 = it is not on the screen */
 void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t total, const char *amount);
 void show_progress_end(uint64_t *shown_ns);
+/* The same as a callback for the replay engine. Draws only on a terminal. A NULL stage erases the bar. */
+void show_replay_progress(const char *stage, uint64_t done, uint64_t total);
 
 /* Whether standard output may still have a reader. Call this right after writing. A reader that has left is no error, as in
  * `lockstep tail | head`. left: the caller knows that the reader has left. */

@@ -14,7 +14,7 @@
 #include "cli/data/backup_client.h"
 #include "cli/data/backup_points.h"
 #include "cli/data/backup_replay.h"
-#include "cli/kit/child_process.h"
+#include "cli/kit/plugin_argument.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/elf_file.h"
@@ -317,7 +317,7 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     const char *path = in->name;
     int rc = backup_input_plan(cli, in, &plan, why);
     if (rc == 0 && plan.is_folder && is_whole) rc = backup_verify_folders(in->all.text, why);
-    if (rc == 0 && restores) rc = replay_whole(&plan, call_timeout_ns, &replay, why, sizeof why);
+    if (rc == 0 && restores) rc = replay_whole(&plan, call_timeout_ns, show_replay_progress, &replay, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) {
         if (!cli->json) return offline_fail(cli, rc, why);

@@ -21,6 +21,11 @@
 
 enum { REPLAY_ADVANCE_BYTES = 1 << 20, REPLAY_SNAPSHOT_IS_READ = 1 };
 
+static void replay_report_progress(const struct replay *r, const char *stage, uint64_t done, uint64_t total)
+{
+    if (r->progress != NULL) r->progress(stage, done, total);
+}
+
 #define REPLAY_FAIL(r, error, ...) text_fail(error, (r)->why, sizeof(r)->why, __VA_ARGS__)
 
 /* --- the first reading: versions, skips and files --- */
@@ -140,7 +145,7 @@ struct replay_reader {
     pid_t pid;
     FILE *pipe;
     _Atomic int error; /* the copy sets the error and the reason before it closes the pipe */
-    char why[BACKUP_WHY_BYTES];
+    char why[REPLAY_WHY_BYTES];
 };
 
 static int replay_reader_on_entry(void *to, const uint8_t *entry, const struct entry_header *header)
@@ -292,7 +297,7 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
         is_full = out.done == out.capacity;
     }
     restoring->bytes += count;
-    if (r->shows_progress) show_progress(&r->shown_ns, "snapshot", restoring->bytes, r->snapshot_bytes, "");
+    replay_report_progress(r, "snapshot", restoring->bytes, r->snapshot_bytes);
     return replay_check(r, r->child);
 }
 
@@ -335,7 +340,7 @@ int replay_start(struct replay *r)
     if (rc == 0) rc = replay_start_version(r, r->base.index != 0 ? &r->writer : NULL);
     if (rc == 0 && r->base.index != 0) rc = replay_restore(r);
     if (rc == 0 && !child_process_work(r->child)) rc = replay_check(r, r->child);
-    show_progress_end(&r->shown_ns);
+    replay_report_progress(r, NULL, 0, 0);
     return rc;
 }
 
@@ -429,16 +434,16 @@ int replay_advance(struct replay *r, log_position until)
     if (rc == 0) rc = replay_apply(r, until);
     const log_position first = r->base.next_position, last = MIN(until, r->end);
     if (rc != 0 || r->has_arrived)
-        show_progress_end(&r->shown_ns);
-    else if (r->shows_progress)
-        show_progress(&r->shown_ns, "log", r->position - first, last - first, "");
+        replay_report_progress(r, NULL, 0, 0);
+    else
+        replay_report_progress(r, "log", r->position - first, last - first);
     return rc;
 }
 
 void replay_close(struct replay *r)
 {
     struct buffer *buffers[] = {&r->versions, &r->skips, &r->machines, &r->applied_skips, &r->entries};
-    show_progress_end(&r->shown_ns);
+    replay_report_progress(r, NULL, 0, 0);
     if (r->child != NULL) child_process_stop(r->child);
     replay_reader_close(r);
     for (size_t i = 0; i < ITEM_COUNT(struct machine_under_test *, r->machines); i++) {
@@ -448,13 +453,12 @@ void replay_close(struct replay *r)
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(buffers[i]);
 }
 
-int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, struct backup_restored *ret, char *why,
-                 size_t why_capacity)
+int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, replay_progress_fn *progress,
+                 struct backup_restored *ret, char *why, size_t why_capacity)
 {
     static struct replay r; /* large */
     struct child_process child = {0};
-    r = (struct replay){
-        .plan = plan, .child = &child, .call_timeout_ns = call_timeout_ns, .shows_progress = isatty(STDERR_FILENO)};
+    r = (struct replay){.plan = plan, .child = &child, .call_timeout_ns = call_timeout_ns, .progress = progress};
     int rc = replay_start(&r);
     const bool compared_hash = rc == 0 && (child.channel.board->flags & RUNNER_HASH_COMPARED) != 0;
     const uint64_t skipped_before = child.status.skipped; /* a machine change may skip several commands */

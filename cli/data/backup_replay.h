@@ -5,11 +5,15 @@
 #ifndef LOCKSTEP_CLI_DATA_BACKUP_REPLAY_H
 #define LOCKSTEP_CLI_DATA_BACKUP_REPLAY_H
 
-#include "cli/data/backup_client.h"
 #include "cli/kit/child_process.h"
 #include "storage/backup/plan.h"
 
 #define REPLAY_CALL_TIMEOUT_NS LOCKSTEP_SECONDS(30)
+
+enum { REPLAY_WHY_BYTES = 2048 };
+
+/* Reports the progress of a stage, such as "snapshot". A NULL stage means that no work is under way. */
+typedef void replay_progress_fn(const char *stage, uint64_t done, uint64_t total);
 
 struct replay_version {
     struct log_point from;
@@ -28,9 +32,9 @@ struct replay {
     struct backup_plan *plan;
     struct child_process *child; /* in which the present version runs */
     uint64_t call_timeout_ns;
-    bool describes;      /* the machines get their info and their service */
-    bool shows_output;   /* of the machine */
-    bool shows_progress; /* on standard error */
+    bool describes;               /* the machines get their info and their service */
+    bool shows_output;            /* of the machine */
+    replay_progress_fn *progress; /* may be NULL */
     const struct machine_under_test
         *substitute; /* takes the place of the version that has applied substitute_position; NULL = none */
     log_position substitute_position;
@@ -45,8 +49,7 @@ struct replay {
     struct word answer;    /* of the child process in the last replay_advance(), also after a failure */
     struct replay_version substituted;
     uint64_t commands; /* that earlier versions have applied */
-    uint64_t shown_ns; /* see show_progress() */
-    char why[BACKUP_WHY_BYTES];
+    char why[REPLAY_WHY_BYTES];
 
     /* The history after the base `planned`. */
     struct archive_path planned;
@@ -96,7 +99,7 @@ struct backup_restored {
 };
 
 /* Restore the snapshot of a backup, and apply the whole log. */
-int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, struct backup_restored *ret, char *why,
-                 size_t why_capacity);
+int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, replay_progress_fn *progress,
+                 struct backup_restored *ret, char *why, size_t why_capacity);
 
 #endif

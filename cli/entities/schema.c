@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* schema.c - `machine schema`: prints the OpenAPI document of a file's entities. Thread: main. */
 #include "cli/common/cli.h"
-#include "cli/kit/child_process.h"
+#include "cli/kit/plugin_argument.h"
 
 enum { FLAG_TYPE };
 

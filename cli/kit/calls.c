@@ -17,36 +17,6 @@ const char *method_short_name(const struct service_method *method)
     return strrchr(method->path, '/') + 1;
 }
 
-static const char *method_kind_text(const struct service_method *method)
-{
-    return method->kind == LOCKSTEP_METHOD_COMMAND ? "command"
-           : method->kind == LOCKSTEP_METHOD_QUERY ? "query"
-                                                   : "node query";
-}
-
-void methods_print(const struct machine_under_test *machine, FILE *to, Output__Checked *output)
-{
-    static const char *const streams[2][2] = {{"", ", streams responses"},
-                                              {", streams requests", ", streams in both directions"}};
-    const struct service_table *service = machine->service;
-    if (service == NULL) return;
-    for (const struct service_method *method = service->methods; method < service->methods + service->method_count;
-         method++) {
-        if (output != NULL) {
-            OUTPUT_ADD(output, methods,
-                       OUTPUT(Method, .path = method->path, .kind = method_kind_text(method),
-                              .request = output_bytes(method->request_type.at, method->request_type.count),
-                              .response = output_bytes(method->response_type.at, method->response_type.count),
-                              .streams_requests = method->streams_requests,
-                              .streams_responses = method->streams_responses, .http_paths = method->http_paths));
-            continue;
-        }
-        fprintf(to, "%-10s %s%s%s%s\n", method_kind_text(method), method->path,
-                streams[method->streams_requests][method->streams_responses],
-                method->http_paths[0] != 0 ? "; also " : "", method->http_paths);
-    }
-}
-
 /* --- lines --- */
 
 static struct word call_line_name(const char *text)

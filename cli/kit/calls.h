@@ -8,8 +8,6 @@
 
 /* The last part of the method's path, such as "Deposit". */
 const char *method_short_name(const struct service_method *method);
-/* Print a line for each method; or, if `output` is not NULL, add them there. Does nothing without a service. */
-void methods_print(const struct machine_under_test *machine, FILE *to, Output__Checked *output);
 
 /* Whether the text is meant as a call: it begins with a method's name, or the machine takes nothing else. */
 bool call_line_is_meant(const struct machine_under_test *machine, const char *text);

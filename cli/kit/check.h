@@ -3,11 +3,13 @@
 #ifndef LOCKSTEP_CLI_KIT_CHECK_H
 #define LOCKSTEP_CLI_KIT_CHECK_H
 
-#include "cli/kit/child_process.h"
+#include "cli/kit/plugin_argument.h"
 #include "statemachine/runner/plugin.h"
 
 #define LINT_ALLOW_HELP "do not report these symbols; * matches any text, as in 'getenv,sqlite3*'"
 
+/* Print a line for each method; or, if `output` is not NULL, add them there. Does nothing without a service. */
+void methods_print(const struct machine_under_test *machine, FILE *to, Output__Checked *output);
 /* Print a line for each diagnostic; or, if `output` is not NULL, add them there. Returns the number of errors.
  * allowed  the value of --allow, or NULL */
 unsigned lint_print(const struct machine_under_test *machine, const char *allowed, Output__Checked *output);

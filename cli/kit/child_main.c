@@ -98,9 +98,9 @@ static void wrap_check_sparingly(log_position position)
 {
     struct child_checks *checks = &self.page->checks;
     if (table->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
-    const uint64_t began_ns = cli_now_ns();
+    const uint64_t began_ns = clock_read_ns(CLOCK_MONOTONIC);
     wrap_check_invariant(position);
-    checks->last_ns = cli_now_ns() - began_ns;
+    checks->last_ns = clock_read_ns(CLOCK_MONOTONIC) - began_ns;
     checks->total_ns += checks->last_ns;
     if (self.page->broken.position == 0) checks->held = position;
     const uint64_t affordable = checks->total_ns < CHECKS_FREE_NS ? 1 : 1 + checks->last_ns / CHECK_NS_PER_COMMAND;

@@ -77,9 +77,9 @@ static void child_process_name_function(struct child_process *child, struct mach
 /* Let a process that hangs record where. A machine may have blocked the signal. */
 static void child_process_ask_backtrace(const struct child_process *child)
 {
-    const uint64_t deadline_ns = cli_now_ns() + CALL_TIMEOUT_NS_DEFAULT;
+    const uint64_t deadline_ns = clock_read_ns(CLOCK_MONOTONIC) + CALL_TIMEOUT_NS_DEFAULT;
     (void)kill(child->pid, CRASH_SIGNAL_HANG);
-    while (!channel_shows_hang(child->channel.board) && cli_now_ns() < deadline_ns &&
+    while (!channel_shows_hang(child->channel.board) && clock_read_ns(CLOCK_MONOTONIC) < deadline_ns &&
            poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 1) <= 0)
         continue;
 }
@@ -135,8 +135,8 @@ static bool child_process_wait(struct child_process *child)
     uint64_t call_timeout_ns = child->machine->call_timeout_ns + (child->status.started ? 0 : CALL_TIMEOUT_NS_START);
     for (uint64_t seen = UINT64_MAX, since_ns = 0; poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 20) <= 0;) {
         uint64_t progress = board->call_number + board->call_progress + board->commands;
-        if (progress != seen || debugger_holds(child->pid)) since_ns = cli_now_ns();
-        if (cli_now_ns() - since_ns >= call_timeout_ns) return false;
+        if (progress != seen || debugger_holds(child->pid)) since_ns = clock_read_ns(CLOCK_MONOTONIC);
+        if (clock_read_ns(CLOCK_MONOTONIC) - since_ns >= call_timeout_ns) return false;
         seen = progress;
     }
     return true;
@@ -400,7 +400,7 @@ bool child_process_load(struct child_process *child, const struct machine_under_
     if (pid < 0) { /* not the machine's failure, so no caller may report it as such */
         fprintf(stderr, "lockstep: no process can be started: %s" TEXT_ADVICE_BREAK "raise the limits of this user\n",
                 strerror(errno));
-        exit(EXIT_FAILED);
+        exit(EXIT_FAILURE);
     }
     (void)close(ends[1]);
     (void)close(memory);
@@ -626,20 +626,14 @@ bool machine_under_test_describe(struct machine_under_test *machine, char *why, 
     return is_known;
 }
 
-int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name)
+bool machine_under_test_load(struct machine_under_test *machine, const char *name, char *why, size_t why_capacity)
 {
-    const char *ending = strrchr(name, '.');
-    char why[1024];
     *machine = (struct machine_under_test){.call_timeout_ns = CALL_TIMEOUT_NS_DEFAULT};
-    if (ending != NULL && strcmp(ending, ".c") == 0)
-        return cli_fail(cli, EXIT_USAGE, name, "'lockstep machine build' makes the .so file", "this is source text");
-    if (debugger_holds(getpid()))
-        fputs("warning: the machine runs in a child process; to debug the machine, use --gdb\n", stderr);
-    if (!machine_under_test_read(machine, name, why, sizeof why) ||
-        !machine_under_test_describe(machine, why, sizeof why))
-        return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", why);
+    if (!machine_under_test_read(machine, name, why, why_capacity)) return false;
+    if (!machine_under_test_describe(machine, why, why_capacity)) return false;
+
     machine_under_test_attach_layouts(machine);
-    return EXIT_OK;
+    return true;
 }
 
 void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,

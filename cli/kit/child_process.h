@@ -10,11 +10,14 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#include "cli/common/cli.h"
+#include "base/clock.h"
 #include "cli/kit/guard.h"
 #include "cli/kit/message.h"
+#include "lockstep/client.h"
 #include "lockstep/entity.h"
 #include "server/api/http/json_process.h"
+#include "statemachine/records/address.h"
+#include "statemachine/records/notation.h"
 #include "statemachine/runner/backtrace.h"
 #include "statemachine/runner/plugin.h"
 #include "statemachine/runner/runner.h"
@@ -61,13 +64,10 @@ struct machine_under_test {
     char transcoder_failure[TRANSCODE_WHY_BYTES];
 };
 
-#define CALL_TIMEOUT_HELP   "a call that takes longer counts as hanging; default: 5s"
-#define CALL_TIMEOUT_NS_MIN LOCKSTEP_MILLISECONDS(1)
-#define CALL_TIMEOUT_NS_MAX LOCKSTEP_HOURS(24)
-
-/* name  a file, or a shipped machine such as "kv"
- * ret   EXIT_OK, or EXIT_USAGE after writing the error. Close the machine in both cases. */
-int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name);
+/* Read a plugin, and load it in a child process to learn its properties.
+ * name  a path, or a built-in state machine such as "kv"
+ * Returns false after writing `why`. Close the state machine in either case. */
+bool machine_under_test_load(struct machine_under_test *machine, const char *name, char *why, size_t why_capacity);
 /* For a machine whose file, path and call timeout are set: learn the rest from a child process. The layouts and the rules
  * must not be used afterwards. false = see `why`. */
 bool machine_under_test_describe(struct machine_under_test *machine, char *why, size_t why_capacity);

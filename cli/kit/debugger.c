@@ -34,7 +34,7 @@ bool debugger_holds(pid_t pid)
 _Noreturn static void debugger_give_up(const char *problem, const char *advice)
 {
     fprintf(stderr, "lockstep: gdb: %s" TEXT_ADVICE_BREAK "%s\n", problem, advice);
-    exit(EXIT_FAILED);
+    exit(EXIT_FAILURE);
 }
 
 /* `machine build` records relative paths, so gdb also looks for the sources beside the machine's file. */

@@ -4,6 +4,7 @@
 #ifndef LOCKSTEP_CLI_KIT_EXPECTATIONS_H
 #define LOCKSTEP_CLI_KIT_EXPECTATIONS_H
 
+#include "cli/kit/plugin_argument.h"
 #include "cli/kit/calls.h"
 
 /* Begins zeroed. */

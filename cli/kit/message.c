@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "cli/common/cli.h"
 
 enum { KIT_BUFFER_BYTES_MAX = 1 << 30 };
 
@@ -22,7 +21,7 @@ _Noreturn void kit_out_of_memory(void)
     fputs("lockstep: out of memory, or more than 1 GiB of replies or state" TEXT_ADVICE_BREAK
           "use fewer or smaller commands\n",
           stderr);
-    exit(EXIT_FAILED);
+    exit(EXIT_FAILURE);
 }
 
 void kit_append(struct buffer *to, struct word bytes)

@@ -3,8 +3,12 @@
 #ifndef LOCKSTEP_CLI_KIT_MESSAGE_H
 #define LOCKSTEP_CLI_KIT_MESSAGE_H
 
+#include <stdio.h>
+#include <stdlib.h>
+
 #include "base/buffer.h"
-#include "cli/common/entity_text.h"
+#include "base/word.h"
+#include "proto/api/methods.h"
 
 #define NO_BYTES         ((struct word){"", 0})
 #define BYTES_OF(object) ((struct word){(const char *)&(object), sizeof(object)})

@@ -8,9 +8,11 @@
 #include <unistd.h>
 
 #include "cli/common/cli.h"
+#include "cli/common/output.h"
 #include "cli/kit/embedded.h"
 #include "cli/kit/message.h"
 #include "cli/local/local_cluster.h"
+#include "statemachine/records/address.h"
 
 #define PACKAGE_DIRECTORY "lockstep-machine"
 

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/kit/check.h"
 #include "cli/kit/debugger.h"
 
 enum { FLAG_CALL_TIMEOUT, FLAG_GDB };

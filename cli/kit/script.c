@@ -55,25 +55,23 @@ static bool pattern_check(const struct machine_under_test *machine, const char *
     return is_right;
 }
 
-int script_read(struct buffer *patterns, const struct cli *cli, const struct machine_under_test *machine,
-                const char *path)
+unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file, char why[WHY_BYTES])
 {
-    char *scratch = NULL, *line, why[WHY_BYTES];
-    int rc = EXIT_OK;
-    FILE *file = strcmp(path, "-") != 0 ? fopen(path, "re") : stdin;
-    if (file == NULL) return cli_fail(cli, EXIT_USAGE, path, "", "cannot be read: %s", strerror(errno));
-    for (unsigned number = 1; rc == EXIT_OK && (line = line_read(file, &scratch)) != NULL; number++) {
-        struct buffer text = {0};
+    char *scratch = NULL;
+    unsigned invalid_line = 0;
+
+    for (unsigned number = 1; invalid_line == 0; number++) {
+        const char *line = line_read(file, &scratch);
+        if (line == NULL) break;
         if (line[0] == 0 || line_is_expectation(line)) continue;
+
+        struct buffer text = {0};
         kit_append(&text, word_of(line));
-        if (!pattern_check(machine, script_add(patterns, text, 0), why))
-            rc = cli_fail(cli, EXIT_USAGE, path, "", "line %u: %s", number, why);
+        if (!pattern_check(machine, script_add(patterns, text, 0), why)) invalid_line = number;
     }
-    if (SCRIPT_COUNT(*patterns) == 0)
-        rc = cli_fail(cli, EXIT_USAGE, path, "write a command on each line", "has no commands");
+
     free(scratch);
-    if (file != stdin) fclose(file);
-    return rc;
+    return invalid_line;
 }
 
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random)

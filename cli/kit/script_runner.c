@@ -7,6 +7,7 @@
 
 #include "base/text.h"
 #include "cli/kit/calls.h"
+#include "cli/kit/short_form.h"
 
 enum { TICKS_DEFAULT = 1000 };
 

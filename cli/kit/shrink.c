@@ -28,14 +28,14 @@ static bool shrink_try(struct shrinker *s, const struct probe *probe, size_t fir
 static void shrink_search(struct shrinker *s)
 {
     const struct failure *f = s->failure;
-    uint64_t deadline_ns = cli_now_ns() + SHRINK_NS_MAX;
+    uint64_t deadline_ns = clock_read_ns(CLOCK_MONOTONIC) + SHRINK_NS_MAX;
     /* The lines after the violation rarely matter, and its own line is often enough. */
     if (f->violation.line_count < SCRIPT_COUNT(f->lines))
         (void)shrink_try(s, f->probe, f->violation.line_count, SIZE_MAX);
     if (SCRIPT_COUNT(f->lines) > 1) (void)shrink_try(s, f->probe, 0, SCRIPT_COUNT(f->lines) - 1);
     for (size_t chunk = SCRIPT_COUNT(f->lines) / 2; chunk > 0;) {
         size_t count = SCRIPT_COUNT(f->lines);
-        for (size_t at = 0; at < SCRIPT_COUNT(f->lines) && cli_now_ns() < deadline_ns;)
+        for (size_t at = 0; at < SCRIPT_COUNT(f->lines) && clock_read_ns(CLOCK_MONOTONIC) < deadline_ns;)
             if (!shrink_try(s, f->probe, at, at + chunk)) at += chunk;
         if (chunk > 1 || SCRIPT_COUNT(f->lines) == count) chunk /= 2;
     }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test.c - `machine test`: makes a script for each round, lets all probes look at it, and reports the first failure.
  * Thread: main. The seed decides every choice of the kit. */
+#include <errno.h>
 #include <inttypes.h>
 #include <sys/random.h>
 
@@ -87,6 +88,22 @@ static int test_open_old(struct machine_test *test, const char *name)
                     "this is no version of `%s`", new->name);
 }
 
+static int test_read_script(struct machine_test *test, const char *path)
+{
+    const struct cli *cli = test->cli;
+    FILE *file = strcmp(path, "-") != 0 ? fopen(path, "re") : stdin;
+    if (file == NULL) return cli_fail(cli, EXIT_USAGE, path, "", "cannot be read: %s", strerror(errno));
+
+    char why[WHY_BYTES];
+    unsigned invalid_line = script_read(&test->patterns, &test->machine, file, why);
+    if (file != stdin) fclose(file);
+
+    if (invalid_line != 0) return cli_fail(cli, EXIT_USAGE, path, "", "line %u: %s", invalid_line, why);
+    if (SCRIPT_COUNT(test->patterns) == 0)
+        return cli_fail(cli, EXIT_USAGE, path, "write a command on each line", "has no commands");
+    return EXIT_OK;
+}
+
 static int test_open(struct machine_test *test, const struct cli *cli)
 {
     uint32_t seed = 1;
@@ -104,7 +121,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     if (rc == EXIT_OK && test->simulations > 0 && test->machine.info.has_only_service)
         rc = cli_fail(cli, EXIT_USAGE, "--simulate", "leave the flag out", "the simulator does not call a service");
     if (rc == EXIT_OK) rc = test_choose_probes(test);
-    if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&test->patterns, cli, &test->machine, cli->words[1]);
+    if (rc == EXIT_OK && cli->word_count > 1) rc = test_read_script(test, cli->words[1]);
     if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)
         rc = cli_fail(cli, EXIT_USAGE, cli->words[0],
                       test->machine.service != NULL

@@ -11,7 +11,7 @@
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 
-enum { PAST_IS_FOUND = 1, PAST_FAR_COMMANDS = 1000000 };
+enum { PAST_IS_FOUND = 1 };
 
 /* --- positions and times --- */
 
@@ -90,15 +90,7 @@ int past_print_range(struct past *past)
 int past_seek(struct past *past, log_position position)
 {
     struct replay *r = &past->replay;
-    /* A later snapshot has the effects of the build that ran, and of all skips. */
-    const log_position latest = r->substitute != NULL ? 0 : r->unskipped != 0 ? MIN(position, r->unskipped) : position;
-    backup_plan_begin_before(&past->plan, &past->range, (struct backup_until){BACKUP_UNTIL_POSITION, latest});
-    const bool is_far =
-        position > r->position + PAST_FAR_COMMANDS && strcmp(r->planned.text, past->plan.base.text) != 0;
-    int rc = r->child->pid == 0 || position < r->position || is_far ? replay_start(r) : 0;
-    r->checks_invariant = r->orders.answers = false;
-    r->orders.watches = CHILD_WATCHES_NOTHING;
-    for (r->has_arrived = false; rc == 0 && !r->has_arrived;) rc = replay_advance(r, position);
+    const int rc = replay_seek(r, &past->range, position);
     past->prompt.runner.machine = r->child->machine;
     return rc;
 }
@@ -189,7 +181,7 @@ void past_print(struct past *past, const char *kind, log_position position, Outp
     const bool has_command = position != 0 && replay_find(&past->replay, position, &command);
     const struct shown_command shown =
         has_command ? past_show_command(past->replay.child->machine, &command.view) : (struct shown_command){0};
-    show_progress_end(&past->replay.shown_ns);
+    show_replay_progress(NULL, 0, 0);
     if (past->prompt.cli->json) {
         if (finding == NULL) finding = OUTPUT(Replayed, .kind = NULL);
         finding->kind = kind;

@@ -4,8 +4,9 @@
 #ifndef LOCKSTEP_CLI_REPLAY_PAST_H
 #define LOCKSTEP_CLI_REPLAY_PAST_H
 
-#include "cli/data/backup_replay.h"
+#include "cli/data/backup_client.h"
 #include "cli/kit/run.h"
+#include "cli/replay/seek.h"
 
 /* Large. */
 struct past {

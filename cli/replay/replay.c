@@ -123,10 +123,10 @@ static int source_open(struct past *past, struct cli *cli)
         cli->values[FLAG_UNTIL] != NULL ? past_point_read(cli, "--until", cli->values[FLAG_UNTIL], &point) : EXIT_OK;
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
-    if (past->replay.shows_progress) show_progress(&past->replay.shown_ns, "checking", 0, 1, "");
+    show_replay_progress("checking", 0, 1);
     bool is_corrupt;
     const int rc = source_choose_range(past, path.text, point, &is_corrupt, why);
-    show_progress_end(&past->replay.shown_ns);
+    show_replay_progress(NULL, 0, 0);
     if (rc != 0) return offline_fail(cli, rc, why);
     const struct machine_under_test *substitute = past->replay.substitute;
     if (substitute != NULL && strcmp(substitute->info.name, past->plan.summary.head.bootstrap.machine) != 0)
@@ -216,7 +216,7 @@ static int replay_run(struct cli *cli)
                          .call_timeout_ns = REPLAY_CALL_TIMEOUT_NS,
                          .describes = true,
                          .shows_output = cli->values[FLAG_UNTIL] != NULL || cli->values[FLAG_GDB] != NULL,
-                         .shows_progress = isatty(STDERR_FILENO)};
+                         .progress = show_replay_progress};
     int code = replay_check_flags(cli);
     if (code == EXIT_OK)
         code = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &r->call_timeout_ns);

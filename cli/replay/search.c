@@ -9,9 +9,6 @@
 #include "cli/replay/past.h"
 #include "lockstep/errors.h"
 
-/* A pass that narrows a range down spends about NARROWING_NS on checks. */
-enum { NARROWING_NS = 1000000000, NARROWING_CHECKS_MIN = 8 };
-
 /* Print a labelled value below its command. Further lines of the value are indented alike. */
 static void search_print_value(const char *label, struct word text)
 {
@@ -32,64 +29,18 @@ static const char *search_count(uint64_t count, const char *noun)
 
 /* --- the invariant --- */
 
-struct invariant_pass {
-    log_position held; /* after this command; the pass begins with the next */
-    log_position until;
-    uint64_t distance; /* see struct child_orders */
-    /* Results. */
-    bool has_invariant, has_left_out;
-    struct child_checks checks; /* of the last version */
-    struct broken_invariant broken;
-};
-
-/* Returns an error of backup_replay.h. */
-static int invariant_run_pass(struct past *past, struct invariant_pass *pass)
-{
-    struct replay *r = &past->replay;
-    int rc = past_seek(past, pass->held + 1);
-    r->checks_invariant = true;
-    r->orders.check_distance = pass->distance;
-    pass->broken.position = 0;
-    for (r->has_arrived = false; rc == 0 && !r->has_arrived && pass->broken.position == 0;) {
-        rc = replay_advance(r, pass->until);
-        if (rc != 0) break;
-        const bool has_invariant = r->child->machine->info.has_invariant;
-        pass->checks = r->child->page->checks;
-        pass->broken = r->child->state.broken;
-        pass->broken.position = MIN(pass->broken.position, r->position - 1);
-        pass->held = MIN(has_invariant ? MAX(pass->held, pass->checks.held) : UINT64_MAX, r->position - 1);
-        pass->has_invariant |= has_invariant;
-        pass->has_left_out |= pass->checks.left_out != 0;
-    }
-    return rc;
-}
-
-/* Repeat the range between the last good check and the bad check with shorter distances, until no command is left out. */
-static int invariant_narrow_down(struct past *past, struct invariant_pass *pass)
-{
-    int rc = 0;
-    while (rc == 0 && pass->broken.position > pass->held && pass->checks.left_out > pass->held && pass->distance != 1) {
-        const uint64_t checks = MAX(NARROWING_CHECKS_MIN, NARROWING_NS / MAX(pass->checks.last_ns, 1));
-        const uint64_t distance = 1 + (pass->broken.position - pass->held) / checks;
-        pass->distance = pass->distance != 0 ? MIN(distance, pass->distance / 2) : distance;
-        pass->until = pass->broken.position + 1;
-        rc = invariant_run_pass(past, pass);
-    }
-    return rc;
-}
-
 int search_invariant(struct past *past, bool checks_every_command)
 {
     struct invariant_pass pass = {.held = past->first - 1, .until = past->until, .distance = checks_every_command};
-    int rc = invariant_run_pass(past, &pass), code = rc != 0 ? past_fail(past, rc) : EXIT_OK;
+    int rc = invariant_run_pass(&past->replay, &past->range, &pass), code = rc != 0 ? past_fail(past, rc) : EXIT_OK;
     if (rc != 0 && (past->guilty == 0 || !past->replay.child->machine->info.has_invariant)) return code;
     if (rc != 0) { /* the cause of a crash may be an earlier command */
         pass.until = past->guilty;
-        rc = invariant_run_pass(past, &pass);
+        rc = invariant_run_pass(&past->replay, &past->range, &pass);
     }
     const bool was_broken = pass.broken.position != 0, has_left_out = pass.has_left_out;
     const uint64_t count = pass.until - past->first;
-    if (rc == 0) rc = invariant_narrow_down(past, &pass);
+    if (rc == 0) rc = invariant_narrow_down(&past->replay, &past->range, &pass);
     if (rc != 0) return past_fail(past, rc);
     if (has_left_out)
         past_print(past, "note", 0, NULL,
