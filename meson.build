@@ -67,6 +67,9 @@ dep_check = dependency('check', version: '>=0.15', include_type: 'system', requi
 protoc = find_program('protoc')
 protoc_gen_c = find_program('protoc-gen-c')
 
+# The binaries print their own manual pages, so the build must be able to run them.
+writes_manuals = not meson.is_cross_build() and get_option('b_sanitize') == 'none'
+
 subdir('base')
 subdir('raft')
 subdir('proto')
@@ -76,6 +79,7 @@ subdir('statemachine')
 subdir('clients/c')
 subdir('server')
 subdir('sdk')
+subdir('kit')
 subdir('cli')
 
 # The machines that are shipped, beside the program: build/kv.so. Their files are listed in statemachine/machines. They
@@ -100,7 +104,6 @@ endif
 lockstep_demo = executable('lockstep-demo', 'tests/system/demo/demo.c', 'tests/system/demo/demo_record.c', dependencies: dep_cli)
 
 # The program writes its own manual.
-writes_manuals = not meson.is_cross_build() and get_option('b_sanitize') == 'none'
 if writes_manuals
   foreach page, section : {'lockstep': '1', 'lockstep.toml': '5'}
     custom_target(output: page + '.' + section, command: [lockstep_exe, 'help', '--man', page], capture: true,

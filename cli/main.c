@@ -15,7 +15,7 @@
 #include "base/tsan.h"
 #include "base/word.h"
 #include "cli/help/help.h"
-#include "cli/kit/child_process.h"
+#include "kit/harness/child_process.h"
 #include "cli/shards/group_client.h"
 #include "server/api/http/json_process.h"
 #include "server/crashes.h"

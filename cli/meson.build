@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 subdir('kit')
-subdir('shards')
 
 output_pb = custom_target(input: 'output.proto', output: ['output.pb-c.h', 'output.pb-c.c'],
   command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=@CURRENT_SOURCE_DIR@',
@@ -22,15 +21,15 @@ lib_cli = static_library('cli',
   'cluster/status_application.c', 'cluster/support.c',
   'shards/shard.c', 'shards/shard_list.c', 'shards/shard_relay.c',
   'node/cert.c', 'node/config.c', 'node/serve.c',
-  'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_points.c', 'data/backup_replay.c',
-  'data/bolt.c', 'data/etcd_client.c', 'data/export_etcd.c', 'data/import_etcd.c', 'data/inspect.c', 'data/offline.c', 'data/recover.c',
-  'replay/past.c', 'replay/replay.c', 'replay/search.c', 'replay/seek.c', 'replay/steps.c',
+  'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_points.c',
+  'etcd/bolt.c', 'etcd/etcd_client.c', 'etcd/export_etcd.c', 'etcd/import_etcd.c', 'data/inspect.c', 'data/offline.c', 'data/recover.c',
+  'replay/past.c', 'replay/replay.c', 'replay/search.c', 'replay/steps.c',
   'help/complete.c', 'help/help.c', 'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-  dependencies: [dep_server, dep_client, dep_shards], include_directories: inc)
+  dependencies: [dep_server, dep_client, dep_shards, dep_kit], include_directories: inc)
 cli_sources = files('main.c')
 dep_cli = declare_dependency(include_directories: inc, link_with: [lib_cli, lib_output_pb], sources: output_headers,
-  dependencies: [dep_server, dep_client, dep_shards])
+  dependencies: [dep_server, dep_client, dep_shards, dep_kit])
 
 install_data('completion/lockstep.bash', rename: 'lockstep', install_dir: get_option('datadir') / 'bash-completion/completions')
 install_data('completion/lockstep.zsh', rename: '_lockstep', install_dir: get_option('datadir') / 'zsh/vendor-completions')

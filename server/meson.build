@@ -2,6 +2,7 @@
 subdir('watch')
 subdir('node')
 subdir('api')
+subdir('shards')
 
 # --git-dir keeps git from finding another repository above unpacked sources. A source archive has the file .commit.
 build_c = vcs_tag(input: 'build.c.in', output: 'build.c', fallback: 'unknown',

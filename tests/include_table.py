@@ -48,7 +48,7 @@ BELOW_API = [
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h", "lockstep/wire.h"]
-BELOW_CLI = [
+BELOW_KIT = [
     "lockstep/",
     "base/",
     "raft/",
@@ -59,6 +59,9 @@ BELOW_CLI = [
     "server/",
     "clients/c/",
 ]
+BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/"]
+# Outside cli/, only these tests of the command line and its load generator may include cli/.
+CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c")
 FOLDERS = {
     "sdk/include/lockstep": [],
     "base": ["lockstep/"],
@@ -136,13 +139,20 @@ FOLDERS = {
     },
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "clients/c": ["lockstep/", "base/", "proto/"],
-    "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h", "cli/kit/short_form.h"],
+    "server/shards": ["lockstep/", "base/", "proto/", "statemachine/records/", "clients/c/"],
+    "kit/harness": BELOW_KIT,
+    "kit/testing": BELOW_KIT + ["kit/harness/"],
+    "kit/replay": BELOW_KIT + ["kit/harness/"],
+    "kit/sim/host": BELOW_KIT,
+    "kit/sim": BELOW_KIT,
+    "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h"],
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{
         f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"]
         for subject in ("entities", "cluster", "data")
     },
+    "cli/etcd": BELOW_CLI + ["cli/common/", "cli/data/"],
     "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
@@ -172,8 +182,8 @@ HOMES = {
         "tests/support/tsan_close.c",
         "tests/bench/baton.c",
     ],
-    "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "cli/kit/lint.c"],
-    "link.h": ["statemachine/runner/plugin.c", "tests/model/sim/copies.c"],
+    "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "kit/testing/lint.c"],
+    "link.h": ["statemachine/runner/plugin.c", "kit/sim/copies.c"],
     "unwind.h": ["statemachine/runner/crash.c"],
     "check.h": ["tests/"],
     "valgrind/": ["tests/bench/baton.c"],
@@ -259,6 +269,8 @@ def includes(path, text, known):
             allowed = FOLDERS[folder] + FOR_ALL + [own]
             if not header.startswith(tuple(allowed)):
                 yield number, f'{folder}/ may not include "{header}"; it may: {" ".join(allowed)}'
+            elif header.startswith("cli/") and not path.startswith(("cli/", *CLI_TESTS)):
+                yield number, f'only tests of the command line may include "{header}"; move the library out of cli/'
             elif folder == "tests" and header.split("/")[0] not in known:
                 yield number, f'"{header}" is not written from the root'
         if path.startswith("raft/") and quote == "<" and header not in CORE_SYSTEM:
@@ -549,6 +561,11 @@ def self_test():
         ("sdk/include/lockstep/a.h", '#include "base/ids.h"', "may not include"),
         ("clients/c/a.c", '#include "server/node/node.h"', "clients/c/ may not include"),
         ("clients/c/a.c", "#include <uv.h>", "<uv.h> lives in"),
+        ("kit/testing/a.c", '#include "cli/common/cli.h"', "kit/testing/ may not include"),
+        ("kit/harness/a.c", '#include "kit/testing/script.h"', "kit/harness/ may not include"),
+        ("kit/sim/a.c", '#include "tests/support/unit.h"', "kit/sim/ may not include"),
+        ("server/shards/a.c", '#include "cli/common/cli.h"', "server/shards/ may not include"),
+        ("tests/model/a.c", '#include "cli/common/cli.h"', "only tests of the command line"),
         ("cli/a.c", "#include <uv.h>", "<uv.h> lives in"),
         ("cli/common/a.c", '#include "cli/kit/check.h"', "cli/common/ may not include"),
         ("server/a.c", "#include <nghttp2/nghttp2.h>", "lives in proto/"),

@@ -15,13 +15,12 @@ skip_test = find_program('skip.sh')
 # TSan finds races, and there is none in one thread.
 threads_alone = get_option('b_sanitize') == 'thread'
 
-# The simulator is installed for the authors of machines, so it is built without check, too.
-subdir('support')
 if not dep_check.found()
   test('all', skip_test, args: 'the tests need the library check, and -Dtests=enabled')
-  subdir('model/sim')
   subdir_done()
 endif
+
+subdir('support')
 
 python3 = import('python').find_installation('/usr/bin/python3')
 # Allocations are filled with a pattern, which shows reads of unwritten memory. Huge pages make that cheaper.

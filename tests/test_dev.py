@@ -319,8 +319,8 @@ class ExtendedSuites(FakeHost):
         self.assertEqual(self.dev("test", "long", "endurance")[0], 0)
 
     def test_the_simulations_share_the_time_budget(self):
-        (self.tree / "build/O2/tests/model/sim").mkdir(parents=True)
-        self.fake_tool("../build/O2/tests/model/sim/lockstep-sim", 'echo "$*" >>calls')
+        (self.tree / "build/O2/kit/sim").mkdir(parents=True)
+        self.fake_tool("../build/O2/kit/sim/lockstep-sim", 'echo "$*" >>calls')
 
         self.assertEqual(self.dev("test", "long", "seeds", "--minutes", "8")[0], 0)
         self.assertEqual(re.findall(r"--minutes (\d+)", self.calls()), ["4", "2", "2"])

@@ -9,7 +9,7 @@
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 
 #include "cli/common/output.h"
-#include "cli/kit/short_form.h"
+#include "kit/testing/short_form.h"
 #include "lockstep/client.h"
 #include "statemachine/records/address.h"
 #include "statemachine/records/notation.h"

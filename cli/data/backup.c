@@ -13,7 +13,7 @@
 #include "base/text.h"
 #include "cli/data/backup_client.h"
 #include "cli/data/backup_points.h"
-#include "cli/data/backup_replay.h"
+#include "kit/replay/backup_replay.h"
 #include "cli/kit/plugin_argument.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"

@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 #include "cli/common/cli.h"
-#include "cli/kit/child_process.h"
+#include "kit/harness/child_process.h"
 #include "cli/kit/embedded.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"

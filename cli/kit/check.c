@@ -2,7 +2,7 @@
 /* check.c - `lockstep machine check`: prints a plugin's methods and lint diagnostics. Thread: main. */
 #include "cli/kit/check.h"
 
-#include "cli/kit/lint.h"
+#include "kit/testing/lint.h"
 
 enum { FLAG_ALLOW };
 

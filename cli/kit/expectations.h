@@ -5,7 +5,7 @@
 #define LOCKSTEP_CLI_KIT_EXPECTATIONS_H
 
 #include "cli/kit/plugin_argument.h"
-#include "cli/kit/calls.h"
+#include "kit/testing/calls.h"
 
 /* Begins zeroed. */
 struct expectations {

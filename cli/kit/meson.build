@@ -13,8 +13,7 @@ template_files = files(
   typescript / 'package.json', typescript / 'tsconfig.json',
 )
 kit_sources = [
-  files('build.c', 'lint.c', 'plugin_argument.c', 'short_form.c', 'calls.c', 'check.c', 'debugger.c', 'delays.c', 'expectations.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c',
-    'new.c', 'message.c', 'script_runner.c', 'probes.c', 'run.c', 'script.c', 'shrink.c', 'simulate.c', 'test.c'),
+  files('build.c', 'plugin_argument.c', 'check.c', 'expectations.c', 'new.c', 'run.c', 'simulate.c', 'test.c'),
   custom_target(input: template_files, output: 'embedded_templates.c',
     command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
   custom_target(input: typescript_package, output: 'embedded_package.c',

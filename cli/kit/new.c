@@ -10,7 +10,7 @@
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
 #include "cli/kit/embedded.h"
-#include "cli/kit/message.h"
+#include "kit/harness/message.h"
 #include "cli/local/local_cluster.h"
 #include "statemachine/records/address.h"
 

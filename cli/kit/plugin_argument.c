@@ -4,7 +4,7 @@
 
 #include <unistd.h>
 
-#include "cli/kit/debugger.h"
+#include "kit/harness/debugger.h"
 
 int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name)
 {

@@ -5,7 +5,7 @@
 
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
-#include "cli/kit/child_process.h"
+#include "kit/harness/child_process.h"
 
 #define CALL_TIMEOUT_HELP   "a call that takes longer counts as hanging; default: 5s"
 #define CALL_TIMEOUT_NS_MIN LOCKSTEP_MILLISECONDS(1)

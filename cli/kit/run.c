@@ -10,7 +10,7 @@
 
 #include "base/text.h"
 #include "cli/kit/check.h"
-#include "cli/kit/debugger.h"
+#include "kit/harness/debugger.h"
 
 enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
 enum { TICKS_PER_LINE = 100000 };

@@ -35,7 +35,7 @@ static bool simulator_write(const struct script_runner *runner, int32_t kind, co
 /* The simulator lies beside this program when both are installed, and further down in a build folder. */
 _Noreturn static void simulator_execute(const char **arguments)
 {
-    static const char *const places[] = {"", "/tests/model/sim"};
+    static const char *const places[] = {"", "/kit/sim"};
     char program[PATH_MAX] = "", path[ARGUMENT_BYTES];
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);

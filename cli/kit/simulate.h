@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* simulate.h - hands a machine to lockstep-sim, which runs whole clusters with faults (tests/model/sim/README.md). Thread: main. */
+/* simulate.h - hands a machine to lockstep-sim, which runs whole clusters with faults (kit/sim/README.md). Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SIMULATE_H
 #define LOCKSTEP_CLI_KIT_SIMULATE_H
 
-#include "cli/kit/script_runner.h"
+#include "kit/testing/script_runner.h"
 
 /* Simulate clusters whose clients send the commands and queries of the script runner's history. The simulator prints to
  * standard error. Returns NULL, or the reason for a failure. */

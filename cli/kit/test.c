@@ -5,10 +5,10 @@
 #include <inttypes.h>
 #include <sys/random.h>
 
-#include "cli/kit/calls.h"
+#include "kit/testing/calls.h"
 #include "cli/kit/check.h"
-#include "cli/kit/debugger.h"
-#include "cli/kit/shrink.h"
+#include "kit/harness/debugger.h"
+#include "kit/testing/shrink.h"
 #include "cli/kit/simulate.h"
 
 enum {

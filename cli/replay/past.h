@@ -6,7 +6,7 @@
 
 #include "cli/data/backup_client.h"
 #include "cli/kit/run.h"
-#include "cli/replay/seek.h"
+#include "kit/replay/seek.h"
 
 /* Large. */
 struct past {

@@ -7,7 +7,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "cli/kit/debugger.h"
+#include "kit/harness/debugger.h"
 #include "cli/replay/past.h"
 
 enum { STEPS_LISTED_DEFAULT = 10 };

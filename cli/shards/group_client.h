@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* group_client.h - the connections and the terminal for the operations of cli/shards/group.h. Thread: main.
+/* group_client.h - the connections and the terminal for the operations of server/shards/group.h. Thread: main.
  * Functions return EXIT_OK, or the exit code after writing the error. */
 #ifndef LOCKSTEP_CLI_SHARDS_GROUP_CLIENT_H
 #define LOCKSTEP_CLI_SHARDS_GROUP_CLIENT_H
 
 #include "cli/common/cli.h"
-#include "cli/shards/group.h"
+#include "server/shards/group.h"
 
 struct group_client {
     struct group group;

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard.c - `lockstep shard add`, `rebalance`, `move`, `remove` and `rejoin`. cli/shards/group.h does the work. */
+/* shard.c - `lockstep shard add`, `rebalance`, `move`, `remove` and `rejoin`. server/shards/group.h does the work. */
 #include <inttypes.h>
 #include <time.h>
 
 #include "base/text.h"
 #include "cli/shards/group_client.h"
-#include "cli/shards/relay.h"
+#include "server/shards/relay.h"
 #include "cli/common/output.h"
 
 #define MOVE_TIMEOUT "10s for a request, 60s for a move"

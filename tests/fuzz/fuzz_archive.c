@@ -7,7 +7,7 @@
 #include "base/text.h"
 #include "storage/backup/archive.h"
 #include "storage/snapshot/compress.h"
-#include "tests/support/sim_disk.h"
+#include "kit/sim/host/sim_disk.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

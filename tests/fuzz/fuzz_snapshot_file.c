@@ -9,7 +9,7 @@
 #include "base/crc32c.h"
 #include "storage/snapshot/compress.h"
 #include "storage/snapshot/file.h"
-#include "tests/support/sim_disk.h"
+#include "kit/sim/host/sim_disk.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

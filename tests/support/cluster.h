@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "server/node/node.h"
-#include "tests/support/sim_net.h"
+#include "kit/sim/host/sim_net.h"
 
 enum { CLUSTER_NODES_MAX = 8 };
 #define CLUSTER_MS          UINT64_C(1000000)

@@ -7,7 +7,7 @@
 #include <semaphore.h>
 
 #include "tests/support/cluster.h"
-#include "tests/support/sim_host.h"
+#include "kit/sim/host/sim_host.h"
 
 enum { CHANGES_MAX = 256 };
 enum { RULES_SHIFT = 28, NUMBER_MASK = (1 << RULES_SHIFT) - 1 };

@@ -1,15 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-# The simulated doors: disk, map, network. What runs over them is the real code.
-dep_sim = declare_dependency(include_directories: inc, dependencies: [dep_base, dep_storage],
-  link_with: static_library('sim', 'sim_disk.c', 'sim_kv.c', 'sim_link.c', 'sim_net.c',
-    dependencies: [dep_base, dep_storage], include_directories: inc))
-# Whole nodes over the simulated doors.
-dep_sim_host = declare_dependency(include_directories: inc, dependencies: [dep_sim, dep_node],
-  link_with: static_library('sim_host', 'sim_host.c', 'sim_process.c', dependencies: [dep_sim, dep_node], include_directories: inc))
-if not dep_check.found() # only the simulator is built
-  subdir_done()
-endif
-
 # In a program with this dependency, a second thread is a failure. TSan finds no race there, so its build omits the program.
 dep_one_thread = threads_alone ? disabler() : declare_dependency(link_whole: static_library('one_thread', 'one_thread.c'))
 # lld links a large test much faster, but cannot do gcc's link-time optimisation.

@@ -348,7 +348,7 @@ static void model_learn(struct world *w, unsigned b, unsigned shard, unsigned ep
             model_take_hint(&w->buckets[b].at[shard], (struct hint){owner, (uint8_t)epoch});
 }
 
-/* --- cli/shards/relay.c: a task from its first query to its end, without a failure ---------------------------------- */
+/* --- server/shards/relay.c: a task from its first query to its end, without a failure ---------------------------------- */
 
 static void model_relay_bucket(struct world *w, unsigned b, unsigned shard, unsigned unused)
 {

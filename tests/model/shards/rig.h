@@ -6,8 +6,8 @@
 #define LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
 
 #include "base/random.h"
-#include "cli/shards/group.h"
-#include "cli/shards/relay.h"
+#include "server/shards/group.h"
+#include "server/shards/relay.h"
 #include "statemachine/runtime/entities/entities.h"
 #include "tests/model/shards/purses.h"
 #include "tests/support/direct.h"

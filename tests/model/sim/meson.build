@@ -1,18 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-# The simulator is a program of the machine's author, as the header is: it is installed with it.
-lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'clocks.c', 'copies.c', 'machine_changes.c', 'defects.c', 'divergence.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'incarnation.c', 'linearizable.c', 'lists.c', 'members.c', 'memory.c', 'notes.c', 'observers.c', 'plan.c',
-  'rot.c', 'run.c', 'service.c', 'slow.c', 'trace.c', 'transfers.c', 'health.c', 'watchers.c', 'witness.c', 'workload.c', 'world.c',
-  dependencies: [dep_sim_host, dep_client], include_directories: inc)
-dep_simulator = declare_dependency(include_directories: inc, link_with: lib_simulator, dependencies: [dep_sim_host, dep_client])
-lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_simulator, install: true, export_dynamic: false)
-if writes_manuals
-  custom_target(output: 'lockstep-sim.1', command: [find_program('manual.sh'), lockstep_sim, meson.project_version()], capture: true,
-    install: true, install_dir: get_option('mandir') / 'man1')
-endif
-if not dep_check.found()
-  subdir_done()
-endif
-
 test('sim', find_program('short.sh'), args: ['48', lockstep_sim, '--machine', machine_kv], suite: 'sim',
   env: cpu_limit['300s'], timeout: blocked_timeout)
 test('sim_slow', find_program('short.sh'), args: ['24', lockstep_sim, '--machine', machine_kv, '--slow'],

@@ -8,7 +8,7 @@ shift
 expected=
 for build in "$@"; do
     for jobs in 1 2; do
-        hash=$("$build/tests/model/sim/lockstep-sim" --machine "$build/kv.so" --seeds "$seeds" --jobs "$jobs" | sed -n 's/.*; hash //p')
+        hash=$("$build/kit/sim/lockstep-sim" --machine "$build/kv.so" --seeds "$seeds" --jobs "$jobs" | sed -n 's/.*; hash //p')
         printf '%s  %s, %s processes\n' "${hash:-failed}" "$build" "$jobs"
         [ -n "$hash" ] || exit 1
         if [ "$hash" != "${expected:=$hash}" ]; then

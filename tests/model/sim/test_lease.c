@@ -10,8 +10,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "tests/model/sim/workload.h"
-#include "tests/model/sim/world.h"
+#include "kit/sim/workload.h"
+#include "kit/sim/world.h"
 
 enum { SEEDS = 150, SEEDS_TO_HOLD = 4, BEARABLE_PPM = 49000, WILD_PPM = 700000 };
 

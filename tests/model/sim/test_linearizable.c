@@ -2,7 +2,7 @@
 /* The checker must accept possible histories and refuse impossible histories. A checker that accepts everything would
  * hide bugs. */
 #include "base/random.h"
-#include "tests/model/sim/linearizable.h"
+#include "kit/sim/linearizable.h"
 #include "tests/support/unit.h"
 
 #define STEPS UINT64_C(1000000)

@@ -5,7 +5,7 @@
 
 #include "lockstep/errors.h"
 #include "tests/unit/conformance/disk.h"
-#include "tests/support/sim_disk.h"
+#include "kit/sim/host/sim_disk.h"
 #include "tests/support/unit.h"
 
 static struct sim_disk *sim;

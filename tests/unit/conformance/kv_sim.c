@@ -3,7 +3,7 @@
 #include <stdio.h>
 
 #include "tests/unit/conformance/kv.h"
-#include "tests/support/sim_kv.h"
+#include "kit/sim/host/sim_kv.h"
 #include "tests/support/unit.h"
 
 static struct sim_disk *disk;

@@ -6,7 +6,7 @@
 
 #include "lockstep/errors.h"
 #include "tests/unit/conformance/link.h"
-#include "tests/support/sim_link.h"
+#include "kit/sim/host/sim_link.h"
 #include "tests/support/unit.h"
 
 enum { ITERATION_NS = 1000000, ITERATIONS_MAX = 100000 };

@@ -8,8 +8,8 @@
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
 #include "storage/log/table.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "kit/sim/host/sim_disk.h"
+#include "kit/sim/host/sim_kv.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 

@@ -13,8 +13,8 @@
 #include "storage/log/table.h"
 #include "tests/support/archive.h"
 #include "tests/support/entries.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "kit/sim/host/sim_disk.h"
+#include "kit/sim/host/sim_kv.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 

@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "tests/support/exerciser.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "kit/sim/host/sim_disk.h"
+#include "kit/sim/host/sim_kv.h"
 #include "tests/support/unit.h"
 
 static struct sim_disk *disk;

@@ -6,8 +6,8 @@
 
 #include "lockstep/errors.h"
 #include "tests/support/exerciser.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "kit/sim/host/sim_disk.h"
+#include "kit/sim/host/sim_kv.h"
 #include "tests/support/unit.h"
 
 enum { SELF = 0x1234 /* the member id of store_options() */, SECOND = 2, THIRD = 3, NEW_CLUSTER = 4711 };

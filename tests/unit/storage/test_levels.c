@@ -5,8 +5,8 @@
 
 #include "lockstep/errors.h"
 #include "storage/directory/boot.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "kit/sim/host/sim_disk.h"
+#include "kit/sim/host/sim_kv.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 

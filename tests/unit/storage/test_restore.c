@@ -15,7 +15,7 @@
 #include "storage/directory/builder.h"
 #include "storage/backup/restore.h"
 #include "tests/support/entries.h"
-#include "tests/support/sim_disk.h"
+#include "kit/sim/host/sim_disk.h"
 #include "tests/support/unit.h"
 
 enum { SELF = 0x1111, SECOND = 0x2222, THIRD = 0x3333, SNAPSHOT_AT = 5, ENTRIES = 24, CONFIGURATION_AT = 12 };

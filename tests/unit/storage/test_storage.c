@@ -384,7 +384,7 @@ static void note_wake(void *context, enum storage_thread thread)
 }
 
 /* Nothing is committed, nothing else is written: a new leader waits for space for its first entry. */
-TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found by tests/model/sim: seed 0x30e9b */
+TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found by kit/sim: seed 0x30e9b */
 {
     store.options.wake = note_wake;
     open_store();

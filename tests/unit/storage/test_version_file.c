@@ -6,7 +6,7 @@
 
 #include "lockstep/errors.h"
 #include "storage/directory/version_file.h"
-#include "tests/support/sim_disk.h"
+#include "kit/sim/host/sim_disk.h"
 #include "tests/support/unit.h"
 
 static struct sim_disk *sim;

@@ -221,7 +221,7 @@ TEST(a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log)
 }
 
 /* The old leader holds as many uncommitted bytes as R10 allows, and an entry of the smallest size must replace them. */
-/* R10; found by tests/model/sim: seed 0xf6be5 */
+/* R10; found by kit/sim: seed 0xf6be5 */
 TEST(a_leader_that_was_isolated_with_as_much_as_it_may_append_follows_again)
 {
     struct cluster *cluster = nodes_start(

@@ -266,7 +266,7 @@ TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
 }
 
 /* `other` misses the final configuration, which the new node has. The two nodes need each other for a majority. */
-TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /* found by tests/model/sim: seed 0x312a3 */
+TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /* found by kit/sim: seed 0x312a3 */
 {
     struct cluster *cluster = start(3, 3, 30);
     unsigned leader = leader_of(cluster), victim = (leader + 1) % 3, other = (leader + 2) % 3;
@@ -870,7 +870,7 @@ TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the
     if (getenv("LOCKSTEP_SEED") == NULL) ck_assert_uint_gt(changes, 0); /* with a fixed seed all rounds are the same */
 }
 
-TEST(leadership_is_handed_over_between_the_two_halves_of_a_change) /* found by tests/model/sim: seed 0x19058 */
+TEST(leadership_is_handed_over_between_the_two_halves_of_a_change) /* found by kit/sim: seed 0x19058 */
 {
     struct cluster *cluster = start(4, 3, 17);
     unsigned leader = leader_of(cluster);

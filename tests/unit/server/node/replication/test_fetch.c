@@ -293,7 +293,7 @@ static struct node_load *load_for_lagging_node(uint64_t seed, struct cluster **r
     return &cluster_node(cluster, leader)->loads->of[lagging];
 }
 
-/* The leader is idle, so no other work gives it an iteration before the next heartbeat. Found by tests/model/sim: seed
+/* The leader is idle, so no other work gives it an iteration before the next heartbeat. Found by kit/sim: seed
  * 0x5f6018b */
 TEST(load_begins_as_soon_as_the_core_asks_for_it)
 {

@@ -9,7 +9,7 @@
 #include "storage/backup/follow.h"
 #include "storage/backup/plan.h"
 #include "storage/backup/points.h"
-#include "tests/support/sim_disk.h"
+#include "kit/sim/host/sim_disk.h"
 #include "tests/unit/server/node/machines.h"
 
 static struct sim_disk *disk;

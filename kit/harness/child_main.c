@@ -1,0 +1,434 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* child_main.c - the child's side of child_process.h: loads the machine, and calls the runner at the kit's request.
+ * Thread: the only one; it also does the work of the runner's writer. The process ends when the kit kills it. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/random.h"
+#include "kit/harness/child_process.h"
+#include "server/processes.h"
+#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/crash.h"
+
+#define CHILD_MEMORY_BYTES (2ull << 30)
+/* In a real log, the invariant is checked after every command until that has taken CHECKS_FREE_NS. Later checks take about
+ * CHECK_NS_PER_COMMAND for each command. */
+enum { CHECKS_FREE_NS = 200000000, CHECK_NS_PER_COMMAND = 300 };
+
+static struct {
+    int socket;
+    struct child_page *page;
+    struct channel_board *board;
+    struct plugin plugin;
+    struct lockstep_machine wrapped; /* the plugin's table, with the functions below in between */
+    struct runner *runner;
+    struct lockstep_batch *batch; /* the runner's, during a call */
+    struct lockstep_reader *reader;
+    void *machine;
+    uint64_t position;           /* of the command that the machine has taken; 0 = none */
+    log_position check_position; /* in a real log: where the next check of the invariant is due; 0 = none was made */
+    struct buffer watched;       /* in a real log: the code and the reply that were sent last */
+} self;
+
+static const struct lockstep_machine *const table = &self.plugin.machine;
+
+/* --- poisoning: differences between processes that a correct machine does not notice --- */
+
+__attribute__((noinline)) static void poison_fill_stack(void)
+{
+    char below[96 << 10]; /* the runner has a buffer of 64 KiB on the stack when it calls snapshot_write() */
+    memset(below, self.page->setup.poison_seed != 0 ? 0x5a : 0, sizeof below);
+    __asm__ volatile("" : : "r"(below) : "memory"); /* the compiler must not drop the filling */
+}
+
+/* Leave holes in the heap, so that the machine's blocks lie in another order. */
+static void poison_scatter_heap(void)
+{
+    enum { BLOCKS = 512 };
+    static void *blocks[BLOCKS];
+    struct random random;
+    random_seed(&random, self.page->setup.poison_seed);
+    srand((unsigned)random_u64(&random));
+    for (unsigned i = 0; i < 4 * BLOCKS; i++) {
+        void **block = &blocks[random_below(&random, BLOCKS)];
+        free(*block);
+        *block = i < 3 * BLOCKS ? malloc(random_between(&random, 1, 512)) : NULL;
+    }
+}
+
+/* Two processes often read the same second, and nearly always the same day. This clock differs in each unit up to the
+ * year, and gains a second at each reading. It matters most for Rust, whose symbols cannot show the use of a clock. */
+static int poison_read_clock(clockid_t clock, struct timespec *ret)
+{
+    static _Atomic time_t ahead_s = ((400 * 24 + 1) * 60 + 1) * 60 + 1;
+    int rc = clock_gettime(clock, ret);
+    if (rc == 0) ret->tv_sec += ahead_s++;
+    return rc;
+}
+
+/* --- between the runner and the machine --- */
+
+/* The machine has finished the command at this position. A crash in here is reported under the name of the invariant. */
+static void wrap_check_invariant(log_position position)
+{
+    struct child_page *page = self.page;
+    char caller[sizeof page->report.function], why[sizeof page->broken.why] = "";
+    if (table->invariant == NULL || !page->setup.checks_invariant || page->broken.position != 0 ||
+        (self.board->flags & RUNNER_FAILED) != 0)
+        return;
+    memcpy(caller, page->report.function, sizeof caller);
+    strcpy(page->report.function, "invariant()");
+    int result = table->invariant(self.machine, why, sizeof why);
+    memcpy(page->report.function, caller, sizeof caller);
+    if (result == 0) return;
+    if (why[0] == 0) snprintf(why, sizeof why, "invariant() returned %d", result);
+    memcpy(page->broken.why, why, sizeof why);
+    page->broken.position = position;
+}
+
+/* Check the invariant after a command of a real log, and choose the place of the next check. */
+static void wrap_check_sparingly(log_position position)
+{
+    struct child_checks *checks = &self.page->checks;
+    if (table->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
+    const uint64_t began_ns = clock_read_ns(CLOCK_MONOTONIC);
+    wrap_check_invariant(position);
+    checks->last_ns = clock_read_ns(CLOCK_MONOTONIC) - began_ns;
+    checks->total_ns += checks->last_ns;
+    if (self.page->broken.position == 0) checks->held = position;
+    const uint64_t affordable = checks->total_ns < CHECKS_FREE_NS ? 1 : 1 + checks->last_ns / CHECK_NS_PER_COMMAND;
+    self.check_position =
+        position + (self.page->orders.check_distance != 0 ? self.page->orders.check_distance : affordable);
+}
+
+static void wrap_end_command(void)
+{
+    if (!self.page->setup.is_unwrapped)
+        wrap_check_invariant(self.position);
+    else if (self.position >= self.check_position)
+        wrap_check_sparingly(self.position);
+    else if (self.page->broken.position == 0)
+        self.page->checks.left_out = self.position;
+}
+
+/* The probes divide the same commands into different entries, so the machine gets the position as the index. */
+static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
+{
+    static struct lockstep_command command;
+    (void)batch;
+    if (self.position != 0) wrap_end_command();
+    const struct lockstep_command *next = self.batch->next(self.batch);
+    self.position = next != NULL ? next->position : 0;
+    if (next == NULL || self.page->setup.is_unwrapped) return next;
+    command = *next;
+    command.index = command.position;
+    poison_fill_stack();
+    return &command;
+}
+
+static size_t wrap_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
+{
+    (void)batch;
+    return self.batch->peek(self.batch, ret, capacity);
+}
+
+static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    self.batch = batch;
+    self.machine = machine;
+    if (runtime_of(table)->shuffle != NULL)
+        runtime_of(table)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
+    if (!self.page->setup.is_unwrapped) poison_fill_stack();
+    return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
+}
+
+static int wrap_query(void *machine, const uint8_t *bytes, size_t count, struct lockstep_replies *replies)
+{
+    poison_fill_stack();
+    return table->query(machine, bytes, count, replies);
+}
+
+static int wrap_serve(void *machine, struct lockstep_call *call)
+{
+    poison_fill_stack();
+    return table->serve(machine, call);
+}
+
+static int wrap_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
+{
+    size_t most = self.page->setup.read_bytes_max;
+    (void)reader;
+    return self.reader->read(self.reader, to, most != 0 && most < capacity ? most : capacity, ret_count);
+}
+
+static void wrap_explain(struct lockstep_reader *reader, const char *why)
+{
+    (void)reader;
+    self.reader->explain(self.reader, why);
+}
+
+static int wrap_restore(void *machine, struct lockstep_reader *reader)
+{
+    self.reader = reader;
+    poison_fill_stack();
+    return table->restore(machine, &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain,
+                                                             reader->tries_upgrade});
+}
+
+/* --- the kit's requests --- */
+
+/* Tell the kit whether the request is unfinished, and wait for the next request. */
+static enum child_request child_main_yield(bool has_more)
+{
+    uint8_t byte = has_more;
+    if (write(self.socket, &byte, 1) != 1 || read(self.socket, &byte, 1) != 1) _exit(0);
+    return byte;
+}
+
+static void child_main_on_wait(void *context, enum runner_thread thread)
+{
+    (void)context, (void)thread;
+    (void)child_main_yield(true);
+}
+
+static void child_main_on_wake(void *context, enum runner_thread thread)
+{
+    (void)context, (void)thread;
+}
+
+static void child_main_on_wake_node(void *context)
+{
+    (void)context;
+}
+
+_Noreturn static void child_main_give_up(enum fault_cause cause, int error, const char *why)
+{
+    channel_fail(self.board, cause, error, why);
+    _exit(1);
+}
+
+static void child_main_note_handler(uintptr_t address)
+{
+    const uint32_t offset = (uint32_t)plugin_offset_of(&self.plugin, address);
+    uint32_t *handler = self.page->handlers, *last = &self.page->handlers[CHILD_HANDLERS_MAX - 1];
+    while (handler < last && *handler != 0 && *handler != offset) handler++;
+    if (handler < last) *handler = offset;
+}
+
+/* Each member of a managed machine from `apply` on counts, so that a new kind of handler needs no change here. */
+static void child_main_note_handlers(void)
+{
+    const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
+    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
+    if (entities == NULL && managed == NULL) child_main_note_handler((uintptr_t)table->apply);
+    for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
+        for (const struct lockstep_rule *rule = entities->behaviours[i]->rules; rule->kind != 0; rule++)
+            child_main_note_handler((uintptr_t)rule->handler);
+    for (size_t at = offsetof(struct lockstep_managed, apply); managed != NULL && at < managed->size;
+         at += sizeof(uintptr_t)) {
+        uintptr_t member;
+        memcpy(&member, (const char *)managed + at, sizeof member);
+        if (at != offsetof(struct lockstep_managed, service) && at != offsetof(struct lockstep_managed, invariant))
+            child_main_note_handler(member);
+    }
+    for (size_t i = 0; managed != NULL && table->service != NULL && i < table->service->method_count; i++)
+        child_main_note_handler((uintptr_t)table->service->methods[i].handler);
+}
+
+static void child_main_do_load(uint8_t *memory)
+{
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    const struct version_file file = {.bytes = memory + self.page->file_at, .count = self.page->file_bytes};
+    channel_protect(self.board);
+    if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
+        child_main_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
+    crash_watch(self.board, &self.plugin, self.page->path);
+    int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
+    if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
+    self.wrapped = *table;
+    if (table->invariant != NULL) self.wrapped.apply = wrap_apply;
+    if (self.page->setup.is_unwrapped) {
+        child_main_note_handlers();
+        return;
+    }
+    if (self.page->setup.has_wrong_clock)
+        plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
+    self.wrapped.apply = wrap_apply;
+    if (table->query != NULL) self.wrapped.query = wrap_query;
+    if (table->serve != NULL) self.wrapped.serve = wrap_serve;
+    self.wrapped.restore = wrap_restore;
+    if (runtime_definition(table, RUNTIME_MANAGED) != NULL)
+        self.wrapped.definition = guard_open(runtime_definition(table, RUNTIME_MANAGED), &self.page->report,
+                                             self.page->setup.poison_seed != 0);
+    /* A machine that allocates without end must not exhaust the author's computer. */
+    rlim_t bytes = process_memory_read(getpid()).data_bytes + CHILD_MEMORY_BYTES;
+    (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
+}
+
+/* Add bytes to the answer of the kit's request. */
+static void child_main_send(struct mailbox *state, const void *bytes, size_t count)
+{
+    for (size_t at = 0, now; at < count; at += now) {
+        now = MIN(count - at, CHANNEL_STATE_BYTES_MAX);
+        while (!mailbox_put(state, RECORD_STATE, (const uint8_t *)bytes + at, now)) (void)child_main_yield(true);
+    }
+}
+
+/* Send the watched value or answer, unless it is the same as before. */
+static void child_main_watch(void)
+{
+    const struct child_orders *orders = &self.page->orders;
+    const struct child_change change = {self.board->applied_position, buffer_count(&self.watched) == 0};
+    struct lockstep_bytes body = {"", 0};
+    int32_t code = 0;
+    if (orders->watches == CHILD_WATCHES_QUERY) {
+        const struct reply reply =
+            runner_ask(self.runner, &orders->query, (const uint8_t *)orders->watched, orders->watched_bytes);
+        code = reply.error != 0 ? CHILD_UNANSWERED : reply.code;
+        body = (struct lockstep_bytes){reply.body, reply.body_bytes};
+    } else if (!runtime_of(table)->find(self.machine, (struct lockstep_bytes){orders->watched, orders->watched_bytes},
+                                        &body)) {
+        code = CHILD_UNANSWERED;
+    }
+    const struct kit_message before = kit_message_first(word_of_buffer(&self.watched));
+    if (!change.is_first && before.number == code && word_equals(before.head, word_of_bytes(body.at, body.count)))
+        return;
+    buffer_clear(&self.watched);
+    kit_message_put(&self.watched, code, word_of_bytes(body.at, body.count), BYTES_OF(change));
+    child_main_send(&runner_channel(self.runner)->state, buffer_bytes(&self.watched), buffer_count(&self.watched));
+}
+
+/* Apply a real log up to the pause. A query cannot run within a batch, so each command has a batch of its own if something is watched. */
+static void child_main_follow_orders(void)
+{
+    const struct child_orders *orders = &self.page->orders;
+    const struct channel_board *board = self.board;
+    self.machine = runner_machine(self.runner);
+    if (self.check_position == 0) wrap_check_sparingly(board->applied_position);
+    for (log_position watched = UINT64_MAX; orders->watches != CHILD_WATCHES_NOTHING &&
+                                            watched != board->applied_position &&
+                                            (board->flags & RUNNER_FAILED) == 0;) {
+        watched = board->applied_position;
+        child_main_watch();
+        runner_pause_at(self.runner, MIN(watched + 2, orders->pause_position), false);
+        while (runner_work(self.runner)) continue;
+    }
+    runner_pause_at(self.runner, orders->pause_position, orders->answers);
+    while (runner_work(self.runner)) continue;
+    const bool has_arrived =
+        board->applied_position + 1 == orders->pause_position || (board->flags & RUNNER_AT_END) != 0;
+    if (has_arrived && self.page->checks.left_out > self.page->checks.held)
+        wrap_check_sparingly(self.page->checks.left_out);
+}
+
+static void child_main_do_work(void)
+{
+    static const struct runner_env env = {
+        .wake_node = child_main_on_wake_node, .wake = child_main_on_wake, .wait = child_main_on_wait};
+    if (self.runner == NULL) {
+        int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
+        if (rc != 0) child_main_give_up(CAUSE_PROCESS, rc, "");
+        if (self.page->setup.poison_seed != 0) poison_scatter_heap();
+    }
+    if (self.page->setup.is_unwrapped && (self.board->flags & (RUNNER_STARTED | RUNNER_FAILED)) == RUNNER_STARTED) {
+        child_main_follow_orders();
+        return;
+    }
+    do {
+        poison_fill_stack();
+        /* The kit needs the figures after the last step. */
+        if (self.board->application_step == APPLICATION_READY) self.board->application_step = APPLICATION_WANTED;
+    } while (runner_work(self.runner));
+}
+
+static struct lockstep_layout child_main_describe_layout(const struct lockstep_layout *layout, struct buffer *layouts)
+{
+    struct lockstep_layout copy = *layout, nested[LOCKSTEP_NESTED_MAX];
+    kit_append(layouts, word_between((char *)nested, (char *)layout_detach(&copy, nested)));
+    return copy;
+}
+
+static void child_main_describe_type(const struct lockstep_behaviour *behaviour, struct machine_info *info,
+                                     struct buffer *rules, struct buffer *layouts)
+{
+    struct type_info *type = &info->types[info->type_count];
+    strcpy(type->name, behaviour->type);
+    type->record = child_main_describe_layout(behaviour->record, layouts);
+    for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
+        strcpy(type->phases[type->phase_count++], *phase);
+    for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++) {
+        struct rule_info flat = {
+            .type = info->type_count, .kind = rule->kind, .phase = rule->phase, .access = rule->access};
+        if (rule->message != NULL) flat.message = child_main_describe_layout(rule->message, layouts);
+        kit_append(rules, BYTES_OF(flat));
+    }
+    info->type_count++;
+}
+
+static void child_main_do_describe(void)
+{
+    static uint8_t service[SERVICE_TABLE_BYTES_MAX];
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
+    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
+    struct machine_info info = {
+        .linkage = plugin_linkage(&self.plugin),
+        .has_query = table->query != NULL,
+        .has_invariant = table->invariant != NULL,
+        .finds_keys = runtime_of(table)->size >= sizeof(struct lockstep_runtime) && runtime_of(table)->find != NULL,
+        .is_managed = managed != NULL,
+        .has_convert = managed != NULL && managed->convert != NULL,
+        .has_on_timer = managed != NULL && managed->on_timer != NULL,
+        .has_on_answer = managed != NULL && managed->on_answer != NULL,
+        .has_only_service = managed != NULL && managed->apply == NULL && managed->query == NULL};
+    struct buffer rules = {0}, layouts = {0};
+    struct mailbox state = channel_at(self.board, &self.board->setup).state;
+    strcpy(info.name, table->name);
+    strcpy(info.version, table->version);
+    for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
+        child_main_describe_type(entities->behaviours[i], &info, &rules, &layouts);
+    info.layouts_bytes = buffer_count(&layouts);
+    if (table->service != NULL) info.service_bytes = service_table_encode(table->service, service, why, sizeof why);
+    child_main_send(&state, &info, sizeof info);
+    child_main_send(&state, service, info.service_bytes);
+    child_main_send(&state, buffer_bytes(&layouts), info.layouts_bytes);
+    child_main_send(&state, buffer_bytes(&rules), buffer_count(&rules));
+    buffer_close(&rules);
+    buffer_close(&layouts);
+}
+
+void child_main(int argc, char **argv)
+{
+    struct stat about;
+    uint8_t first;
+    if (argc != 3 || strcmp(argv[1], CHILD_MAIN_FLAG) != 0) return;
+    int fd = (int)strtol(argv[2], NULL, 10);
+    uint8_t *memory = fstat(fd, &about) == 0
+                          ? mmap(NULL, (size_t)about.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0)
+                          : MAP_FAILED;
+    if (memory == MAP_FAILED || read(STDIN_FILENO, &first, 1) != 1) _exit(1);
+    self.page = (void *)memory;
+    self.board = (void *)(memory + CHILD_PAGE_BYTES);
+    self.socket = dup2(STDIN_FILENO, STDERR_FILENO + 1);
+    closefrom(self.socket + 1);
+    (void)!freopen("/dev/null", "r", stdin);
+    (void)setvbuf(stdout, NULL, _IONBF, 0);
+    (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0}); /* shrinking repeats a crash many times */
+    for (enum child_request request = first;; request = child_main_yield(false)) {
+        poison_fill_stack();
+        if (request == CHILD_LOAD) child_main_do_load(memory);
+        if (request == CHILD_DESCRIBE) child_main_do_describe();
+        if (request == CHILD_WRITE) runner_write(self.runner);
+        if (request == CHILD_WRITE || request == CHILD_WORK) child_main_do_work();
+        if (request != CHILD_CLOSE) continue;
+        runner_close(self.runner);
+        self.runner = NULL;
+    }
+}

@@ -1,0 +1,249 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* child_process.h - a machine in a child process, under the runner that nodes use. child_process.c takes the node's end
+ * of the channel. The two processes run alternately, so the kit decides where a batch ends and when a snapshot is
+ * written. No code of the machine runs in the kit's process, so a crash or an endless loop only fails a call. Each
+ * child process is a newly executed program, with addresses and static variables of its own.
+ * Thread: main. A child process dies with the kit. */
+#ifndef LOCKSTEP_KIT_HARNESS_CHILD_PROCESS_H
+#define LOCKSTEP_KIT_HARNESS_CHILD_PROCESS_H
+
+#include <limits.h>
+#include <sys/types.h>
+
+#include "base/clock.h"
+#include "kit/harness/guard.h"
+#include "kit/harness/message.h"
+#include "lockstep/client.h"
+#include "lockstep/entity.h"
+#include "server/api/http/json_process.h"
+#include "statemachine/records/address.h"
+#include "statemachine/records/notation.h"
+#include "statemachine/runner/backtrace.h"
+#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/runner.h"
+#include "statemachine/runner/service_table.h"
+
+/* --- the machine under test: the file that a command of the kit works on --- */
+
+/* Behaviours, whose only pointers lead to machine_under_test.layouts. Unused bytes are zero. */
+struct type_info {
+    char name[LOCKSTEP_WORD_BYTES], phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
+    uint32_t phase_count;
+    struct lockstep_layout record;
+};
+
+struct rule_info {
+    uint32_t type, kind, phase, access; /* the last three as in struct lockstep_rule */
+    struct lockstep_layout message;
+};
+
+struct machine_info {
+    char name[64], version[64];
+    struct linkage linkage;
+    bool has_query, has_invariant;
+    bool finds_keys; /* CHILD_WATCHES_KEY is possible */
+    bool is_managed, has_convert, has_on_timer, has_on_answer;
+    bool has_only_service; /* a managed machine without apply() and query() */
+    size_t service_bytes;  /* of the encoded table; 0 = no service */
+    size_t layouts_bytes;  /* of the nested layouts, from layout_detach() */
+    uint32_t type_count;   /* 0 = a managed or a plain machine */
+    struct type_info types[LOCKSTEP_TYPES_MAX];
+};
+
+struct machine_under_test {
+    char path[PATH_MAX];
+    struct version_file file; /* read once, so a build that runs meanwhile changes nothing */
+    struct machine_info info;
+    struct buffer rules;           /* of struct rule_info */
+    struct buffer layouts;         /* that are nested in the records and the messages */
+    uint64_t call_timeout_ns;      /* a call that takes longer counts as hanging */
+    bool shows_output;             /* the machine's output and log lines go to standard error */
+    bool has_intended_faults;      /* the author has skipped the probe `faults` */
+    struct service_table *service; /* NULL = none; then the members below are zero */
+    struct transcoder *transcoder; /* NULL = see the failure */
+    char transcoder_failure[TRANSCODE_WHY_BYTES];
+};
+
+/* Read a plugin, and load it in a child process to learn its properties.
+ * name  a path, or a built-in state machine such as "kv"
+ * Returns false after writing `why`. Close the state machine in either case. */
+bool machine_under_test_load(struct machine_under_test *machine, const char *name, char *why, size_t why_capacity);
+/* For a machine whose file, path and call timeout are set: learn the rest from a child process. The layouts and the rules
+ * must not be used afterwards. false = see `why`. */
+bool machine_under_test_describe(struct machine_under_test *machine, char *why, size_t why_capacity);
+void machine_under_test_close(struct machine_under_test *machine);
+/* Look the functions of a backtrace of this machine up. That starts a process. */
+void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,
+                                struct frames *ret);
+
+/* --- the child process --- */
+
+struct child_setup {
+    uint64_t poison_seed;    /* not 0: fill unused memory with other bytes, and scatter the heap */
+    uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
+    uint64_t mix_seed;       /* see `shuffle` of the runtime; may be changed in the page between calls */
+    bool delays_messages;    /* the same; may be set in the page between calls */
+    bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
+    bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
+    bool only_describes;     /* no handler will run, so a debugger has nothing to see there */
+    bool checks_invariant;   /* after each command and tick; may be changed in the page between calls */
+};
+
+struct child_stamp {
+    uint64_t position, time_ns, resumed_ns;
+};
+
+/* The first command or tick after which the machine's invariant did not hold. The machine goes on. */
+struct broken_invariant {
+    uint64_t position; /* 0 = the invariant has held, or was not checked */
+    char why[256];     /* the author's reason */
+};
+
+/* The machine after a call. */
+struct child_state {
+    struct lockstep_hash hash;
+    uint64_t due_ns;
+    char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
+    struct guard_report report;            /* about a managed machine's calls since the previous state */
+    struct broken_invariant broken;        /* since the previous state */
+};
+
+/* If the invariant was broken, add a sentence with the author's reason to the text, and return false. */
+bool child_state_keeps_invariant(const struct child_state *state, char *text, size_t capacity);
+
+enum { CHILD_WATCHED_BYTES_MAX = 32 << 10, CHILD_HANDLERS_MAX = 2048 };
+
+/* What a child process does with a real log. The kit changes these orders in the page, between calls. */
+struct child_orders {
+    log_position pause_position; /* see runner_pause_at(); 0 = the commands are the kit's own */
+    bool answers;
+    /* With setup.checks_invariant: check at once, at the pause, and after each command that is so many positions after the
+     * previous check. 0 = the process chooses the distance by the time that a check takes. */
+    uint64_t check_distance;
+    /* After each command, look at a key of the map, or run a query. Each new answer is added to the call's answer, as a message
+     * of the code, the reply and a struct child_change. An absent key has the code CHILD_UNANSWERED. */
+    enum { CHILD_WATCHES_NOTHING, CHILD_WATCHES_KEY, CHILD_WATCHES_QUERY } watches;
+    struct query_record query;
+    size_t watched_bytes;
+    char watched[CHILD_WATCHED_BYTES_MAX];
+};
+
+struct child_change {
+    log_position position; /* of the last command */
+    uint64_t is_first;     /* the process has not looked before */
+};
+
+/* The checks of the invariant in a real log. */
+struct child_checks {
+    log_position held;          /* the last command after which the invariant has held */
+    log_position left_out;      /* the last command without a check */
+    uint64_t last_ns, total_ns; /* that the checks have taken */
+};
+
+/* The beginning of the shared memory. The channel follows at CHILD_PAGE_BYTES, and then the machine's file. */
+struct child_page {
+    struct child_setup setup;
+    char path[PATH_MAX];
+    size_t file_at, file_bytes;
+    struct guard_report report;
+    struct broken_invariant broken;
+    struct child_checks checks;
+    struct child_orders orders;
+    uint32_t handlers
+        [CHILD_HANDLERS_MAX]; /* for a debugger: the offsets of the author's functions in the file; 0 ends the list */
+};
+enum { CHILD_PAGE_BYTES = 64 << 10 };
+static_assert(sizeof(struct child_page) <= CHILD_PAGE_BYTES, "the channel follows the page");
+
+struct child_process {
+    const struct machine_under_test *machine;
+    pid_t pid;      /* 0 = no process */
+    pid_t debugger; /* see debugger.h; 0 = none */
+    int socket;
+    bool hides_log; /* although the machine shows its output */
+    struct child_page *page;
+    size_t memory_bytes;
+    struct channel channel;
+    struct runner_status status;
+    bool has_more;                   /* the process has stopped in the middle of its work, and waits for the kit */
+    struct child_process *successor; /* gets the snapshot being written; NULL = the snapshot becomes the answer */
+    struct entry_base base;
+    struct entry_header header; /* of `entry` */
+    struct buffer entry;        /* the open log entry */
+    struct buffer events, output, finished;
+    bool awaits_step;        /* the next answer to a query is a chunk of a step */
+    struct buffer responses; /* of that step */
+    uint32_t rest_bytes;     /* SV22: of a response that comes in parts */
+    struct buffer cursor;    /* for its next part */
+    struct child_state state;
+    struct word answer;         /* valid until the next call */
+    char failure[1024];         /* why a function returned false, such as "apply() returned -1" */
+    bool has_hung;              /* that failure is a call beyond the timeout */
+    struct backtrace backtrace; /* of the failure */
+};
+
+/* After a failure the process is gone, and all further calls return false. */
+
+/* The failure, followed by the indented lines of its backtrace. The text is valid until the next call of this function. */
+const char *child_process_explain(const struct child_process *child);
+
+/* Start a process that has loaded the file. The struct is zeroed, or was used before. */
+bool child_process_load(struct child_process *child, const struct machine_under_test *machine,
+                        struct child_setup setup);
+/* Close the previous machine, and prepare the channel for the next. The function chooses the sizes of the queues. */
+bool child_process_open(struct child_process *child, struct runner_setup setup);
+/* Give the runner bytes of a snapshot, or a log entry. The runner works only if its inbox is full. */
+bool child_process_put_state(struct child_process *child, const void *bytes, size_t count);
+bool child_process_put_entry(struct child_process *child, const uint8_t *entry, const struct entry_header *header,
+                             const struct skipped_command *skips, size_t skip_count);
+/* Let the runner do all its work, and set status, state and answer. The answer has a result for each command or query: a
+ * message of code, reply and events. An event is a message of a number, name and content. */
+bool child_process_work(struct child_process *child);
+/* The snapshot is complete: let the runner restore and check it. */
+bool child_process_end_state(struct child_process *child);
+/* Begin a snapshot. Commands may follow before it is written. */
+bool child_process_freeze(struct child_process *child);
+/* Write the snapshot into the inbox of `successor`, or into the answer if `successor` is NULL. */
+bool child_process_write(struct child_process *child, struct child_process *successor);
+void child_process_stop(struct child_process *child);
+
+/* --- a log that the kit generates --- */
+
+/* Start a process with an empty machine. */
+bool child_process_start(struct child_process *child, const struct machine_under_test *machine,
+                         struct child_setup setup);
+/* Replace the machine of a child process by a machine that has restored this snapshot of the version `writer`. */
+bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot);
+/* Add a command to the next batch. A process that pauses in a real log leaves that log, and the command follows child->base. */
+bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
+                               struct child_stamp stamp, struct word payload);
+/* Apply the batch. Like child_process_work(). */
+bool child_process_apply(struct child_process *child);
+/* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. client  "" = no name */
+bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query);
+enum { CHILD_UNANSWERED = -1 };
+/* Add a message CHILD_STEP_RESPONSE for each of a step's responses, which have the prefixes of gRPC. */
+void child_step_split(struct word responses, struct buffer *to);
+/* A step, which is a query of KIND_CALL, has these messages in place of events. Its reply is the text of its status. */
+enum {
+    CHILD_STEP_RESPONSE, /* in the body */
+    CHILD_STEP_CONTINUES,
+    CHILD_STEP_WAITS /* for the prefix in the head */
+};
+/* Call a method that is a query. *ret is its response, and is valid until the next call; after a refusal it is empty. */
+bool child_process_call(struct child_process *child, enum pb_kind kind, const void *request, void *ret);
+/* All zero after a failure. */
+struct pb_usage child_process_usage(struct child_process *child);
+
+/* --- between child_process.c and child_main.c --- */
+
+/* The kit sends a request as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on
+ * at any request. DESCRIBE writes struct machine_info, the service, the nested layouts and each struct rule_info as if they were a
+ * snapshot. */
+enum child_request { CHILD_LOAD, CHILD_DESCRIBE, CHILD_WORK, CHILD_WRITE, CHILD_CLOSE };
+
+/* If the arguments are those of a child process, serve the kit's requests and never return. */
+void child_main(int argc, char **argv);
+#define CHILD_MAIN_FLAG "--kit-child"
+
+#endif

@@ -1,0 +1,345 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* guard.c - see guard.h. During a call, state->calls points to the guard's functions, which call lockstep's. */
+#include "kit/harness/guard.h"
+
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "lockstep/service.h"
+#include "statemachine/runtime/managed/managed.h"
+
+enum {
+    LOANS_BYTES_MAX =
+        64 << 20, /* beyond this, a call gets the map's own bytes: an endless loop must not fill the memory */
+    LOAN_TAIL_BYTES = 2,
+    STUCK_TICKS_MAX = 500, /* in a row, in each of which a timer is set to fire at once */
+};
+
+/* Scratch memory that the machine may use until the call ends. */
+struct loan {
+    struct loan *older;
+    const void *original; /* in the map; NULL = the machine may write to the bytes */
+    struct lockstep_bytes key;
+    size_t count;
+    _Alignas(max_align_t) uint8_t bytes[];
+};
+
+static struct {
+    const struct lockstep_managed *author;
+    struct lockstep_managed table;
+    struct lockstep_service service;
+    struct lockstep_method methods[LOCKSTEP_METHODS_MAX];
+    struct guard_report *report;
+    bool is_poisoned;
+    /* The call. */
+    const struct lockstep_state_calls *real;
+    struct lockstep_state_calls calls;
+    bool may_change;
+    struct loan *loans;
+    size_t loans_bytes;
+    /* The timers. */
+    uint64_t hurried_ns; /* the time of the last call that has set a timer to fire at once */
+    unsigned stuck_ticks;
+} guard;
+
+__attribute__((format(printf, 2, 3))) static void guard_complain(enum guard_mistake mistake, const char *format, ...)
+{
+    va_list arguments;
+    if (guard.report->mistake != MISTAKE_NONE) return;
+    guard.report->mistake = mistake;
+    va_start(arguments, format);
+    vsnprintf(guard.report->text, sizeof guard.report->text, format, arguments);
+    va_end(arguments);
+}
+
+/* --- the functions of state.h --- */
+
+/* lockstep's functions leave the same bytes on the stack in every process, which would hide a variable without a value. */
+__attribute__((noinline, no_sanitize_address)) static void guard_fill_stack(void)
+{
+    char below[8 << 10];
+    memset(below, guard.is_poisoned ? 0x5a : 0, sizeof below);
+    __asm__ volatile("" : : "r"(below) : "memory"); /* the compiler must not drop the filling */
+}
+
+/* The filling is a digit, so that it also changes a number that is read beyond its end. */
+static void guard_fill(struct loan *loan)
+{
+    memset(loan->bytes, guard.is_poisoned ? '7' : 0, loan->count + LOAN_TAIL_BYTES - 1);
+    loan->bytes[loan->count + LOAN_TAIL_BYTES - 1] = 0;
+}
+
+/* NULL = use lockstep's own memory. */
+static struct loan *guard_lend(struct lockstep_state *state, size_t count)
+{
+    if (guard.loans_bytes >= LOANS_BYTES_MAX || count >= LOANS_BYTES_MAX) return NULL;
+    struct loan *loan = guard.real->scratch(state, sizeof *loan + count + LOAN_TAIL_BYTES);
+    if (loan == NULL) return NULL;
+    *loan = (struct loan){.older = guard.loans, .count = count};
+    guard.loans = loan;
+    guard.loans_bytes += sizeof *loan + count;
+    guard_fill(loan);
+    return loan;
+}
+
+/* key  names the pair in a complaint; it must stay valid during the call */
+static struct lockstep_bytes guard_copy(struct lockstep_state *state, struct lockstep_bytes key,
+                                        struct lockstep_bytes bytes)
+{
+    struct loan *loan = guard_lend(state, bytes.count);
+    if (loan == NULL) return bytes;
+    loan->original = bytes.at;
+    loan->key = key;
+    return (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count};
+}
+
+/* An argument has no final 0. The filling after this copy shows a machine that expects one. */
+static struct lockstep_bytes guard_lend_copy(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    struct loan *loan = guard_lend(state, bytes.count);
+    return loan != NULL ? (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count} : bytes;
+}
+
+static const struct lockstep_job *guard_lend_job(struct lockstep_state *state, const struct lockstep_job *job)
+{
+    static struct lockstep_job copy;
+    copy = *job;
+    copy.request = guard_lend_copy(state, job->request);
+    return &copy;
+}
+
+static void *guard_scratch(struct lockstep_state *state, size_t bytes)
+{
+    struct loan *loan = guard_lend(state, bytes);
+    return loan != NULL ? loan->bytes : guard.real->scratch(state, bytes);
+}
+
+static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
+{
+    static struct lockstep_range pair; /* the author's key may not last, so find the map's own key */
+    pair = (struct lockstep_range){.from = key};
+    bool exists = guard.real->get(state, key, ret_value);
+    if (exists && ret_value != NULL && guard.real->next(state, &pair))
+        *ret_value = guard_copy(state, pair.key, pair.value);
+    guard_fill_stack();
+    return exists;
+}
+
+static bool guard_next(struct lockstep_state *state, struct lockstep_range *range)
+{
+    if (!guard.real->next(state, range)) return false;
+    range->value = guard_copy(state, range->key, range->value);
+    range->key = guard_copy(state, range->key, range->key);
+    guard_fill_stack();
+    return true;
+}
+
+__attribute__((format(printf, 2, 0))) static struct lockstep_bytes guard_format(struct lockstep_state *state,
+                                                                                const char *format, va_list arguments)
+{
+    struct lockstep_bytes text = guard.real->format(state, format, arguments);
+    guard_fill_stack();
+    return text;
+}
+
+static void guard_expect_command(const char *name)
+{
+    if (!guard.may_change) guard_complain(MISTAKE_QUERY, "%s calls %s()", guard.report->function, name);
+}
+
+static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    struct guard_report *report = guard.report;
+    const struct lockstep_bytes parts[] = {key, lockstep_text(" = "), value, lockstep_text("\n")};
+    for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) {
+        size_t count = MIN(parts[i].count, sizeof report->puts - report->puts_bytes);
+        if (count > 0) memcpy(report->puts + report->puts_bytes, parts[i].at, count);
+        report->puts_bytes += (uint32_t)count;
+    }
+    guard_expect_command("lockstep_put");
+    guard.real->put(state, key, value);
+    guard_fill_stack();
+}
+
+static bool guard_remove(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    guard_expect_command("lockstep_delete");
+    return guard.real->remove(state, key);
+}
+
+static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name, const struct lockstep_bytes *parts,
+                       size_t count)
+{
+    guard_expect_command("lockstep_emit");
+    guard.real->emit(state, name, parts, count);
+}
+
+/* Work may be left after a timer's call, but the calls must bring the work to an end. */
+static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
+                            struct lockstep_bytes bytes)
+{
+    const uint64_t now_ns = state->command->time_ns;
+    guard_expect_command("lockstep_timer_set");
+    if (guard.author->on_timer == NULL)
+        guard_complain(MISTAKE_TICK, "%s sets a timer, but LOCKSTEP_MANAGED has no .on_timer", guard.report->function);
+    guard.real->timer_set(state, name, time_ns, bytes);
+    guard_fill_stack();
+    if (time_ns > now_ns + 1 || now_ns == guard.hurried_ns) return;
+    guard.stuck_ticks = now_ns == guard.hurried_ns + 1 ? guard.stuck_ticks + 1 : 0;
+    guard.hurried_ns = now_ns;
+    if (guard.stuck_ticks >= STUCK_TICKS_MAX)
+        guard_complain(MISTAKE_TICK, "%s still sets a timer that fires at once, after %d ticks", guard.report->function,
+                       STUCK_TICKS_MAX);
+}
+
+static bool guard_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
+{
+    guard_expect_command("lockstep_timer_cancel");
+    return guard.real->timer_cancel(state, name);
+}
+
+static const char *guard_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
+{
+    guard_expect_command("lockstep_job");
+    const char *id = guard.real->job(state, queue, request);
+    guard_fill_stack();
+    return id;
+}
+
+/* --- the author's functions --- */
+
+static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
+{
+    snprintf(guard.report->function, sizeof guard.report->function, "%.60s()", function);
+    guard.may_change = may_change;
+    guard.real = state->calls;
+    guard.calls = *guard.real;
+    guard.calls.get = guard_get;
+    guard.calls.put = guard_put;
+    guard.calls.remove = guard_remove;
+    guard.calls.next = guard_next;
+    guard.calls.emit = guard_emit;
+    guard.calls.scratch = guard_scratch;
+    guard.calls.format = guard_format;
+    guard.calls.timer_set = guard_timer_set;
+    guard.calls.timer_cancel = guard_timer_cancel;
+    guard.calls.job = guard_job;
+    state->calls = &guard.calls;
+    guard_fill_stack();
+}
+
+/* MS3: the originals are still valid. A pointer that the machine keeps finds only the filling. */
+static int guard_end(struct lockstep_state *state, int returned)
+{
+    for (struct loan *loan = guard.loans; loan != NULL; loan = loan->older) {
+        if (loan->original != NULL && memcmp(loan->bytes, loan->original, loan->count) != 0) {
+            char key[64];
+            text_printable(key, sizeof key, loan->key.at, loan->key.count);
+            guard_complain(MISTAKE_POINTER, "%s writes into the bytes that it has read from the map, at the key %s",
+                           guard.report->function, key);
+        }
+        guard_fill(loan);
+    }
+    guard.loans = NULL;
+    guard.loans_bytes = 0;
+    state->calls = guard.real;
+    return returned;
+}
+
+static int guard_request(struct lockstep_state *state, const char *function, bool is_command,
+                         int (*handler)(struct lockstep_state *, struct lockstep_bytes), struct lockstep_bytes request)
+{
+    guard_begin(state, function, is_command);
+    int returned = guard_end(state, handler(state, request));
+    if (!is_command && !managed_is_result(returned))
+        guard_complain(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function, returned);
+    return returned;
+}
+
+static int guard_apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    return guard_request(state, "apply", true, guard.author->apply, command);
+}
+
+static int guard_query(struct lockstep_state *state, struct lockstep_bytes query)
+{
+    return guard_request(state, "query", false, guard.author->query, query);
+}
+
+static int guard_method(struct lockstep_state *state, struct lockstep_bytes request)
+{
+    const struct lockstep_method *method = &guard.author->service->methods[state->command->method];
+    return guard_request(state, strrchr(method->path, '/') + 1, state->call == NULL, method->handler, request);
+}
+
+static int guard_convert(struct lockstep_state *state, const char *from_version)
+{
+    guard_begin(state, "convert", true);
+    return guard_end(state, guard.author->convert(state, from_version));
+}
+
+static int guard_invariant(struct lockstep_state *state)
+{
+    guard_begin(state, "invariant", false);
+    return guard_end(state, guard.author->invariant(state));
+}
+
+static int guard_init(struct lockstep_state *state)
+{
+    guard_begin(state, "init", true);
+    return guard_end(state, guard.author->init(state));
+}
+
+static int guard_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+{
+    guard_begin(state, "on_timer", true);
+    return guard_end(state, guard.author->on_timer(state, guard_lend_copy(state, name), guard_lend_copy(state, bytes)));
+}
+
+static int guard_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
+{
+    guard_begin(state, "on_answer", true);
+    return guard_end(state, guard.author->on_answer(state, guard_lend_job(state, job), guard_lend_copy(state, answer)));
+}
+
+static int guard_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
+{
+    guard_begin(state, "on_failure", true);
+    return guard_end(state, guard.author->on_failure(state, guard_lend_job(state, job), guard_lend_copy(state, why)));
+}
+
+/* plugin_load() has checked the service. */
+static const struct lockstep_service *guard_wrap_service(const struct lockstep_service *service)
+{
+    guard.service = *service;
+    guard.service.methods = guard.methods;
+    for (uint32_t i = 0; i < service->method_count; i++) {
+        guard.methods[i] = service->methods[i];
+        guard.methods[i].handler = guard_method;
+    }
+    return &guard.service;
+}
+
+const struct lockstep_managed *guard_open(const struct lockstep_managed *definition, struct guard_report *report,
+                                          bool is_poisoned)
+{
+    guard.author = definition;
+    guard.report = report;
+    guard.is_poisoned = is_poisoned;
+    guard.table = (struct lockstep_managed){
+        .size = sizeof(struct lockstep_managed),
+        .name = definition->name,
+        .version = definition->version,
+        .apply = definition->apply != NULL ? guard_apply : NULL,
+        .query = definition->query != NULL ? guard_query : NULL,
+        .on_timer = definition->on_timer != NULL ? guard_on_timer : NULL,
+        .on_answer = definition->on_answer != NULL ? guard_on_answer : NULL,
+        .on_failure = definition->on_failure != NULL ? guard_on_failure : NULL,
+        .init = definition->init != NULL ? guard_init : NULL,
+        .convert = definition->convert != NULL ? guard_convert : NULL,
+        .service = definition->service != NULL ? guard_wrap_service(definition->service) : NULL,
+        .invariant = definition->invariant != NULL ? guard_invariant : NULL,
+    };
+    return &guard.table;
+}

@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: Apache-2.0
+lib_kit = static_library(
+  'kit',
+  'harness/child_main.c',
+  'harness/child_process.c',
+  'harness/debugger.c',
+  'harness/guard.c',
+  'harness/message.c',
+  'replay/backup_replay.c',
+  'replay/seek.c',
+  'testing/calls.c',
+  'testing/delays.c',
+  'testing/limits.c',
+  'testing/lint.c',
+  'testing/probes.c',
+  'testing/script.c',
+  'testing/script_runner.c',
+  'testing/short_form.c',
+  'testing/shrink.c',
+  dependencies: dep_server,
+  include_directories: inc,
+)
+dep_kit = declare_dependency(include_directories: inc, link_with: lib_kit, dependencies: dep_server)
+
+subdir('sim')

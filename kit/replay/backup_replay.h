@@ -1,0 +1,105 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup_replay.h - does with a backup what a node would do at its start, stores nothing, and can pause before any command.
+ * This is the engine of `backup verify --restore` and of `machine replay`. The backup's code runs in confined child processes.
+ * Thread: main. */
+#ifndef LOCKSTEP_KIT_REPLAY_BACKUP_REPLAY_H
+#define LOCKSTEP_KIT_REPLAY_BACKUP_REPLAY_H
+
+#include "kit/harness/child_process.h"
+#include "storage/backup/plan.h"
+
+#define REPLAY_CALL_TIMEOUT_NS LOCKSTEP_SECONDS(30)
+
+enum { REPLAY_WHY_BYTES = 2048 };
+
+/* Reports the progress of a stage, such as "snapshot". A NULL stage means that no work is under way. */
+typedef void replay_progress_fn(const char *stage, uint64_t done, uint64_t total);
+
+struct replay_version {
+    struct log_point from;
+    log_position first_position;
+    struct machine_version is;
+};
+
+/* A command of the log. The pointers are valid until the next call of the replay. */
+struct replay_command {
+    struct command_view view;
+    struct entry_header entry;
+};
+
+/* Zero the struct, and set the first members. */
+struct replay {
+    struct backup_plan *plan;
+    struct child_process *child; /* in which the present version runs */
+    uint64_t call_timeout_ns;
+    bool describes;               /* the machines get their info and their service */
+    bool shows_output;            /* of the machine */
+    replay_progress_fn *progress; /* may be NULL */
+    const struct machine_under_test
+        *substitute; /* takes the place of the version that has applied substitute_position; NULL = none */
+    log_position substitute_position;
+    log_position unskipped; /* this command is applied although the cluster has skipped it; 0 = none */
+    /* These may be changed between calls. The replay sets orders.pause_position. */
+    bool checks_invariant, shows_log;
+    struct child_orders orders;
+
+    /* Results. */
+    log_position position; /* of the next command */
+    bool has_arrived;      /* at the position that replay_advance() was given last; the machine then answers queries */
+    struct word answer;    /* of the child process in the last replay_advance(), also after a failure */
+    struct replay_version substituted;
+    uint64_t commands; /* that earlier versions have applied */
+    char why[REPLAY_WHY_BYTES];
+
+    /* The history after the base `planned`. */
+    struct archive_path planned;
+    struct runner_setup setup;
+    struct machine_version writer; /* of the snapshot */
+    struct entry_base base;
+    log_position end; /* after the last command */
+    uint64_t snapshot_bytes;
+    uint64_t skipped_count;
+    struct buffer versions, skips; /* of struct replay_version and struct skipped_command */
+    struct buffer machines;        /* of pointers to struct machine_under_test, for the files of all bases so far */
+    /* The run. */
+    size_t next_version;
+    struct buffer applied_skips; /* without `unskipped` */
+    struct replay_reader *reader;
+    struct buffer entries; /* from the first entry with a command of the last replay_advance() on */
+    size_t fed_bytes;      /* of these entries, the machine has got so many bytes */
+    bool is_ending;        /* the present version ends in the entry at fed_bytes, which that version has got, too */
+    struct entry_base fed; /* after the last entry that the machine has got */
+    struct replay_place {
+        size_t entry_offset, command_offset;
+        log_position position;
+    } found; /* where replay_find() goes on */
+};
+
+/* The functions that return int give 0; ECORRUPT: the machine fails, and its process has ended; EABI: a version's file cannot be
+ * loaded on this computer; or an error of backup_plan_read(). replay->why then has a sentence for the user. */
+
+/* Restore the snapshot of plan->base in a new process. */
+int replay_start(struct replay *replay);
+/* Apply a limited number of the commands before `until`, or let the next version take over. Repeat the call until the replay has
+ * arrived; the end of the log counts as `until`. After a failure, replay->position is that of the command which was not finished. */
+int replay_advance(struct replay *replay, log_position until);
+/* Find a command of the last replay_advance(), or a later command. Rising positions are found fastest. false = there is none. */
+bool replay_find(struct replay *replay, log_position position, struct replay_command *ret);
+/* After replay_start(): the machine that applies this command. */
+int replay_machine_at(struct replay *replay, log_position position, const struct machine_under_test **ret);
+/* The skip that begins with this command; NULL = there is none. */
+const struct skipped_command *replay_skip_at(const struct replay *replay, log_position position);
+void replay_close(struct replay *replay);
+
+struct backup_restored {
+    bool compared_hash;         /* the restored state has the hash() that the snapshot names */
+    uint64_t commands, skipped; /* of the log after the snapshot; `commands` includes the skipped commands */
+    unsigned versions;          /* that have run, one after the other */
+    struct lockstep_hash hash;  /* of the final state; zero = the machine has none */
+};
+
+/* Restore the snapshot of a backup, and apply the whole log. */
+int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, replay_progress_fn *progress,
+                 struct backup_restored *ret, char *why, size_t why_capacity);
+
+#endif

@@ -1,0 +1,375 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* audit.c - see audit.h. The sums come from the items of the machine's lists, not from the machine's own counters.
+ * Rules, worded in README.md: A19 money-stays; A20 timers-as-set; A26 quota-refuses-only-growth; A27 right-receiver. */
+#include "kit/sim/audit.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "lockstep/entity.h"
+#include "statemachine/records/json.h"
+#include "statemachine/records/notation.h"
+#include "kit/sim/workload.h"
+
+enum { AUDIT_REQUEST_BYTES = 512, AUDIT_LINE_BYTES = 1024 };
+
+static char reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
+static size_t reply_bytes;
+static int32_t reply_code;
+
+static bool audit_is_of(const struct audit *audit, const char *machine)
+{
+    return strcmp(audit->table->name, machine) == 0;
+}
+
+static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                         const void *bytes, size_t count)
+{
+    (void)replies;
+    (void)outcome;
+    reply_code = code;
+    reply_bytes = count;
+    memcpy(reply, bytes, count);
+}
+
+/* The reply is valid until the next query. */
+static struct word audit_send(const struct audit *audit, enum pb_kind kind, struct word request)
+{
+    struct lockstep_replies replies = {
+        .size = sizeof replies, .answer = audit_answer, .client = clients_name(audit->m->world)};
+    int rc =
+        audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.text, request.bytes, &replies);
+    lk_assert(rc == 0);
+    return word_of_bytes(reply, reply_bytes);
+}
+
+void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    char bytes[AUDIT_REQUEST_BYTES];
+    lk_assert(pb_bytes_as(method->request, request) <= sizeof bytes);
+    const struct word response =
+        audit_send(audit, kind, word_between(bytes, pb_write_as(method->request, bytes, request)));
+    if (reply_code != 0 || !pb_read_as(method->response, response, ret))
+        world_violated(audit->m->world, "n%u's machine gives no response to %s, with the code %d", audit->m->i + 1,
+                       method->path, reply_code);
+}
+
+char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code)
+{
+    struct workload_operation operation = {.query = true};
+    workload_translate(&operation, word_of(query));
+    lk_assert(operation.kind != KIND_PLAIN);
+    const struct word response =
+        audit_send(audit, operation.kind, word_of_bytes(operation.payload, operation.payload_bytes));
+    free(operation.payload);
+    *ret_code = reply_code;
+    (void)workload_copy_reply(operation.kind, reply_code, response, reply, sizeof reply);
+    return reply;
+}
+
+char *audit_ask(const struct audit *audit, const char *query)
+{
+    int32_t code;
+    char *text = audit_query(audit, query, &code);
+    if (code != 0) world_violated(audit->m->world, "n%u's machine refuses %s: %s", audit->m->i + 1, query, text);
+    return text;
+}
+
+int64_t audit_number_after(const char *line, const char *label)
+{
+    const char *at = strstr(line, label);
+    return at != NULL ? strtoll(at + strlen(label), NULL, 10) : 0;
+}
+
+bool audit_has_start(const char *text, const char *start)
+{
+    return strncmp(text, start, strlen(start)) == 0;
+}
+
+/* --- the lists --- */
+
+struct audit_sum {
+    int64_t items, cents;
+};
+
+/* The money in a record, or in the fields of a message. */
+static int64_t audit_cents_in(struct word json)
+{
+    char text[AUDIT_LINE_BYTES];
+    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(json));
+    return audit_number_after(text, "\"cents\":") + audit_number_after(text, "\"sum\":") +
+           audit_number_after(text, "\"amount\":") + audit_number_after(text, "\"tip\":");
+}
+
+/* A worker's answer holds the cent of its job, and a timer of the locks holds a cent, too. */
+static void audit_add_message(struct audit_sum *sum, const struct pb_kept_message *message, uint64_t copies)
+{
+    const bool is_of_worker = word_is(message->kind, "answer") && message->from.bytes == 0;
+    sum->items += (int64_t)copies;
+    sum->cents += (int64_t)copies * (is_of_worker || message->timer.bytes > 0 ? 1 : audit_cents_in(message->fields));
+}
+
+static void audit_entity(const struct audit *audit, const struct pb_entity *entity)
+{
+    const struct member *m = audit->m;
+    char line[AUDIT_LINE_BYTES];
+    snprintf(line, sizeof line, "%.*s %" PRIu64 " %.*s", WORD_WHOLE(entity->address), entity->timer_ns,
+             WORD_WHOLE(entity->record));
+    /* Y12: after a skipped tick, a tick runs a single timer. After two, a timer may be off, and a client may send its dead
+     * dead letter again at any time. */
+    uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
+    int64_t due_ns = entity->stopped ? 0 : (int64_t)entity->timer_ns;
+    const char *wrong = NULL;
+    if (skipped == 0 && due_ns != 0 && (uint64_t)due_ns <= audit->tick_ns) wrong = "was left out by a tick";
+    if (skipped < 2 && strstr(line, "\"due\":") != NULL && audit_number_after(line, "\"due\":") != due_ns)
+        wrong = "has another time than its handlers expect";
+    if (skipped < 2 && audit_number_after(line, "\"early\":") != 0) wrong = "fired early, or twice";
+    if (wrong != NULL) world_violated(m->world, "A20: a timer on n%u %s: %s", m->i + 1, wrong, line);
+    if (audit_number_after(line, "\"overtaken\":") != 0)
+        world_violated(m->world, "A27: a message on n%u came after a later message, or twice: %s", m->i + 1, line);
+    if (audit_number_after(line, "\"strays\":") != 0)
+        world_violated(m->world, "A27: an entity on n%u got what belongs to an earlier entity: %s", m->i + 1, line);
+}
+
+static struct audit_sum audit_add_up_entities(const struct audit *audit)
+{
+    struct audit_sum sum = {0};
+    struct pb_list_response page = {.next = word_of("")};
+    do {
+        audit_call(audit, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page);
+        for (struct pb_entity entity; pb_next(&page.entities, &entity); sum.items++) {
+            audit_entity(audit, &entity);
+            sum.cents += audit_cents_in(entity.record);
+        }
+    } while (page.next.bytes != 0);
+    return sum;
+}
+
+static struct audit_sum audit_add_up_waiting(const struct audit *audit)
+{
+    struct audit_sum sum = {0};
+    struct pb_list_waiting_response page = {.next = 0};
+    do {
+        audit_call(audit, KIND_LIST_WAITING, &(struct pb_page_request){page.next}, &page);
+        for (struct pb_waiting_message waiting; pb_next(&page.messages, &waiting);)
+            audit_add_message(&sum, &waiting.message, 1);
+    } while (page.next != 0);
+    return sum;
+}
+
+/* id  NULL = all */
+static struct audit_sum audit_add_up_dead_letters(const struct audit *audit, const uint64_t *id)
+{
+    struct audit_sum sum = {0};
+    struct pb_list_dead_letters_response page = {.next = 0};
+    do {
+        audit_call(audit, KIND_LIST_DEAD_LETTERS, &(struct pb_page_request){page.next}, &page);
+        for (struct pb_dead_letter letter; pb_next(&page.dead_letters, &letter);)
+            if (id == NULL || letter.id == *id) audit_add_message(&sum, &letter.message, letter.copies);
+    } while (page.next != 0);
+    return sum;
+}
+
+/* Each job holds a cent. id  empty = all */
+static int64_t audit_count_jobs(const struct audit *audit, bool failed, struct word id)
+{
+    int64_t count = 0;
+    struct pb_list_jobs_response page = {.next = 0};
+    do {
+        audit_call(audit, KIND_LIST_JOBS, &(struct pb_list_jobs_request){word_of(AUDIT_QUEUE), failed, page.next},
+                   &page);
+        for (struct pb_listed_job listed; pb_next(&page.jobs, &listed);)
+            count += id.bytes == 0 || word_equals(listed.job.id, id);
+    } while (page.next != 0);
+    return count;
+}
+
+struct pb_usage audit_read_usage(const struct audit *audit)
+{
+    struct pb_usage usage;
+    audit_call(audit, KIND_GET_USAGE, &(struct pb_empty){0}, &usage);
+    return usage;
+}
+
+void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted)
+{
+    const struct member *m = audit->m;
+    if (audit_is_of(audit, AUDIT_LOCKS)) notes_check(audit, dropped_cents);
+    if (!audit_is_of(audit, AUDIT_ACCOUNTS)) return;
+    const struct audit_sum entities = audit_add_up_entities(audit), waiting = audit_add_up_waiting(audit),
+                           letters = audit_add_up_dead_letters(audit, NULL);
+    const int64_t open_jobs = audit_count_jobs(audit, false, word_of("")),
+                  failed_jobs = audit_count_jobs(audit, true, word_of(""));
+    const int64_t cents = dropped_cents + entities.cents + waiting.cents + letters.cents + open_jobs + failed_jobs;
+    const int64_t work = waiting.items + letters.items + open_jobs + failed_jobs;
+    const struct pb_usage usage = audit_read_usage(audit);
+    lists_check(audit, position);
+    m->world->counts[COUNT_CONVERTED_WAITING] += is_converted && waiting.items > 0;
+    m->world->counts[COUNT_CONVERTED_PENDING] += is_converted && usage.pending_replies > 0;
+    if (cents != 0)
+        world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0: %s", m->i + 1, cents,
+                       audit_ask(audit, ".usage"));
+    if (work != (int64_t)(usage.caused - usage.settled) || entities.items != (int64_t)usage.entities ||
+        waiting.items != (int64_t)usage.waiting_messages || letters.items != (int64_t)usage.dead_letters ||
+        open_jobs != (int64_t)usage.jobs || failed_jobs != (int64_t)usage.failed_jobs)
+        world_violated(m->world, "A19: n%u lists %" PRId64 " messages and jobs, and counts otherwise: %s", m->i + 1,
+                       work, audit_ask(audit, ".usage"));
+}
+
+/* --- a single command --- */
+
+/* The money in the dead letter or in the jobs that the request names for deletion. */
+static struct audit_sum audit_find_dropped(const struct audit *audit, uint32_t kind, const union pb_any *request)
+{
+    const struct pb_job_choice *choice = &request->job_choice;
+    if (kind == KIND_DROP_DEAD_LETTER) return audit_add_up_dead_letters(audit, &request->drop_dead_letter_request.id);
+    if (kind != KIND_DISCARD || (choice->id.bytes == 0 && !word_is(choice->queue, AUDIT_QUEUE)))
+        return (struct audit_sum){0};
+    const int64_t jobs = audit_count_jobs(audit, true, choice->id) +
+                         (choice->id.bytes != 0 ? audit_count_jobs(audit, false, choice->id) : 0);
+    return (struct audit_sum){jobs, jobs};
+}
+
+int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts)
+{
+    struct audit_command *c = &audit->command;
+    struct world *world = audit->m->world;
+    const struct pb_method *method = pb_method_of(command->kind);
+    union pb_any request;
+    if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS)) return 0;
+    const bool is_read = method != NULL &&
+                         pb_read_as(method->request, word_of_bytes(command->payload, command->payload_bytes), &request);
+    const uint32_t kind = is_read ? command->kind : KIND_PLAIN;
+    *c = (struct audit_command){.is_open = true,
+                                .is_first = counts && command->position > checks_applied_last(world),
+                                .kind = command_is_tick(command->kind)                     ? AUDIT_TICK
+                                        : kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR ? AUDIT_MESSAGE
+                                        : kind == KIND_CONFIGURE                           ? AUDIT_CONFIGURE
+                                        : kind == KIND_FINISH                              ? AUDIT_ANSWER
+                                        : kind == KIND_RESEND_DEAD_LETTER                  ? AUDIT_AGAIN
+                                                                                           : AUDIT_OTHER,
+                                .method = kind,
+                                .position = command->position,
+                                .time_ns = command->time_ns,
+                                .usage = audit_read_usage(audit),
+                                .hash = audit->table->hash(audit->machine)};
+    if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", WORD_WHOLE(request.ask_request.fields));
+    struct audit_sum dropped = audit_find_dropped(audit, kind, &request);
+    if (c->is_first) world->counts[COUNT_DROPPED] += (uint64_t)dropped.items;
+    return dropped.cents;
+}
+
+const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command)
+{
+    if (!audit->command.is_open) return command;
+    const bool may_crash = audit_is_of(audit, AUDIT_LOCKS) && audit->command.kind == AUDIT_TICK &&
+                           command->position <= audit->m->world->ticks.may_crash_last;
+    audit->marked = *command;
+    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN);
+    if (may_crash) audit->marked.term = 0;
+    return &audit->marked;
+}
+
+void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content)
+{
+    uint64_t *counts = audit->m->world->counts;
+    char title[64], line[AUDIT_LINE_BYTES];
+    struct buffer text;
+    audit->command.events++;
+    if (!audit->command.is_first) return;
+    snprintf(title, sizeof title, "%.*s", (int)name.count, (const char *)name.bytes);
+    buffer_open(&text, LOCKSTEP_EVENT_BYTES_MAX);
+    notation_write_event(&text, word_of(title), word_of_bytes(content.bytes, content.count));
+    snprintf(line, sizeof line, "%.*s", WORD_WHOLE(word_of_buffer(&text)));
+    buffer_close(&text);
+    if (audit_is_of(audit, AUDIT_LOCKS)) {
+        notes_event(audit, title, line);
+        return;
+    }
+    transfers_event(audit, title, line);
+    if (strcmp(title, EVENT_DEAD_LETTER) != 0) return;
+    counts[COUNT_BEYOND_TOTAL] += strstr(line, "cycle") != NULL;
+    counts[COUNT_LATE] += strstr(line, "ended or restarted") != NULL;
+    counts[COUNT_UNREADABLE] += strstr(line, "no field") != NULL;
+}
+
+void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count)
+{
+    struct audit_command *c = &audit->command;
+    c->code = code;
+    if (c->is_first) (void)workload_copy_reply(c->method, code, word_of_bytes(bytes, count), c->reply, sizeof c->reply);
+}
+
+/* Y33: the growth that kept replies may cause above the quota. Their number shows whether they have an eighth of it already. */
+static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_usage *after)
+{
+    enum { KEPT_BYTES_MIN = 48, KEPT_BYTES_MAX = 256 };
+    if (before->kept_replies * KEPT_BYTES_MIN > before->quota / 8) return 0;
+    return ((int64_t)after->kept_replies - (int64_t)before->kept_replies) * KEPT_BYTES_MAX;
+}
+
+bool audit_has_effect(const struct audit *audit)
+{
+    const struct lockstep_hash hash = audit->table->hash(audit->machine);
+    return audit->command.events != 0 || memcmp(&hash, &audit->command.hash, sizeof hash) != 0;
+}
+
+static void audit_check_quota(const struct audit *audit, const struct pb_usage *after)
+{
+    const struct audit_command *c = &audit->command;
+    bool is_limited = c->usage.bytes > c->usage.quota &&
+                      (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE || c->kind == AUDIT_AGAIN);
+    const char *wrong = NULL;
+    if (c->code == LOCKSTEP_OVER_QUOTA && audit_has_effect(audit))
+        wrong = "is refused for the quota, and has had an effect";
+    if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is refused for the quota, and had to pass";
+    if (is_limited && (int64_t)after->bytes > (int64_t)c->usage.bytes + audit_kept_growth(&c->usage, after) &&
+        after->entities >= c->usage.entities)
+        wrong = "grows the state above its quota";
+    if (c->kind == AUDIT_ANSWER && c->code != 0 && c->code != LOCKSTEP_ABSENT)
+        wrong = "is a worker's answer, and is refused";
+    if (wrong != NULL) world_violated(audit->m->world, "A26: a command on n%u %s", audit->m->i + 1, wrong);
+}
+
+static void audit_count(const struct audit *audit, const struct pb_usage *after)
+{
+    const struct audit_command *c = &audit->command;
+    struct world *world = audit->m->world;
+    uint64_t *counts = world->counts;
+    counts[COUNT_WAITED] += after->waiting_messages > c->usage.waiting_messages;
+    counts[COUNT_PASSED_QUOTA] += c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota;
+    counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
+    counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;
+    counts[COUNT_SENT_AGAIN] += c->kind == AUDIT_AGAIN && c->code == 0;
+    world->audit.has_accounts = true;
+    world->audit.is_drained |=
+        after->quota == AUDIT_QUOTA_LAST && after->waiting_messages == 0 && after->pending_replies == 0;
+}
+
+static void audit_end_for_accounts(struct audit *audit, const struct pb_usage *after)
+{
+    enum {
+        AMPLE = 1000
+    }; /* with more turns and fewer waiting messages, a tick has the budget for all its work (Y12) */
+    const struct audit_command *c = &audit->command;
+    audit_check_quota(audit, after);
+    if (c->is_first) audit_count(audit, after);
+    if (c->kind == AUDIT_TICK && after->turns > AMPLE && c->usage.waiting_messages < AMPLE &&
+        after->bytes / 2 <= after->quota)
+        audit->tick_ns = c->time_ns;
+    if (c->is_first)
+        transfers_end(audit, (int64_t)after->pending_replies,
+                      audit->m->world->counts[COUNT_TICKS_AFTER_SKIP] == 0 ? audit->tick_ns : 0);
+}
+
+void audit_end(struct audit *audit)
+{
+    if (!audit->command.is_open) return;
+    const struct pb_usage after = audit_read_usage(audit);
+    (audit_is_of(audit, AUDIT_LOCKS) ? notes_end : audit_end_for_accounts)(audit, &after);
+    audit->command = (struct audit_command){0};
+}

@@ -1,0 +1,749 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* clients.c - the clients' requests, the answers, and the checks of those answers.
+ * An operation is a client's request; a call is one attempt at one node. A call that was surely not appended is retried
+ * elsewhere. A call with an unknown outcome ends the operation as unknown, unless the client has a session. Such a
+ * client repeats the same seq, at any node, until the outcome is known. An idempotency key serves in the same way.
+ * README.md words the rules that are checked here:
+ *   L1  each call is answered once, unless the node dies
+ *   L2  answers agree with the log
+ *   L3  answers respect real-time order and min_index, with any machine
+ *   L4  with kv, histories are linearizable (linearizable.h)
+ *   L10 a session serves only its own client */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "server/node/layers.h"
+#include "kit/sim/linearizable.h"
+#include "kit/sim/workload.h"
+#include "kit/sim/world.h"
+
+enum { CLIENT_RESTS = 1, CLIENT_WAITS, CLIENT_HEARS, CLIENT_BACKS_OFF };
+enum { CALL_TRAVELS = 1, CALL_WAITS, CALL_ENDED };
+enum { THIEF_CALLS = 32 }; /* the thief imitates one of so many calls */
+#define LINEARIZABLE_STEPS_MAX UINT64_C(300000)
+
+struct call {
+    uint8_t state, client, node;
+    uint32_t operation;
+    uint64_t timeout_ns;
+    uint64_t arrived_ns;
+    unsigned incarnation;     /* world.incarnations when the call was answered */
+    uint64_t told_id;         /* the cluster's id when the call was answered */
+    raft_index min_index;     /* sent with the query */
+    uint64_t cluster_id;      /* sent beside min_index; 0 = none */
+    unsigned min_incarnation; /* world.incarnations when the client was told of min_index */
+    raft_index floor_index;   /* promised by a read's level */
+    /* The call's result. */
+    int error;
+    int32_t code;
+    raft_index index;
+    log_position position;
+    uint8_t reply[WORKLOAD_REPLY_BYTES_MAX + 1]; /* by workload_copy_reply() */
+    uint32_t reply_bytes;
+};
+
+struct operation {
+    struct workload_operation what;
+    uint16_t kind;         /* enum command_kind; a call is of the method Apply, and its payload begins with the path */
+    unsigned incarnation;  /* world.incarnations when the operation began */
+    uint64_t session, seq; /* or the id of a key */
+    bool is_repeated;      /* a command that is sent again if its outcome is unknown */
+    unsigned session_incarnation; /* world.incarnations when the session was opened */
+    uint64_t command_hash;        /* as checks.c sees the command */
+    uint32_t travelling;          /* calls on their way to a node */
+    uint32_t possible;            /* calls that may have put the command into the log */
+    uint64_t called_ns;
+    log_position floor_position; /* world.floor_position when the operation began */
+    raft_index floor_index;
+};
+
+static void *grow(void *items, uint32_t count, uint32_t *capacity, size_t bytes)
+{
+    if (count < *capacity) return items;
+    *capacity = *capacity == 0 ? 1024 : 2 * *capacity;
+    items = realloc(items, *capacity * bytes);
+    lk_assert(items != NULL);
+    return items;
+}
+
+struct floor {
+    uint64_t since_ns;
+    raft_index index;
+};
+
+/* A client was told of this entry. */
+static void told(struct world *world, raft_index index)
+{
+    if (index <= world->floor_index) return;
+    world->floor_index = index;
+    world->floors = grow(world->floors, world->floor_count, &world->floor_capacity, sizeof *world->floors);
+    world->floors[world->floor_count++] = (struct floor){.since_ns = world->now_ns, .index = index};
+}
+
+/* The newest entry that any client had been told of at that time. */
+static raft_index floor_at(const struct world *world, uint64_t at_ns)
+{
+    uint32_t i = world->floor_count;
+    while (i > 0 && world->floors[i - 1].since_ns > at_ns) i--;
+    return i > 0 ? world->floors[i - 1].index : 0;
+}
+
+/* The read must see every entry that a client was told of by this time. Allows for a slow clock on the node. */
+static uint64_t oldest_ns(const struct world *world, const struct call *c)
+{
+    uint64_t ns = world->operations[c->operation].what.max_staleness_ns;
+    ns += ns * world->plan.drift_ppm_max / (1000000 - world->plan.drift_ppm_max) + (ns > 0);
+    return c->arrived_ns > ns ? c->arrived_ns - ns : 0;
+}
+
+static uint64_t travel(struct world *world)
+{
+    const struct sim_plan *plan = &world->plan;
+    return world->now_ns + random_between(&world->random, plan->delay_ns_min, plan->delay_ns_max);
+}
+
+const char *clients_name(const struct world *world)
+{
+    return world->plan.clients % 2 == 0 ? "billing" : "";
+}
+
+void clients_open(struct world *world)
+{
+    workload_reset(world->workload, world->plan.has_transfers);
+    for (unsigned c = 0; c < world->plan.clients; c++) {
+        world->clients[c].state = CLIENT_RESTS;
+        world->clients[c].node = (unsigned)random_below(&world->random, world->plan.nodes);
+        world->clients[c].due_ns = world->now_ns + random_below(&world->random, 2 * SIM_S);
+        world->clients[c].has_sessions = random_chance(&world->random, world->plan.sessions_per_100, 100);
+    }
+}
+
+void clients_close(struct world *world)
+{
+    for (uint32_t i = 0; i < world->operation_count; i++) free(world->operations[i].what.payload);
+    free(world->operations);
+    free(world->calls);
+    free(world->floors);
+}
+
+uint64_t clients_next_ns(const struct world *world)
+{
+    uint64_t next = SIM_NEVER;
+    for (unsigned c = 0; c < world->plan.clients; c++)
+        if (world->clients[c].due_ns < next) next = world->clients[c].due_ns;
+    return next;
+}
+
+bool clients_idle(const struct world *world)
+{
+    for (unsigned c = 0; c < world->plan.clients; c++)
+        if (world->clients[c].state != CLIENT_RESTS) return false;
+    return streams_idle(world);
+}
+
+/* --- the client's side ---------------------------------------------------------------------------------------- */
+
+static void rest(struct world *world, struct client *client)
+{
+    client->state = CLIENT_RESTS;
+    client->due_ns = world->clients_rest
+                         ? SIM_NEVER
+                         : world->now_ns + random_between(&world->random, SIM_US, world->plan.think_ns_max);
+}
+
+static void back_off(struct world *world, struct client *client, bool elsewhere)
+{
+    client->state = CLIENT_BACKS_OFF;
+    client->due_ns = world->now_ns + random_between(&world->random, SIM_MS, 50 * SIM_MS);
+    if (elsewhere) client->node = (unsigned)random_below(&world->random, world->plan.nodes);
+}
+
+static bool operation_has_seq(const struct operation *operation)
+{
+    return operation->seq != 0 && !session_is_key(operation->session);
+}
+
+/* Make one attempt at the node that the client has chosen. */
+static void call(struct world *world, struct client *client)
+{
+    struct operation *operation = &world->operations[client->operation];
+    struct member *m = &world->members[client->node];
+    world->calls = grow(world->calls, world->call_count, &world->call_capacity, sizeof *world->calls);
+    client->call = world->call_count++;
+    struct call *c = &world->calls[client->call];
+    memset(c, 0, sizeof *c);
+    c->client = (uint8_t)(client - world->clients);
+    c->node = (uint8_t)client->node;
+    c->operation = client->operation;
+    c->timeout_ns = world->now_ns + world->plan.client_timeout_ns;
+    if (operation->what.has_min_index) {
+        bool is_old = client->told_incarnation != world->incarnations;
+        c->min_index = (is_old ? client->told_index : world->floor_index) + operation->what.entries_ahead;
+        c->cluster_id = client->told_cluster_id;
+        c->min_incarnation = client->told_incarnation;
+    }
+    if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
+        c->state = CALL_ENDED;
+        back_off(world, client, true);
+        return;
+    }
+    c->state = CALL_TRAVELS;
+    operation->travelling++;
+    m->calls[m->calls_tail % SIM_CALLS_WAITING_MAX].call = client->call;
+    m->calls[m->calls_tail % SIM_CALLS_WAITING_MAX].due_ns = travel(world);
+    m->calls_tail++;
+    client->state = CLIENT_WAITS;
+    client->due_ns = c->timeout_ns;
+}
+
+/* SV11: a key is surely kept only as long as the runner's table has never been full. */
+static void operation_take_key(struct world *world, struct operation *operation)
+{
+    uint64_t *count = &world->counts[COUNT_KEYS];
+    if (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max) return;
+    const struct key_id id = key_id_of(NULL, count, sizeof *count);
+    ++*count;
+    operation->session = id.session;
+    operation->seq = id.seq;
+    operation->is_repeated = !world->plan.evicts_keys;
+}
+
+/* SV2: make the operation a call of the witness's service, if the command then still fits. */
+static void operation_make_call(struct world *world, struct operation *operation)
+{
+    struct workload_operation *what = &operation->what;
+    const uint32_t head_bytes = (uint32_t)sizeof SIM_APPLY_PATH + workload_has_entities(world->workload);
+    if (what->query || what->is_of_operator || head_bytes + what->payload_bytes > world->plan.command_bytes_max) return;
+    if (what->kind != KIND_PLAIN && !workload_has_entities(world->workload)) return;
+    what->payload = realloc(what->payload, head_bytes + what->payload_bytes);
+    lk_assert(what->payload != NULL);
+    memmove(what->payload + head_bytes, what->payload, what->payload_bytes);
+    memcpy(what->payload, SIM_APPLY_PATH, sizeof SIM_APPLY_PATH);
+    if (workload_has_entities(world->workload)) what->payload[sizeof SIM_APPLY_PATH] = (uint8_t)what->kind;
+    what->payload_bytes += head_bytes;
+    operation->kind = COMMAND_CALL;
+    if (!random_chance(&world->random, 1, 4)) operation_take_key(world, operation);
+}
+
+/* Y34: half of the transfers, and a few other commands, have an idempotency key. */
+static bool operation_wants_key(struct world *world, const struct workload_operation *what)
+{
+    return workload_has_transfers(world->workload) && !what->query && !what->is_of_operator &&
+           random_chance(&world->random, 1, what->is_transfer ? 2 : 16);
+}
+
+static void begin(struct world *world, struct client *client)
+{
+    world->operations =
+        grow(world->operations, world->operation_count, &world->operation_capacity, sizeof *world->operations);
+    client->operation = world->operation_count++;
+    struct operation *operation = &world->operations[client->operation];
+    memset(operation, 0, sizeof *operation);
+    operation->called_ns = world->now_ns;
+    operation->incarnation = world->incarnations;
+    operation->session_incarnation = client->session_incarnation;
+    operation->floor_position = world->floor_position;
+    operation->floor_index = world->floor_index;
+    if (client->has_sessions && client->session == 0) {
+        operation->kind = COMMAND_SESSION_OPEN;
+    } else if (client->has_sessions && random_chance(&world->random, 1, 16)) {
+        operation->kind = random_chance(&world->random, 1, 3) ? COMMAND_SESSION_CLOSE : COMMAND_SESSION_KEEP;
+        operation->session = client->session;
+    } else if (transfers_make_query(world, &operation->what)) {
+        operation->kind = KIND_AWAIT_REPLY;
+    } else {
+        uint32_t number =
+            client->operation + world->incarnations * WORKLOAD_WINDOW; /* no key of an older incarnation */
+        workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
+        operation->kind = (uint16_t)operation->what.kind;
+        if (world->plan.has_service && (client - world->clients) % 2 == 0) operation_make_call(world, operation);
+        const bool is_call = operation->kind == COMMAND_CALL;
+        if (!is_call && operation_wants_key(world, &operation->what)) operation_take_key(world, operation);
+        if (!is_call && operation->session == 0 && client->has_sessions && !operation->what.query &&
+            !operation->what.is_of_operator) {
+            operation->session = client->session;
+            operation->seq = ++client->seq;
+            operation->is_repeated = true;
+        }
+    }
+    operation->command_hash = checks_command_hash(operation->kind, operation->session, operation->seq,
+                                                  operation->what.payload, operation->what.payload_bytes);
+    client->give_up_ns = world->now_ns + 3 * world->plan.client_timeout_ns;
+    call(world, client);
+}
+
+static void payload_free(struct operation *operation)
+{
+    free(operation->what.payload);
+    operation->what.payload = NULL;
+}
+
+/* Whether no call of the operation had an effect, and no call is still travelling. */
+static bool is_surely_none(const struct operation *operation)
+{
+    return operation->possible == 0 && operation->travelling == 0;
+}
+
+/* End the client's operation. The effect is known, unknown, or surely none. */
+static void end(struct world *world, struct client *client, bool known, bool none)
+{
+    struct operation *operation = &world->operations[client->operation];
+    unsigned number = (unsigned)(client - world->clients);
+    trace_event(&world->trace, world->now_ns, TRACE_WORLD, TRACE_OUTCOME, number, client->operation, known);
+    if (none) operation->what.has_history = false;
+    operation->what.seen.called_ns = operation->called_ns;
+    operation->what.seen.returned_ns = world->now_ns;
+    operation->what.seen.known = false;
+    if (operation->kind == COMMAND_SESSION_CLOSE && !none) client->session = 0;
+    if (known) {
+        const struct call *c = &world->calls[client->call];
+        client->told_index = c->index;
+        client->told_cluster_id = c->told_id;
+        client->told_incarnation = c->incarnation;
+        if (operation->kind == COMMAND_SESSION_OPEN) {
+            client->session_incarnation = c->incarnation;
+            if (c->reply_bytes != sizeof client->session)
+                world_violated(world, "L2: a session is opened without an id");
+            memcpy(&client->session, c->reply, sizeof client->session);
+            client->seq = 0;
+        }
+        world->counts[COUNT_OVER_QUOTA] += c->code == LOCKSTEP_OVER_QUOTA;
+        if (c->code == LOCKSTEP_PENDING && operation->what.is_transfer) transfers_await(world, (const char *)c->reply);
+        workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
+        /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older
+         * incarnation and ended in this one enters no history as known. */
+        operation->what.seen.known = c->incarnation == operation->incarnation;
+        if (operation->what.query && c->incarnation != operation->incarnation) operation->what.has_history = false;
+        if (operation->what.consistency == NODE_BOUNDED_STALE) operation->what.seen.called_ns = oldest_ns(world, c);
+        if (c->incarnation == world->incarnations && c->position > world->floor_position)
+            world->floor_position = c->position;
+        if (c->incarnation == world->incarnations) told(world, c->index);
+        world->applied_operations++;
+        world->counts[COUNT_CALLS] += operation->kind == COMMAND_CALL;
+        world->counts[COUNT_REPEATED_KEYS] += session_is_key(operation->session) && operation->possible > 1;
+        /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
+        if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
+            world->newest_known_call_ns = operation->called_ns;
+    }
+    if (operation->travelling == 0) payload_free(operation);
+    rest(world, client);
+}
+
+static void hear(struct world *world, struct client *client)
+{
+    const struct call *c = &world->calls[client->call];
+    const struct operation *operation = &world->operations[c->operation];
+    bool late = world->now_ns >= client->give_up_ns;
+    bool again = operation->what.query || operation->is_repeated;
+    /* A session that was refused for lack of space shows progress too, because the command was applied. */
+    if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
+    if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
+        random_chance(&world->random, 1, 3)) {
+        back_off(world, client, true); /* the answer is lost on its way */
+    } else if (c->error == 0) {
+        end(world, client, true, false);
+    } else if (c->error == LOCKSTEP_ESKIPPED || c->error == LOCKSTEP_EMACHINE) {
+        end(world, client, false, true);
+    } else if (c->error == LOCKSTEP_ENOTFOUND && operation->what.query) {
+        client->told_cluster_id = client->told_index = 0;
+        end(world, client, false, true);
+    } else if (c->error == LOCKSTEP_ENOTFOUND || c->error == LOCKSTEP_EWINDOW || c->error == LOCKSTEP_EREPLIED) {
+        /* The session or the reply is gone, so the client cannot learn whether an earlier call was applied. */
+        if (c->error == LOCKSTEP_ENOTFOUND) client->session = 0;
+        end(world, client, false, false);
+    } else if (late || (c->error == LOCKSTEP_EUNKNOWN && !again)) {
+        end(world, client, false, is_surely_none(operation));
+    } else {
+        unsigned leader = SIM_NODES_MAX;
+        struct member *m = &world->members[c->node];
+        if (m->host.node != NULL && c->error == LOCKSTEP_ENOTLEADER) leader = world_leader(m);
+        back_off(world, client, leader >= world->plan.nodes);
+        if (leader < world->plan.nodes) client->node = leader;
+
+        /* A command that was rejected after the log counts as load, which the slow phase must control. */
+        if (world->plan.has_large_state && c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY)
+            client->due_ns += world->plan.think_ns_max / 2;
+    }
+}
+
+/* The call timed out. A command may still be appended later. */
+static void no_answer(struct world *world, struct client *client)
+{
+    struct operation *operation = &world->operations[client->operation];
+    client->node = (unsigned)random_below(&world->random, world->plan.nodes);
+    if (operation->is_repeated && world->now_ns < client->give_up_ns)
+        call(world, client);
+    else
+        end(world, client, false, operation->what.query);
+}
+
+void clients_work(struct world *world)
+{
+    for (unsigned i = 0; i < world->plan.clients; i++) {
+        struct client *client = &world->clients[i];
+        if (client->due_ns > world->now_ns) continue;
+        switch (client->state) {
+        case CLIENT_RESTS:
+            if (world->clients_rest)
+                client->due_ns = SIM_NEVER;
+            else
+                begin(world, client);
+            break;
+        case CLIENT_WAITS: no_answer(world, client); break;
+        case CLIENT_HEARS: hear(world, client); break;
+        case CLIENT_BACKS_OFF:
+            if (world->now_ns >= client->give_up_ns)
+                end(world, client, false, is_surely_none(&world->operations[client->operation]));
+            else
+                call(world, client);
+            break;
+        }
+    }
+}
+
+/* --- the node's side ------------------------------------------------------------------------------------------ */
+
+static void answered(struct world *world, uint32_t number, int error, int32_t code, raft_index index,
+                     log_position position, const uint8_t *reply, uint32_t reply_bytes)
+{
+    struct call *c = &world->calls[number];
+    if (c->state != CALL_WAITS) world_violated(world, "L1: call %u is answered twice", number);
+    trace_event(&world->trace, world->now_ns, c->node, TRACE_ANSWER, c->client, number, (uint64_t)(int64_t)error, index,
+                position, (uint64_t)(int64_t)code);
+    c->state = CALL_ENDED;
+    c->incarnation = world->incarnations;
+    c->told_id = node_cluster_id(world->members[c->node].host.node);
+    c->error = error;
+    c->code = code;
+    c->index = index;
+    c->position = position;
+    const struct workload_operation *what = &world->operations[c->operation].what;
+    c->reply_bytes =
+        (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, word_of_bytes(reply, reply_bytes),
+                                      (char *)c->reply, sizeof c->reply);
+    uint64_t reply_number = what->reply_number;
+    if (error == 0 && reply_number != 0) transfers_answered(world, reply_number, code, (const char *)c->reply);
+    struct client *client = &world->clients[c->client];
+    if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
+    client->state = CLIENT_HEARS;
+    client->due_ns = travel(world);
+}
+
+/* Count the calls that may put the command into the log. However many there are, the command may appear only once. */
+static void perhaps(struct world *world, struct operation *operation)
+{
+    if (operation->possible++ == 0 && command_is_for_machine(operation->kind))
+        checks_attempt(world, operation->command_hash, 1);
+}
+
+static void surely_not(struct world *world, struct operation *operation)
+{
+    lk_assert(operation->possible > 0);
+    if (--operation->possible == 0 && command_is_for_machine(operation->kind))
+        checks_attempt(world, operation->command_hash, -1);
+}
+
+static bool leaves(const struct member *m)
+{
+    return sim_disk_powered(m->host.disk); /* after a power cut in this iteration, no answer leaves the node */
+}
+
+/* L2: a session works only in the incarnation of the cluster in which it was opened. */
+static void check_session(struct world *world, const struct operation *operation, uint64_t call)
+{
+    if (operation->session != 0 && !session_is_key(operation->session) &&
+        operation->session_incarnation != world->incarnations)
+        world_violated(world,
+                       "L2: call %llu is answered in session %016llx, which another incarnation of the cluster opened",
+                       (unsigned long long)call, (unsigned long long)operation->session);
+}
+
+/* L3. A min_index of an older incarnation is refused, and no other min_index is. */
+static void check_incarnation(struct world *world, const struct call *c, uint64_t call, int error)
+{
+    bool is_old = c->min_index != 0 && c->cluster_id != 0 && c->min_incarnation != world->incarnations;
+    if ((error == 0 && is_old) || (error == LOCKSTEP_ENOTFOUND && !is_old))
+        world_violated(world, "L3: query %llu asked for entry %llu of %s incarnation, and is %s",
+                       (unsigned long long)call, (unsigned long long)c->min_index, is_old ? "an older" : "this",
+                       error == 0 ? "answered" : "refused");
+}
+
+static void thief_answered(struct world *world, const struct reply *answer)
+{
+    if (answer->error == 0 || answer->error == LOCKSTEP_EREPLIED || answer->error == LOCKSTEP_EWINDOW ||
+        answer->error == LOCKSTEP_ESKIPPED)
+        world_violated(world, "L10: a client has used the session of another client");
+}
+
+/* A node's counters end with its process, so each count is moved at once. */
+static uint64_t take_count(uint64_t *counter)
+{
+    const uint64_t count = *counter;
+    *counter = 0;
+    return count;
+}
+
+static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
+{
+    struct member *m = context;
+    struct world *world = m->world;
+    if (!leaves(m)) return;
+    if (tag == SIM_THIEF) {
+        thief_answered(world, outcome);
+        return;
+    }
+    if ((tag & SIM_KEEPER) != 0) {
+        trace_event(&world->trace, world->now_ns, m->i, TRACE_KEPT, tag & ~SIM_KEEPER,
+                    (uint64_t)(int64_t)outcome->error);
+        keeper_answered(world, tag, outcome);
+        return;
+    }
+    struct operation *operation = &world->operations[world->calls[tag].operation];
+    world->counts[COUNT_TRACED_ANSWERED] += take_count(&m->host.node->counters.doubts_answered);
+    world->counts[COUNT_TRACED_NOT_APPENDED] += take_count(&m->host.node->counters.doubts_not_appended);
+    machine_changes_check_answer(world, operation->session, operation->seq, outcome);
+    if (outcome->error != 0 && outcome->code == SESSIONS_CODE_KEY && outcome->error != LOCKSTEP_EREPLIED &&
+        (outcome->error != LOCKSTEP_EFULL || !world->plan.evicts_keys))
+        world_violated(world, "L2: call %llu is refused for its key without a reason", (unsigned long long)tag);
+    if (outcome->error == 0) {
+        if (command_is_for_machine(operation->kind))
+            checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
+                        outcome->body_bytes);
+        if (outcome->position <= operation->floor_position || outcome->index <= operation->floor_index)
+            world_violated(world,
+                           "L3: call %llu began when position %llu (entry %llu) was known, but is at position %llu "
+                           "(entry %llu)",
+                           (unsigned long long)tag, (unsigned long long)operation->floor_position,
+                           (unsigned long long)operation->floor_index, (unsigned long long)outcome->position,
+                           (unsigned long long)outcome->index);
+        check_session(world, operation, tag);
+    } else if (outcome->error != LOCKSTEP_EUNKNOWN && outcome->error != LOCKSTEP_ESKIPPED) {
+        surely_not(world, operation);
+    }
+    answered(world, (uint32_t)tag, outcome->error, outcome->code, outcome->index, outcome->position, outcome->body,
+             (uint32_t)outcome->body_bytes);
+}
+
+static void owner_queried(void *context, uint64_t tag, const struct reply *answer)
+{
+    struct member *m = context;
+    struct world *world = m->world;
+    if (!leaves(m)) return;
+    if ((tag & SIM_STREAM) != 0) {
+        streams_answered(world, tag, answer);
+        return;
+    }
+    const struct call *c = &world->calls[tag];
+    const struct operation *operation = &world->operations[c->operation];
+    static const char *const levels[] = {"linearizable", "local", "follower's", "bounded-stale"};
+    const char *level = levels[operation->what.consistency];
+    if (answer->error == 0 && answer->index < c->floor_index)
+        world_violated(world, "L3: query %llu, a %s one, has to see entry %llu, and is answered after entry %llu",
+                       (unsigned long long)tag, level, (unsigned long long)c->floor_index,
+                       (unsigned long long)answer->index);
+    if (answer->error == 0 && answer->index < c->min_index)
+        world_violated(world, "L3: query %llu, a %s one, asked for entry %llu, and is answered after entry %llu",
+                       (unsigned long long)tag, level, (unsigned long long)c->min_index,
+                       (unsigned long long)answer->index);
+    /* X5: a skip promise is not stored. So a member that restarts before it has the machine change may apply the
+     * command, and show that to a LOCAL read, which asks no leader. */
+    bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_skip_promise;
+    if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;
+    check_incarnation(world, c, tag, answer->error);
+    answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
+             (uint32_t)answer->body_bytes);
+}
+
+static void owner_transferred(void *context, uint64_t tag, int error)
+{
+    (void)context;
+    (void)tag;
+    (void)error;
+}
+
+static void owner_member_changed(void *context, uint64_t tag, const struct node_change_result *result)
+{
+    (void)tag;
+    members_changed(context, result);
+}
+
+static void owner_changed(void *context)
+{
+    (void)context;
+}
+
+struct node_owner clients_owner(struct member *m)
+{
+    return (struct node_owner){.context = m,
+                               .proposed = owner_proposed,
+                               .queried = owner_queried,
+                               .query_chunk = owner_queried,
+                               .transferred = owner_transferred,
+                               .member_changed = owner_member_changed,
+                               .changed = owner_changed};
+}
+
+/* L10: another client uses the operation's session and seq just before their owner does. */
+static void thief_arrive(struct member *m, const struct operation *operation, uint32_t call)
+{
+    static const uint16_t kinds[] = {COMMAND_MACHINE, COMMAND_SESSION_KEEP, COMMAND_SESSION_CLOSE};
+    const struct node_command command = {
+        .kind = kinds[call % 3], .session = operation->session, .seq = operation->seq, .client = "billing2"};
+    (void)node_propose(m->host.node, &command, true, SIM_THIEF);
+}
+
+void clients_arrive(struct world *world, struct member *m)
+{
+    uint32_t number = m->calls[m->calls_head++ % SIM_CALLS_WAITING_MAX].call;
+    struct call *c = &world->calls[number];
+    struct operation *operation = &world->operations[c->operation];
+    const struct workload_operation *what = &operation->what;
+    lk_assert(c->state == CALL_TRAVELS);
+    lk_assert(operation->travelling > 0);
+    operation->travelling--;
+    c->state = CALL_WAITS;
+    c->arrived_ns = world->now_ns;
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_ASK, c->client, number, what->query, operation->command_hash);
+    bool forward = random_chance(&world->random, world->plan.forward_per_1000, 1000);
+    const char *name = clients_name(world)[0] != 0 ? clients_name(world) : NULL;
+    if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
+    int rc;
+    if (what->query) {
+        struct node_query query = {.kind = operation->kind,
+                                   .client = name,
+                                   .consistency = what->consistency,
+                                   .min_index = c->min_index,
+                                   .cluster_id = c->cluster_id,
+                                   .max_staleness_ns = what->max_staleness_ns,
+                                   .query = what->payload,
+                                   .query_bytes = what->payload_bytes};
+        c->floor_index = what->consistency == NODE_LOCAL ? 0 : floor_at(world, oldest_ns(world, c));
+        rc = node_query(m->host.node, &query, forward && what->consistency == NODE_LINEARIZABLE, number);
+        if (rc != 0) check_incarnation(world, c, number, rc);
+    } else {
+        struct node_command command = {.kind = operation->kind,
+                                       .session = operation->session,
+                                       .seq = operation->seq,
+                                       .client = what->is_of_operator ? "operator" : name,
+                                       .payload = what->payload,
+                                       .payload_bytes = what->payload_bytes,
+                                       .is_traced = command_is_for_machine(operation->kind) &&
+                                                    operation->session == 0 && number % 4 != 0};
+        perhaps(world, operation);
+        rc = node_propose(m->host.node, &command, forward, number);
+        if (rc != 0) surely_not(world, operation);
+    }
+    sim_host_wake(&m->host, NODE_LOOP);
+    const struct client *client = &world->clients[c->client];
+    /* Free the payload if the client has ended the operation and no other call is travelling. */
+    bool ended = client->state == CLIENT_RESTS || client->operation != c->operation;
+    if (ended && operation->travelling == 0) payload_free(&world->operations[c->operation]);
+    if (rc == 0) return;
+    c = &world->calls[number];
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_REFUSED, c->client, number, (uint64_t)(int64_t)rc);
+    answered(world, number, rc, 0, 0, 0, NULL, 0);
+}
+
+void clients_node_died(struct world *world, struct member *m)
+{
+    for (; m->calls_head != m->calls_tail; m->calls_head++) {
+        const struct call *c = &world->calls[m->calls[m->calls_head % SIM_CALLS_WAITING_MAX].call];
+        world->operations[c->operation].travelling--;
+    }
+    for (unsigned i = 0; i < world->plan.clients; i++) {
+        struct client *client = &world->clients[i];
+        if (client->state != CLIENT_WAITS) continue;
+        struct call *c = &world->calls[client->call];
+        if (c->node != m->i) continue;
+        c->state = CALL_ENDED;
+        c->error = LOCKSTEP_EUNKNOWN;
+        client->state = CLIENT_HEARS;
+        client->due_ns = travel(world);
+        client->node = (unsigned)random_below(&world->random, world->plan.nodes);
+    }
+}
+
+void clients_new_incarnation(struct world *world)
+{
+    world->incarnations++;
+    world->ticks.may_crash_last = world->ticks.crashed = 0; /* positions are used again */
+    keeper_forget(world);
+    while (world->floor_count > 0 && world->floors[world->floor_count - 1].index > checks_committed(world))
+        world->floor_count--;
+    world->floor_index = world->floor_count > 0 ? world->floors[world->floor_count - 1].index : 0;
+    if (world->floor_position > checks_applied_last(world)) world->floor_position = checks_applied_last(world);
+    for (unsigned i = 0; i < world->plan.clients; i++) {
+        if (world->clients[i].state == CLIENT_RESTS) continue;
+        struct operation *operation = &world->operations[world->clients[i].operation];
+        if (operation->floor_position > world->floor_position) operation->floor_position = world->floor_position;
+        if (operation->floor_index > world->floor_index) operation->floor_index = world->floor_index;
+    }
+}
+
+void clients_start_anew(struct world *world, unsigned half)
+{
+    for (unsigned i = 0; i < world->plan.clients; i++) {
+        struct client *client = &world->clients[i];
+        if (client->has_sessions && i % 2 == half) {
+            if (client->state != CLIENT_RESTS) end(world, client, false, false);
+            client->session = client->told_index = client->told_cluster_id = 0;
+        } else if (client->due_ns != SIM_NEVER) {
+            client->due_ns += random_below(&world->random, 5 * SIM_S);
+        }
+    }
+}
+
+/* --- judgement ------------------------------------------------------------------------------------------------ */
+
+static int by_key(const void *left, const void *right)
+{
+    const struct operation *a = *(struct operation *const *)left, *b = *(struct operation *const *)right;
+    if (a->what.key != b->what.key) return a->what.key < b->what.key ? -1 : 1;
+    return a < b ? -1 : a > b; /* both are in one array, in the order in which they began */
+}
+
+static void judge_key(struct world *world, struct operation **list, uint32_t count)
+{
+    static struct linearizable_operation history[LINEARIZABLE_OPERATIONS_MAX];
+    if (count > LINEARIZABLE_OPERATIONS_MAX) {
+        world->undecided++;
+        return;
+    }
+    for (uint32_t i = 0; i < count; i++) history[i] = list[i]->what.seen;
+    switch (linearizable(history, count, LINEARIZABLE_STEPS_MAX)) {
+    case LINEARIZABLE_YES: return;
+    case LINEARIZABLE_UNDECIDED: world->undecided++; return;
+    case LINEARIZABLE_NO: break;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        static const char *const kinds[] = {"get", "put", "del", "cas", "incr"};
+        const struct linearizable_operation *op = &history[i];
+        fprintf(stderr, "  %4llu.%06llu .. %4llu.%06llu  %-4s %lld %lld: ", (unsigned long long)(op->called_ns / SIM_S),
+                (unsigned long long)(op->called_ns / SIM_US % 1000000), (unsigned long long)(op->returned_ns / SIM_S),
+                (unsigned long long)(op->returned_ns / SIM_US % 1000000), kinds[op->kind], (long long)op->a,
+                (long long)op->b);
+        if (op->known)
+            fprintf(stderr, "%s %lld\n", op->done ? "yes" : "no", (long long)op->result);
+        else
+            fprintf(stderr, "unknown\n");
+    }
+    world_violated(world, "L4: what clients saw of key %llu cannot have happened one after the other",
+                   (unsigned long long)list[0]->what.key);
+}
+
+void clients_judge(struct world *world)
+{
+    struct operation **list = calloc(world->operation_count + 1, sizeof(struct operation *));
+    uint32_t count = 0;
+    lk_assert(list != NULL);
+    for (uint32_t i = 0; i < world->operation_count; i++)
+        if (world->operations[i].what.has_history) list[count++] = &world->operations[i];
+    qsort(list, count, sizeof(struct operation *), by_key);
+    for (uint32_t first = 0, last; first < count; first = last) {
+        for (last = first; last < count && list[last]->what.key == list[first]->what.key;) last++;
+        judge_key(world, list + first, last - first);
+    }
+    free(list);
+}

@@ -1,0 +1,139 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "kit/sim/copies.h"
+
+#include <link.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+
+enum { SEGMENTS_MAX = 8 };
+
+struct segment {
+    uint8_t *at;
+    uint8_t *pristine;
+    size_t bytes;
+};
+
+struct copy {
+    struct plugin plugin;
+    struct segment segments[SEGMENTS_MAX];
+    unsigned segment_count;
+};
+
+struct copies {
+    unsigned count;
+    struct copies *second;
+    struct copy list[];
+};
+
+/* Hide the copying from sanitizers, because they forbid access to the gaps between a module's variables. */
+#if defined(__clang__)
+#define UNSEEN __attribute__((no_sanitize("address", "thread", "undefined"), noinline))
+#else
+#define UNSEEN __attribute__((no_sanitize_address, no_sanitize_undefined, noinline))
+#endif
+UNSEEN static void copy_words(uint64_t *to, const uint64_t *from, size_t bytes)
+{
+    volatile uint64_t *unseen = to;
+    for (size_t i = 0; i < bytes / sizeof *to; i++) unseen[i] = from[i];
+}
+
+static bool contains(const struct dl_phdr_info *info, uintptr_t address)
+{
+    for (const ElfW(Phdr) *header = info->dlpi_phdr; header < info->dlpi_phdr + info->dlpi_phnum; header++)
+        if (header->p_type == PT_LOAD && address - (info->dlpi_addr + header->p_vaddr) < header->p_memsz) return true;
+    return false;
+}
+
+/* Record the writable segments of the copy's object, except the part that is read-only after relocation. */
+static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
+{
+    struct copy *copy = context;
+    (void)size;
+    if (!contains(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
+    uintptr_t fixed_end = 0;
+    for (unsigned i = 0; i < info->dlpi_phnum; i++) {
+        const ElfW(Phdr) *header = &info->dlpi_phdr[i];
+        if (header->p_type == PT_GNU_RELRO) fixed_end = info->dlpi_addr + header->p_vaddr + header->p_memsz;
+    }
+    uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE);
+    fixed_end = fixed_end & ~(page - 1);
+    for (unsigned i = 0; i < info->dlpi_phnum; i++) {
+        const ElfW(Phdr) *header = &info->dlpi_phdr[i];
+        if (header->p_type != PT_LOAD || !(header->p_flags & PF_W)) continue;
+        uintptr_t from = info->dlpi_addr + header->p_vaddr, to = from + header->p_memsz;
+        if (from < fixed_end) from = fixed_end;
+        from = (from + 7) & ~(uintptr_t)7;
+        if (to <= from) continue;
+        lk_assert(copy->segment_count < SEGMENTS_MAX);
+        struct segment *segment = &copy->segments[copy->segment_count++];
+        segment->at = (uint8_t *)from;
+        segment->bytes = (to - from) & ~(size_t)7;
+        segment->pristine = malloc(segment->bytes);
+        lk_assert(segment->pristine != NULL);
+        copy_words((uint64_t *)(void *)segment->pristine, (const uint64_t *)(const void *)segment->at, segment->bytes);
+    }
+    return 1;
+}
+
+static int copies_load(const char *path, const char *name, unsigned count, struct copies **ret, char *why,
+                       size_t why_capacity)
+{
+    struct copies *copies = calloc(1, sizeof *copies + count * sizeof copies->list[0]);
+    struct version_file file = {.bytes = NULL};
+    lk_assert(copies != NULL);
+    int rc = plugin_read(path, &file, why, why_capacity);
+    for (; rc == 0 && copies->count < count; copies->count++) {
+        struct copy *copy = &copies->list[copies->count];
+        rc = plugin_load(&file, path, name, &copy->plugin, why, why_capacity);
+        if (rc == 0) dl_iterate_phdr(note_segments, copy);
+    }
+    free(file.bytes);
+    if (rc != 0) {
+        free(copies);
+        return rc;
+    }
+    *ret = copies;
+    return 0;
+}
+
+int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_capacity)
+{
+    return copies_load(path, NULL, count, ret, why, why_capacity);
+}
+
+int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_capacity)
+{
+    const struct lockstep_machine *a = &copies->list[0].plugin.machine;
+    int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_capacity);
+    if (rc != 0) return rc;
+    const struct lockstep_machine *b = &copies->second->list[0].plugin.machine;
+    if (!a->query == !b->query && !a->due_ns == !b->due_ns) return 0;
+    snprintf(why, why_capacity, "%s: both versions must offer the same functions", path);
+    return LOCKSTEP_EINVAL;
+}
+
+struct copies *copies_second(const struct copies *copies)
+{
+    return copies->second;
+}
+
+const char *copies_version(const struct copies *copies)
+{
+    return copies->list[0].plugin.machine.version;
+}
+
+const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i)
+{
+    lk_assert(i < copies->count);
+    struct copy *copy = &copies->list[i];
+    for (unsigned k = 0; k < copy->segment_count; k++)
+        copy_words((uint64_t *)(void *)copy->segments[k].at, (const uint64_t *)(const void *)copy->segments[k].pristine,
+                   copy->segments[k].bytes);
+    return &copy->plugin.machine;
+}

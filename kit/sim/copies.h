@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* copies.h - a copy of the machine's shared object for each simulated process.
+ * A process loads a shared object only once, so replicas would share a machine's static variables. Here each replica
+ * maps its own copy of the file (M7). A start resets the copy's writable memory to its contents at load time, as a new
+ * process would find it. */
+#ifndef LOCKSTEP_KIT_SIM_COPIES_H
+#define LOCKSTEP_KIT_SIM_COPIES_H
+
+#include <stddef.h>
+
+#include "statemachine/runner/plugin.h"
+
+struct copies;
+
+/* Load `count` copies of the file. Errors and `why` as plugin_load. Allocates; for the lifetime of the process. */
+int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_capacity);
+/* Load as many copies of a second version of the same machine. Errors as above. */
+int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_capacity);
+/* The copies of the second version; NULL = there is none. */
+struct copies *copies_second(const struct copies *copies);
+const char *copies_version(const struct copies *copies);
+/* Reset copy i to its state at load time, and return it. No machine of that copy may be open. */
+const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i);
+
+#endif

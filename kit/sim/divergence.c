@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* divergence.c - A35: makes one follower of a healthy cluster wrong, where the cluster finds it hardest to notice.
+ * The follower hears only the leader, and the replicas may already disagree about a reply. run.c gives the order. */
+#include "server/node/layers.h"
+#include "kit/sim/world.h"
+
+/* A checkpoint, the reports that make a majority, and the report that passes it on take a second each. The bound is
+ * shorter than the wait for a reset of the reply hash, which must not be needed (D6). */
+#define OUTVOTED_NS (7 * SIM_S)
+
+/* A follower to make wrong; NULL = the other replicas could not outvote one. */
+static struct member *divergence_choose(struct world *world)
+{
+    struct member *chosen = NULL;
+    unsigned voters = 0;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
+        if (checks_role(world, m->i) == 0) continue;
+        if (m->given_up || m->host.node == NULL || !node_machine_status(&m->host.node->apply)->has_state_hash)
+            return NULL;
+        voters += checks_role(world, m->i) != RAFT_LEARNER;
+        if (!raft_is_leader(m->host.node->raft) && (chosen == NULL || random_chance(&world->random, 1, 2))) chosen = m;
+    }
+    return voters > checks_voters(world) / 2 + 1 ? chosen : NULL;
+}
+
+static void divergence_partition(struct world *world, const struct member *wrong, bool is_partitioned)
+{
+    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
+        if (m == wrong || (is_partitioned && m->id == wrong->host.node->leader)) continue;
+        sim_net_partition(world->net, m->i, wrong->i, is_partitioned);
+        sim_net_partition(world->net, wrong->i, m->i, is_partitioned);
+    }
+}
+
+bool divergence_changes_reply(struct member *m, const struct lockstep_command *command)
+{
+    struct world *world = m->world;
+
+    /* No client may see the changed reply: only the leader answers, and only sessions keep replies. */
+    if (world->changes_next_reply && command->session == 0 && command->position > checks_applied_last(world)) {
+        world->changes_next_reply = false;
+        world->changed_reply = command->position;
+    }
+    return command->position == world->changed_reply && !raft_is_leader(m->host.node->raft);
+}
+
+void divergence_expect_outvoted(struct world *world)
+{
+    struct member *wrong = divergence_choose(world);
+    if (wrong == NULL) return;
+
+    divergence_partition(world, wrong, true);
+    const bool can_reset = node_format_level(&wrong->host.node->replication) >= ENTRY_REPLY_RESET_LEVEL;
+    const bool is_unwatched = world->watcher_count == 0; /* a watcher would see a follower's changed reply */
+    world->changes_next_reply = can_reset && random_chance(&world->random, 1, 2) && is_unwatched;
+    for (uint64_t end_ns = world->now_ns + SIM_S; world->changes_next_reply && world_step(world, end_ns);) continue;
+    world->changes_next_reply = false;
+
+    world->to_diverge = wrong;
+    for (uint64_t end_ns = world->now_ns + SIM_S; world->diverged == 0 && world_step(world, end_ns);) continue;
+    world->to_diverge = NULL;
+
+    /* A new process, such as one from the leader's snapshot, no longer has the wrong state. */
+    const struct node *node = wrong->host.node;
+    const uint64_t machine_starts = node != NULL ? node->counters.machine_starts : 0;
+    const uint64_t end_ns = world->now_ns + OUTVOTED_NS;
+    while (world->diverged != 0 && wrong->host.node != NULL && node->counters.machine_starts == machine_starts &&
+           !node_machine_refuses(node))
+        if (!world_step(world, end_ns))
+            world_violated(world, "A35: n%u has a wrong state, and still answers", wrong->i + 1);
+    divergence_partition(world, wrong, false);
+}

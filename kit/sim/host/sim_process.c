@@ -1,0 +1,198 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "kit/sim/host/sim_process.h"
+
+#include <setjmp.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+
+#include "base/assert.h"
+#include "kit/sim/host/sim_host.h"
+
+struct sim_process {
+    struct node_process face; /* first */
+    struct sim_host *host;
+    struct sim_process *next;
+    const char *directory;
+    struct runner *runner;
+    bool hangs[RUNNER_THREADS];
+    enum runner_thread thread; /* the thread that works */
+    uint64_t spent_ns;         /* in calls of the machine's thread */
+    jmp_buf way_out;
+};
+
+static _Thread_local struct sim_process *working;
+
+struct plugin_file sim_plugin_file(const char *content, const struct lockstep_machine *table)
+{
+    struct plugin_file ret = {
+        .file = {version_id_of(content, strlen(content)), (uint8_t *)(uintptr_t)content, strlen(content)},
+        .runtime = runtime_of(table)->version};
+    snprintf(ret.name, sizeof ret.name, "%s", table->name);
+    snprintf(ret.version, sizeof ret.version, "%s", table->version);
+    return ret;
+}
+
+static void process_end(struct sim_process *process, int signal)
+{
+    process->face.ended = CAUSE_SIGNAL;
+    process->face.detail = signal;
+    sim_host_wake(process->host, NODE_LOOP);
+}
+
+struct runner *sim_process_runner(void)
+{
+    return working->runner;
+}
+
+const struct node_process *sim_process_self(void)
+{
+    return working != NULL ? &working->face : NULL;
+}
+
+_Noreturn void sim_process_crash(void)
+{
+    ((struct channel_board *)working->face.memory)->writer_failed = working->thread == RUNNER_WRITER;
+    process_end(working, SIGSEGV);
+    longjmp(working->way_out, 1);
+}
+
+_Noreturn void sim_process_hang(void)
+{
+    working->hangs[working->thread] = true;
+    longjmp(working->way_out, 1);
+}
+
+void sim_process_spend(uint64_t ns)
+{
+    if (working->thread == RUNNER_MACHINE) working->spent_ns += ns;
+    working->host->blocked_ns[working->thread == RUNNER_MACHINE ? NODE_MACHINE : NODE_SNAPSHOTS] += ns;
+}
+
+void sim_processes_kill(struct sim_host *host)
+{
+    for (struct sim_process *process = host->processes; process != NULL; process = process->next)
+        process_end(process, SIGKILL);
+}
+
+static void env_wake_node(void *context)
+{
+    sim_host_wake(((struct sim_process *)context)->host, NODE_LOOP);
+}
+
+static void env_wake(void *context, enum runner_thread thread)
+{
+    sim_host_wake(((struct sim_process *)context)->host, thread == RUNNER_MACHINE ? NODE_MACHINE : NODE_SNAPSHOTS);
+}
+
+static void env_wait(void *context, enum runner_thread thread)
+{
+    (void)context;
+    (void)thread;
+    fprintf(stderr, "a snapshot of the machine is larger than 1 MiB, which cannot be simulated; use a smaller state\n");
+    abort();
+}
+
+static uint64_t env_spent_ns(void *context)
+{
+    return ((struct sim_process *)context)->spent_ns;
+}
+
+static const uint8_t *env_log_at(void *context, uint64_t offset)
+{
+    (void)context;
+    return (const uint8_t *)(uintptr_t)offset; /* see kv_offset_of() */
+}
+
+static void process_load(struct sim_process *process)
+{
+    const struct runner_env env = {.context = process,
+                                   .wake_node = env_wake_node,
+                                   .wake = env_wake,
+                                   .wait = env_wait,
+                                   .now_ns = env_spent_ns,
+                                   .log_at = process->host->cannot_map_log ? NULL : env_log_at};
+    struct channel_board *board = process->face.memory;
+    struct version_file file = {.bytes = NULL};
+    int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);
+    free(file.bytes);
+    if (rc == 0) rc = runner_open(board, process->host->load(process->host, &file.id), &env, &process->runner);
+    if (rc == 0) return;
+    channel_fail(board, CAUSE_FILE, rc, "");
+    process_end(process, SIGKILL);
+}
+
+static bool process_work(struct sim_process *process)
+{
+    if (setjmp(process->way_out) != 0) return false;
+    if (process->runner == NULL && process->thread == RUNNER_MACHINE) process_load(process);
+    if (process->runner == NULL) return false;
+    if (process->thread == RUNNER_MACHINE) return runner_work(process->runner);
+    runner_write(process->runner);
+    return false;
+}
+
+bool sim_processes_work(struct sim_host *host, enum runner_thread thread)
+{
+    bool more = false;
+    for (working = host->processes; working != NULL; working = working->next) {
+        working->thread = thread;
+        if (working->face.ended == CAUSE_NONE && !working->hangs[thread]) more |= process_work(working);
+    }
+    return more;
+}
+
+bool sim_processes_hang(const struct sim_host *host)
+{
+    for (const struct sim_process *process = host->processes; process != NULL; process = process->next)
+        if (process->face.ended == CAUSE_NONE && (process->hangs[RUNNER_MACHINE] || process->hangs[RUNNER_WRITER]))
+            return true;
+    return false;
+}
+
+static void process_wake(struct node_process *face, enum runner_thread thread)
+{
+    env_wake(face, thread);
+}
+
+static uint64_t process_resident_bytes(struct node_process *face)
+{
+    (void)face;
+    return 0;
+}
+
+static void process_close(struct node_process *face)
+{
+    struct sim_process *process = (struct sim_process *)face, **link = &process->host->processes;
+    while (*link != process) link = &(*link)->next;
+    *link = process->next;
+    runner_close(process->runner);
+    munmap(face->memory, channel_bytes(&((struct channel_board *)face->memory)->setup));
+    free(process);
+}
+
+int sim_process_start(void *context, const char *directory, const struct runner_setup *setup, struct node_process **ret)
+{
+    struct sim_host *host = context;
+    struct sim_process *process = malloc(sizeof *process);
+    /* Mapped like a real channel: a checking malloc() would touch all of its many megabytes. */
+    void *memory = mmap(NULL, channel_bytes(setup), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    lk_assert(process != NULL && memory != MAP_FAILED);
+    *process = (struct sim_process){
+        .face = {.memory = memory,
+                 .wake = process_wake,
+                 .resident_bytes = process_resident_bytes,
+                 .allocated_bytes = process_resident_bytes,
+                 .close = process_close},
+        .host = host,
+        .next = host->processes,
+        .directory = directory,
+    };
+    channel_prepare(memory, setup);
+    host->processes = process;
+    sim_host_wake(host, NODE_MACHINE);
+    *ret = &process->face;
+    return 0;
+}

@@ -1,0 +1,586 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* witness.c - sits between runner and machine, and passes every call through. The witness reports to checks.c each
+ * command with its reply and events, each query, and the state's hash after each batch and each snapshot.
+ * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. Every other
+ * version runs the second file, if there is such a file.
+ * In some seeds the witness adds a service (service.c).
+ * The runner sees a plain machine, whatever the real machine is, so a second process verifies each snapshot (N5).
+ * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "server/node/layers.h"
+#include "kit/sim/audit.h"
+#include "kit/sim/locks.h"
+#include "kit/sim/workload.h"
+
+enum { AUDIT_EVERY = 16 }; /* positions */
+
+struct witness_state {
+    log_position position; /* of the last command applied */
+    uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
+    int64_t dropped_cents; /* A19: the money that operators have deleted */
+    uint32_t version;
+    uint16_t divergence;  /* not 0: the state differs from that of other replicas */
+    uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
+};
+
+struct witness {
+    struct member *m;
+    const struct lockstep_machine *inner_table;
+    void *inner;
+    unsigned copy;
+    bool is_dry_run, is_frozen;
+    struct lockstep_host host;
+    struct witness_state state;
+    struct audit audit;
+    uint64_t time_ns; /* of the last command that this process has applied */
+
+    /* The call under way. */
+    struct lockstep_batch batch, *outer_batch;
+    struct lockstep_replies replies, *outer_replies;
+    const struct lockstep_command *command;        /* taken and not answered */
+    struct lockstep_command logged, inner_command; /* a call as the log has it, and as the real machine gets it */
+    struct buffer logged_payload;
+    bool reports_events; /* a command that counts is taken and not finished */
+    struct event_hashes events;
+    uint64_t query_hash;
+    enum failure failure; /* of the command that was kept from the real machine */
+    bool has_crashed;     /* the locks have had a planned fault in a tick, so their state must not be used any more */
+};
+
+static struct witness *of_batch(struct lockstep_batch *batch)
+{
+    return (struct witness *)((uint8_t *)batch - offsetof(struct witness, batch));
+}
+
+static struct witness *of_replies(struct lockstep_replies *replies)
+{
+    return (struct witness *)((uint8_t *)replies - offsetof(struct witness, replies));
+}
+
+/* Whether this machine must agree with the truth, up to this position. */
+static bool witness_counts(const struct witness *w, log_position position)
+{
+    return !w->is_dry_run && !machine_changes_outdate(w->m, position);
+}
+
+static struct copies *witness_copies(const struct world *world, unsigned version)
+{
+    struct copies *second = copies_second(world->copies);
+    return second != NULL && version % 2 == 1 ? second : world->copies;
+}
+
+static void witness_compare(const struct witness *w, const struct witness_state *state, const char *does,
+                            uint64_t question_hash, uint64_t result_hash)
+{
+    if (!witness_counts(w, state->position)) return;
+    checks_same(w->m, state->position, trace_hash(question_hash + state->conversions, does, strlen(does)), result_hash,
+                does);
+}
+
+static void witness_check_state(const struct witness *w)
+{
+    if (!witness_counts(w, w->state.position)) return;
+    struct lockstep_hash hash = w->inner_table->hash(w->inner);
+    hash.low ^= w->state.lineage;
+    if (w->state.conversions == 0)
+        checks_state(w->m, w->state.position, hash);
+    else
+        witness_compare(w, &w->state, "converts the state", 0, hash.low);
+}
+
+/* Hashes a snapshot on its way to another writer. */
+struct digest {
+    struct lockstep_writer face, *to; /* NULL: the bytes are dropped */
+    uint64_t hash;
+};
+
+static int digest_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct digest *digest = (struct digest *)(void *)writer;
+    digest->hash = trace_hash(digest->hash, bytes, count);
+    return digest->to != NULL ? digest->to->write(digest->to, bytes, count) : 0;
+}
+
+/* Only the runtimes promise equal bytes for equal states (Y23, MS5). */
+static bool witness_compares_snapshots(const struct witness *w)
+{
+    return w->inner_table->runtime != NULL;
+}
+
+/* Write the real machine's frozen state. */
+static int witness_write(const struct witness *w, const struct witness_state *state, void *frozen,
+                         struct lockstep_writer *to)
+{
+    if (!witness_compares_snapshots(w)) return w->inner_table->snapshot_write(w->inner, frozen, to);
+    struct digest digest = {.face = {.size = sizeof digest.face, .write = digest_write}, .to = to};
+    int rc = w->inner_table->snapshot_write(w->inner, frozen, &digest.face);
+    if (rc == 0) witness_compare(w, state, "writes its snapshot", 0, digest.hash);
+    return rc;
+}
+
+/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be compared with it.
+ * reads_lists  false = another replica has applied these commands first, and its lists were read */
+static void witness_audit(const struct witness *w, bool reads_lists)
+{
+    void *frozen;
+    if (!witness_compares_snapshots(w) || !witness_counts(w, w->state.position)) return;
+    if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
+    if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
+    (void)witness_write(w, &w->state, frozen, NULL);
+    w->inner_table->snapshot_end(w->inner, frozen);
+}
+
+static enum failure witness_failure(const struct witness *w, enum machine_call call,
+                                    const struct lockstep_command *command)
+{
+    struct world *world = w->m->world;
+    if (!world->plan.troubles_machine || sim_process_self() == NULL) return FAILURE_NONE;
+    enum failure failure = defects_failure(w->m, w->state.version, w->is_dry_run, call, command);
+    if (failure == FAILURE_NONE) return failure;
+    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_FAILURE, call, failure,
+                command != NULL ? command->position : 0, w->state.version + 1, w->is_dry_run);
+    world->counts[COUNT_FAILURES]++;
+    if (failure != FAILURE_SLOW) return failure;
+    sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.call_timeout_ns));
+    return FAILURE_NONE;
+}
+
+/* Crash or hang, or return whether this call must return an error. */
+static bool witness_fails(const struct witness *w, enum machine_call call)
+{
+    enum failure failure = witness_failure(w, call, NULL);
+    if (failure == FAILURE_CRASH) sim_process_crash();
+    if (failure == FAILURE_HANG) sim_process_hang();
+    return failure != FAILURE_NONE;
+}
+
+/* Returns the result of apply(). */
+static int witness_fail_command(enum failure failure, struct lockstep_replies *replies)
+{
+    static uint8_t wrong[LOCKSTEP_REPLY_BYTES_MAX + 1];
+    if (failure != FAILURE_NONE)
+        replies->event(replies, "failed", strlen("failed"), NULL, 0); /* no watcher may see this */
+    if (failure == FAILURE_TWO_ANSWERS || failure == FAILURE_CRASH_AFTER_ANSWER)
+        replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1);
+    switch (failure) {
+    case FAILURE_CRASH:
+    case FAILURE_CRASH_AFTER_ANSWER: sim_process_crash();
+    case FAILURE_HANG: sim_process_hang();
+    case FAILURE_ERROR: return -1;
+    case FAILURE_FATAL: replies->answer(replies, LOCKSTEP_FATAL, 1, NULL, 0); break;
+    case FAILURE_POISON: replies->answer(replies, LOCKSTEP_POISON, 1, NULL, 0); break;
+    case FAILURE_TWO_ANSWERS: replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1); break;
+    case FAILURE_LONG_REPLY: replies->answer(replies, LOCKSTEP_OK, 0, wrong, sizeof wrong); break;
+    default: break;
+    }
+    return 0;
+}
+
+uint64_t witness_lineage(uint64_t before, log_position position, unsigned version)
+{
+    const uint64_t step[2] = {position, version};
+    return trace_hash(before, step, sizeof step);
+}
+
+static void witness_advance(struct witness *w, log_position position)
+{
+    struct world *world = w->m->world;
+    w->state.position = position;
+    w->state.conversions = 0;
+    w->state.lineage = witness_lineage(w->state.lineage, position, w->state.version);
+    if (w->is_dry_run) return;
+    if (w->m->applied_last < position) w->m->applied_last = position;
+    if (world->to_diverge != w->m || world->diverged != 0) return;
+    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_DIVERGENCE, position);
+    world->counts[COUNT_DIVERGENCES]++;
+    world->diverged = 1u << w->m->i;
+    w->state.divergence = 1;
+}
+
+/* Like a machine that reads a clock: all replays of a command agree with each other, but not with the first run. */
+static void witness_diverge_replay(struct witness *w, const struct lockstep_command *command)
+{
+    struct member *m = w->m;
+    const struct node *node = m->host.node;
+    const struct child *child = node->machine->child;
+    if (!m->world->diverges_replays || m->has_lacked_hash || w->state.divergence != 0 ||
+        command->index > node_replay_goal(&node->apply) || child == NULL || child->process != sim_process_self())
+        return;
+    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_DIVERGENCE, command->position);
+    m->world->counts[COUNT_DIVERGED_REPLAYS]++;
+    m->world->has_diverged_replay = true;
+    if ((m->world->diverged >> m->i & 1) == 0) /* otherwise the earlier hashes may have diverged, too */
+        m->replay =
+            (struct diverged_replay){node_replay_goal(&node->apply), node_machine_change_index(&node->apply),
+                                     node->machine->child->base.index, m->starts, node->counters.machine_starts};
+    m->world->diverged |= 1u << m->i;
+    w->state.divergence = 1;
+}
+
+/* Returns the command for the real machine. A call gets its path back in w->logged, for the checks. */
+static const struct lockstep_command *witness_unwrap(struct witness *w, const struct lockstep_command *command)
+{
+    w->logged = w->inner_command = *command;
+    if (command->kind != LOCKSTEP_CALL) return command;
+    const char *path = service_of_version(w->state.version)->methods[command->method].path;
+    buffer_clear(&w->logged_payload);
+    lk_assert(buffer_append(&w->logged_payload, path, strlen(path) + 1));
+    lk_assert(buffer_append(&w->logged_payload, command->payload, command->payload_bytes));
+    w->logged.payload = buffer_bytes(&w->logged_payload);
+    w->logged.payload_bytes = buffer_count(&w->logged_payload);
+    w->inner_command.kind = LOCKSTEP_FROM_CLIENT;
+    if (workload_has_entities(w->m->world->workload)) {
+        w->inner_command.kind = *w->inner_command.payload++;
+        w->inner_command.payload_bytes--;
+    }
+    if (session_is_key(command->session)) w->inner_command.session = w->inner_command.seq = 0; /* the runner keeps it */
+    return &w->inner_command;
+}
+
+/* The author's own check, after each command. */
+static void witness_check_invariant(const struct witness *w)
+{
+    char why[256] = "";
+    if (w->inner_table->invariant != NULL && w->inner_table->invariant(w->inner, why, sizeof why) != 0)
+        world_violated(w->m->world, "n%u: the invariant is broken after position %llu: %.*s", w->m->i + 1,
+                       (unsigned long long)w->state.position, (int)sizeof why, why);
+}
+
+static const struct lockstep_command *next(struct lockstep_batch *batch)
+{
+    struct witness *w = of_batch(batch);
+    if (w->has_crashed) return NULL;
+    if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
+    w->command = NULL;
+    audit_end(&w->audit);
+    if (w->reports_events) checks_events(w->m, w->state.position, w->events);
+    if (w->reports_events) witness_check_invariant(w);
+    w->reports_events = false;
+    w->events = (struct event_hashes){{0}};
+    const struct lockstep_command *command = w->failure == FAILURE_NONE ? w->outer_batch->next(w->outer_batch) : NULL;
+    if (command == NULL) return NULL;
+    command = witness_unwrap(w, command);
+    bool counts = witness_counts(w, command->position);
+    if (counts) checks_skipped(w->m, w->state.position, command->position);
+    if (counts) machine_changes_check_given(w->m, w->state.version, command);
+    w->failure = witness_failure(w, CALL_APPLY, command);
+    if (w->failure != FAILURE_NONE) return NULL;
+    if (counts) w->command = &w->logged;
+    w->reports_events = counts;
+    w->state.dropped_cents += audit_begin(&w->audit, command, counts);
+    sim_process_spend(w->m->world->plan.command_ns);
+    witness_advance(w, command->position);
+    w->time_ns = command->time_ns;
+    witness_diverge_replay(w, command);
+    return audit_mark(&w->audit, command);
+}
+
+static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
+{
+    return of_batch(batch)->outer_batch->peek(of_batch(batch)->outer_batch, ret, capacity);
+}
+
+static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
+                   size_t count)
+{
+    struct witness *w = of_replies(replies);
+    struct world *world = w->m->world;
+    w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
+    if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
+    if (w->has_crashed) return;
+    const bool is_changed = w->command != NULL && divergence_changes_reply(w->m, w->command);
+    if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
+    w->command = NULL;
+    audit_answered(&w->audit, code, bytes, count);
+    if (is_changed) {
+        bytes = &w->m->id;
+        count = sizeof w->m->id;
+    }
+    w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
+}
+
+static void event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                  size_t count)
+{
+    struct witness *w = of_replies(replies);
+    watchers_hash_event(&w->events, (struct lockstep_payload){name, name_bytes},
+                        (struct lockstep_payload){bytes, count});
+    audit_event(&w->audit, (struct lockstep_payload){name, name_bytes}, (struct lockstep_payload){bytes, count});
+    w->outer_replies->event(w->outer_replies, name, name_bytes, bytes, count);
+}
+
+static int witness_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    struct witness *w = machine;
+    w->outer_batch = batch;
+    w->outer_replies = replies;
+    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = peek};
+    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = event};
+    w->command = NULL;
+    log_position before = w->state.position, known = checks_applied_last(w->m->world);
+    int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
+    if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
+    if (w->has_crashed) sim_process_crash();
+    if (w->m->world->now_ns < w->m->slow_until_ns) sim_host_block(&w->m->host, NODE_MACHINE, SIM_SLOW_NS);
+    witness_check_state(w);
+    if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w, w->state.position > known);
+    return witness_fail_command(w->failure, replies);
+}
+
+/* Y34 */
+static int witness_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
+{
+    const struct witness *w = machine;
+    int key = w->inner_table->runtime->recall_key(w->inner, command, ret);
+    w->m->world->counts[COUNT_RECALLED_KEYS] +=
+        key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world);
+    return key;
+}
+
+static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                         const void *bytes, size_t count)
+{
+    struct witness *w = of_replies(replies);
+    uint64_t head[2] = {(uint64_t)outcome, (uint64_t)(int64_t)code};
+    witness_compare(w, &w->state, "answers a query", w->query_hash,
+                    trace_hash(trace_hash(0, head, sizeof head), bytes, count));
+    w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
+}
+
+static int witness_answer(void *machine, uint32_t kind, const uint8_t *query, size_t query_bytes,
+                          struct lockstep_replies *replies)
+{
+    struct witness *w = machine;
+    if (witness_fails(w, CALL_QUERY)) return -1;
+    w->query_hash = trace_hash(kind, query, query_bytes);
+    w->outer_replies = replies;
+    w->replies =
+        (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer, .client = replies->client};
+    return kind == KIND_PLAIN ? w->inner_table->query(w->inner, query, query_bytes, &w->replies)
+                              : w->inner_table->runtime->answer(w->inner, kind, query, query_bytes, &w->replies);
+}
+
+static int witness_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
+{
+    return witness_answer(machine, KIND_PLAIN, query, query_bytes, replies);
+}
+
+static int witness_serve(void *machine, struct lockstep_call *call)
+{
+    const struct witness *w = machine;
+    if (witness_fails(w, CALL_QUERY)) return -1;
+    service_follow(w->m, (struct sight){w->state.position, w->state.lineage, w->state.version}, call);
+    return 0;
+}
+
+static struct lockstep_hash witness_hash(void *machine)
+{
+    struct witness *w = machine;
+    if (witness_fails(w, CALL_HASH)) sim_process_crash();
+    struct lockstep_hash hash = w->inner_table->hash(w->inner);
+    hash.low = trace_hash(hash.low, &w->state, sizeof w->state);
+    return hash;
+}
+
+/* Work that a tick has left over is due just after that tick, however old the work is. So such a time is never hidden. */
+static uint64_t witness_due_ns(void *machine)
+{
+    const struct witness *w = machine;
+    uint64_t due_ns = w->inner_table->due_ns(w->inner);
+    return w->m->world->clients_rest && due_ns > MAX(w->m->world->timers_end_ns, w->time_ns + 1) ? UINT64_MAX : due_ns;
+}
+
+/* --- snapshots: the witness's state, then the machine's bytes ------------------------------------------------ */
+
+struct frozen {
+    struct witness_state state;
+    void *inner;
+};
+
+static int witness_snapshot_begin(void *machine, void **ret_snapshot)
+{
+    struct witness *w = machine;
+    if (witness_fails(w, CALL_SNAPSHOT)) return -1;
+    struct frozen *frozen = calloc(1, sizeof *frozen);
+    lk_assert(frozen != NULL);
+    frozen->state = w->state;
+    witness_audit(w, true);
+    int rc = w->inner_table->snapshot_begin(w->inner, &frozen->inner);
+    w->is_frozen = rc == 0;
+    if (rc != 0)
+        free(frozen);
+    else
+        *ret_snapshot = frozen;
+    return rc;
+}
+
+/* N5: a wrong snapshot has the live state in place of the frozen state, or has a mistake that hash() shows. The checks of
+ * restore() find such a snapshot if it comes into force. A successor cannot compare hashes, so it gets no mistake. */
+static struct witness_state witness_state_to_write(const struct witness *w, const struct frozen *frozen)
+{
+    struct world *world = w->m->world;
+    const struct channel_board *board = sim_process_self()->memory;
+    struct witness_state state = frozen->state;
+    if (!world->plan.writes_wrong_snapshots || !world->faults_on) return state;
+    bool may_err = (board->flags & (RUNNER_HAS_HASH | RUNNER_AT_END)) == RUNNER_HAS_HASH;
+    state.lineage = w->state.lineage ^ (may_err && random_chance(&world->random, 1, 4));
+    world->counts[COUNT_WRONG_SNAPSHOTS] += state.lineage != frozen->state.lineage;
+    return state;
+}
+
+static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    struct witness *w = machine;
+    struct frozen *frozen = snapshot;
+    struct witness_state state = witness_state_to_write(w, frozen);
+    int rc = writer->write(writer, &state, sizeof state);
+    if (witness_fails(w, CALL_SNAPSHOT)) return -1;
+    if (rc == 0) rc = witness_write(w, &frozen->state, frozen->inner, writer);
+    checks_snapshot(w->m, frozen->state.position, rc);
+    return rc;
+}
+
+static void witness_snapshot_end(void *machine, void *snapshot)
+{
+    struct witness *w = machine;
+    struct frozen *frozen = snapshot;
+    w->inner_table->snapshot_end(w->inner, frozen->inner);
+    w->is_frozen = false;
+    free(frozen);
+    (void)witness_fails(w, CALL_SNAPSHOT);
+}
+
+/* N6: snapshot_write() of a version without snapshot_begin(). The real machine may have that function. */
+static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    struct witness *w = machine;
+    struct frozen frozen = {.state = w->state};
+    struct witness_state state = witness_state_to_write(w, &frozen);
+    bool freezes = w->inner_table->snapshot_begin != NULL;
+    lk_assert(snapshot == NULL);
+    int rc = writer->write(writer, &state, sizeof state);
+    if (rc != 0 || witness_fails(w, CALL_SNAPSHOT)) return -1;
+    witness_audit(w, true);
+    if (freezes && w->inner_table->snapshot_begin(w->inner, &frozen.inner) != 0) return -1;
+    rc = witness_write(w, &w->state, frozen.inner, writer);
+    if (freezes) w->inner_table->snapshot_end(w->inner, frozen.inner);
+    checks_snapshot(w->m, w->state.position, rc);
+    return rc;
+}
+
+static int witness_restore(void *machine, struct lockstep_reader *reader)
+{
+    struct witness *w = machine;
+    struct witness_state state;
+    uint8_t *at = (uint8_t *)&state;
+    for (size_t used = 0, count; used < sizeof state; used += count) {
+        int rc = reader->read(reader, at + used, sizeof state - used, &count);
+        if (rc != 0) return rc;
+        if (count == 0) return -1;
+    }
+    if (witness_fails(w, CALL_RESTORE)) return -1;
+    struct world *world = w->m->world;
+    const char *writer = reader->version;
+    if (strcmp(writer, world->files[state.version].version) != 0)
+        world_violated(world, "A14: n%u tells restore() that version %s wrote a snapshot of version %u", w->m->i + 1,
+                       writer, state.version + 1);
+    struct copies *written_by = witness_copies(world, state.version);
+    bool converts = written_by != witness_copies(world, w->state.version);
+    if (converts) state.conversions++;
+    world->counts[COUNT_CONVERSIONS] += converts && !w->is_dry_run;
+    state.version = w->state.version;
+    w->state = state;
+    world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(&w->m->host.node->apply) == 0;
+    world->diverged |= (unsigned)state.divergence << w->m->i;
+    reader->version = copies_version(written_by); /* the real machine knows only real versions */
+    int rc = w->inner_table->restore(w->inner, reader);
+    reader->version = writer;
+    if (rc == 0) witness_check_state(w);
+    if (rc == 0) witness_audit(w, true);
+    return rc;
+}
+
+static int witness_open_machine(const struct lockstep_host *host, void **ret_machine)
+{
+    const struct channel_board *board = sim_process_self()->memory;
+    struct member *m = (struct member *)sim_host_working;
+    struct world *world = m->world;
+    struct witness w = {
+        .m = m, .is_dry_run = board->setup.is_dry_run, .state.version = witness_version(world, &board->setup.file)};
+    m->has_lacked_hash |= board->setup.without_hash;
+    if (witness_fails(&w, CALL_OPEN)) return -1;
+    while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;
+    w.inner_table = copies_fresh(witness_copies(world, w.state.version), w.copy);
+    w.host = *host;
+    w.host.definition = w.inner_table->definition;
+    world->copy_is_used[w.copy] = true;
+    struct witness *kept = *ret_machine = malloc(sizeof w);
+    lk_assert(kept != NULL);
+    *kept = w;
+    buffer_open(&kept->logged_payload, ENTRY_BYTES_MAX);
+    int rc = w.inner_table->open(&kept->host, &kept->inner);
+    if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
+    kept->audit = (struct audit){.m = m, .table = w.inner_table, .machine = kept->inner};
+    return 0;
+}
+
+static void witness_close_machine(void *machine)
+{
+    struct witness *w = machine;
+    w->inner_table->close(w->inner);
+    w->m->world->copy_is_used[w->copy] = false;
+    buffer_close(&w->logged_payload);
+    free(w);
+}
+
+unsigned witness_version(const struct world *world, const struct version_id *id)
+{
+    for (unsigned version = 0; version < SIM_VERSIONS; version++)
+        if (version_same(&world->files[version].file.id, id)) return version;
+    lk_unreachable();
+}
+
+static const struct lockstep_machine *witness_load(struct sim_host *host, const struct version_id *id)
+{
+    const struct world *world = ((struct member *)host)->world;
+    return &world->tables[witness_version(world, id)];
+}
+
+void witness_open(struct world *world)
+{
+    static const char *const contents[SIM_VERSIONS] = {"version 1", "version 2", "version 3", "version 4", "version 5"};
+    /* The kind stays RUNTIME_NONE, so that the node verifies the snapshots, which the witness may falsify. */
+    static struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = witness_answer};
+    const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
+    runtime.recall_key = runtime_of(inner)->recall_key != NULL ? witness_recall_key : NULL;
+    struct lockstep_machine table = {
+        .size = sizeof table,
+        .abi = inner->abi,
+        .name = inner->name,
+        .open = witness_open_machine,
+        .close = witness_close_machine,
+        .apply = witness_apply,
+        .serve = world->plan.has_service ? witness_serve : NULL,
+        .query = inner->query != NULL ? witness_query : NULL,
+        .hash = witness_hash,
+        .restore = witness_restore,
+        .runtime = inner->runtime != NULL ? &runtime : NULL,
+        .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
+    };
+    for (unsigned version = 0; version < SIM_VERSIONS; version++) {
+        bool spools = copies_fresh(witness_copies(world, version), 0)->snapshot_begin == NULL ||
+                      (world->plan.spools >> version & 1) != 0;
+        table.snapshot_begin = spools ? NULL : witness_snapshot_begin;
+        table.snapshot_write = spools ? witness_snapshot_spool : witness_snapshot_write;
+        table.snapshot_end = spools ? NULL : witness_snapshot_end;
+        table.version = strchr(contents[version], ' ') + 1;
+        if (world->plan.has_service) table.service = service_of_version(version);
+        world->tables[version] = table;
+        world->files[version] = sim_plugin_file(contents[version], &table);
+    }
+    for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].host.load = witness_load;
+}

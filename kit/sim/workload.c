@@ -1,0 +1,459 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "kit/sim/workload.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "statemachine/records/json.h"
+#include "statemachine/records/notation.h"
+
+enum {
+    WORKLOAD_LINE_BYTES = 65536,
+    KEYS_AT_A_TIME = 4,
+    TOLD_WORDS = 2,
+    BYTES_MAX = 64, /* of a random payload */
+};
+
+struct lines {
+    char **list;
+    size_t count, capacity;
+};
+
+/* The kinds of words that clients take from the beginning of replies. The first kind that fits a reply counts. */
+static const struct {
+    const char *mark, *start;
+    bool has_dash;
+} told_kinds[] = {{"{job}", "", true}, {"{told}", "", false}, {"{bytes}", "{\"bytes\":", false}};
+enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
+
+struct workload {
+    bool kv, is_managed, has_entities, has_transfers;
+    struct lines commands, queries, transfers;
+    char text[WORKLOAD_LINE_BYTES];
+    char told[TOLD_KINDS][TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
+    unsigned told_counts[TOLD_KINDS];
+    const char *only_line; /* NULL = none */
+};
+
+static const char *const accounts_commands[] = {
+    "account/{1..6} pay {\"type\":\"account\",\"to\":{1..6},\"cents\":{1..999}}",
+    "account/{1..6} pay {\"type\":\"account\",\"to\":{1..4},\"cents\":{1..99},\"more\":2}",
+    "account/{1..6} pay {\"type\":\"escrow\",\"to\":{1..6},\"cents\":{1..99}}",
+    "account/{1..6} pay {\"type\":\"escrow\",\"to\":{1..6},\"cents\":{1..9},\"more\":{0..79}}",
+    "account/{1..6} pay {\"type\":\"vault\",\"to\":{1..6},\"cents\":{1..99}}",
+    "account/{1..6} pay {\"type\":\"nobody\",\"to\":1,\"cents\":{1..99}}",
+    "account/{1..6} freeze",
+    "account/{1..6} save",
+    "account/{1..6} release",
+    "account/{1..6} print",
+    "escrow/{1..20} release",
+    "! vault/{1..6} .resume",
+    "account/{1..6} pay {\"type\":\"courier\",\"to\":{1..2},\"cents\":{1..99}}",
+    "account/{1..6} pay {\"type\":\"courier\",\"to\":1,\"cents\":{1..99},\"more\":1}",
+    "courier/{1..2} release",
+    "courier/{1..2} freeze",
+    ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
+    ".take statements {\"lease_ms\":{1..9999}}",
+    ".keep {job} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
+    ".fail {job} {\"attempt\":{1..2}}",
+    ".done {job} printed {\"job\":\"{job}\"}",
+    ".done {job} printed {\"job\":\"{job}\",\"unknown\":{0..1}}",
+    "! .configure statements {\"attempts\":{1..3},\"backoff_ms\":{1..999}}",
+    "! .retry statements",
+    "! .discard statements",
+    "! .discard {job}",
+    "! .again {told}",
+    "! .again {1..3}",
+    "! .drop {told}",
+    "! .limits {\"turns\":{1..5},\"messages\":{5..200}}",
+    "! .limits {\"quota\":{bytes}}",
+    "! .limits {\"quota\":{1000..20000}}",
+    "! .limits {\"quota\":{500..5000},\"turns\":{1..2}}",
+    "! .limits {\"quota\":200000,\"messages\":1000}",
+    "! .limits {\"quota\":200000,\"turns\":10000}",
+    NULL,
+};
+/* An account confirms at once, an escrow by its timer, and a courier when a worker has answered. */
+#define TRANSFER "teller/{1..2} transfer {\"ticket\":{id},\"cents\":{1..19},"
+static const char *const accounts_transfers[] = {
+    TRANSFER "\"type\":\"account\",\"to\":{1..6},\"timeout_ms\":{1..999}}",
+    TRANSFER "\"type\":\"escrow\",\"to\":{1..20},\"timeout_ms\":{1..1999}}",
+    TRANSFER "\"type\":\"courier\",\"to\":{1..2},\"timeout_ms\":{1..9999}}",
+    ".take statements {\"lease_ms\":{1..999}}",
+    ".done {job} printed {\"job\":\"{job}\"}",
+    NULL,
+};
+static const char *const accounts_queries[] = {
+    ".show account/{1..6}", ".list vault",   ".queues", ".jobs statements {\"failed\":{0..1}}",
+    ".dead-letters",        ".dead-letters", ".usage",  NULL};
+
+/* Beside the operations with histories, which kv_make() makes. */
+static const char *const kv_commands[] = {"create n{1..99} {id}",
+                                          "create n{1..99} {id}",
+                                          "create n{1..99} {id}",
+                                          "append n{1..99} {id}",
+                                          "del n{1..99}",
+                                          "count n{1..9}",
+                                          "! .limits {\"quota\":{bytes}}",
+                                          "! .limits {\"quota\":9999999}",
+                                          "! .limits {\"quota\":9999999}",
+                                          NULL};
+static const char *const kv_queries[] = {"list \"\" after k{1..9} limit {1..9}", "list n values", "count n{1..9}",
+                                         NULL};
+
+/* The single letters are those of machines/locks.h. The machine refuses `misprint` after asking for a job. */
+static const char *const locks_commands[] = {
+    "hold {1..12} {0..9999} p",
+    "hold {1..12} {0..99} p",
+    "hold {1..12} {0..9} a",
+    "hold {1..12} {0..999} g",
+    "hold {1..12} {0..999} r",
+    "hold {1..3} {0..999} c",
+    "extend {1..12} {0..999} p",
+    "free {1..12}",
+    "print p",
+    "print r",
+    "print g",
+    "print c",
+    "misprint p",
+    ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
+    ".take statements {\"lease_ms\":{1..999}}",
+    ".take statements {\"lease_ms\":{1..9999}}",
+    ".keep {job} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
+    ".fail {job} {\"attempt\":{1..2}}",
+    ".done {job} {\"data\":\"p\"}",
+    ".done {job} {\"data\":\"a\"}",
+    ".done {job} {\"data\":\"g\"}",
+    ".done {job} {\"data\":\"r\"}",
+    ".done {job} unreadable",
+    "! .configure statements {\"attempts\":{1..2},\"backoff_ms\":{1..999}}",
+    "! .retry statements",
+    "! .discard statements",
+    "! .discard {job}",
+    "! .again {told}",
+    "! .drop {told}",
+    "! .limits {\"quota\":{1..3999}}",
+    "! .limits {\"quota\":{4000..19999}}",
+    "! .limits {\"quota\":{4000..19999}}",
+    NULL,
+};
+static const char *const locks_queries[] = {
+    "count", ".dead-letters", ".dead-letters", ".jobs statements {\"failed\":{0..1}}", ".usage", NULL};
+
+static void lines_add(struct lines *lines, const char *text)
+{
+    if (lines->count == lines->capacity) {
+        lines->capacity = lines->capacity == 0 ? 16 : 2 * lines->capacity;
+        lines->list = realloc(lines->list, lines->capacity * sizeof *lines->list);
+        lk_assert(lines->list != NULL);
+    }
+    lines->list[lines->count] = strdup(text);
+    lk_assert(lines->list[lines->count] != NULL);
+    lines->count++;
+}
+
+static void lines_add_all(struct lines *lines, const char *const *texts)
+{
+    while (*texts != NULL) lines_add(lines, *texts++);
+}
+
+static bool lines_read(struct lines *lines, const char *path, char *why, size_t why_capacity)
+{
+    char *line = NULL;
+    size_t capacity = 0;
+    ssize_t used;
+    FILE *file = fopen(path, "r");
+    if (file == NULL) {
+        snprintf(why, why_capacity, "%s: %s", path, strerror(errno));
+        return false;
+    }
+    while ((used = getline(&line, &capacity, file)) >= 0) {
+        if (used > 0 && line[used - 1] == '\n') line[--used] = 0;
+        if (used > 0) lines_add(lines, line);
+    }
+    free(line);
+    fclose(file);
+    if (lines->count == 0) snprintf(why, why_capacity, "%s: has no lines", path);
+    return lines->count > 0;
+}
+
+struct workload *workload_open(const struct lockstep_machine *table, const char *commands_path,
+                               const char *queries_path, char *why, size_t why_capacity)
+{
+    struct workload *workload = calloc(1, sizeof *workload);
+    const char *machine = table->name;
+    lk_assert(workload != NULL);
+    workload->is_managed = runtime_of(table)->kind == RUNTIME_MANAGED;
+    workload->has_entities = runtime_of(table)->kind == RUNTIME_ENTITIES;
+    if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_capacity)) goto fail;
+    if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_capacity)) goto fail;
+    if (commands_path != NULL || queries_path != NULL) return workload;
+    if (strcmp(machine, "kv") == 0) {
+        workload->kv = true;
+        lines_add_all(&workload->commands, kv_commands);
+        lines_add_all(&workload->queries, kv_queries);
+    } else if (strcmp(machine, "counter") == 0) {
+        lines_add(&workload->commands, "add {1..1000}");
+        lines_add(&workload->commands, "add -{1..1000}");
+        lines_add(&workload->commands, "get");
+        lines_add(&workload->queries, "get");
+    } else if (strcmp(machine, "sim-accounts") == 0) {
+        lines_add_all(&workload->commands, accounts_commands);
+        lines_add_all(&workload->queries, accounts_queries);
+        lines_add_all(&workload->transfers, accounts_transfers);
+    } else if (strcmp(machine, "sim-locks") == 0) {
+        lines_add_all(&workload->commands, locks_commands);
+        lines_add_all(&workload->queries, locks_queries);
+    }
+    return workload;
+fail:
+    workload_close(workload);
+    return NULL;
+}
+
+static void lines_close(struct lines *lines)
+{
+    for (size_t i = 0; i < lines->count; i++) free(lines->list[i]);
+    free(lines->list);
+}
+
+void workload_close(struct workload *workload)
+{
+    if (workload == NULL) return;
+    lines_close(&workload->commands);
+    lines_close(&workload->queries);
+    lines_close(&workload->transfers);
+    free(workload);
+}
+
+bool workload_has_transfers(const struct workload *workload)
+{
+    return workload->has_transfers;
+}
+
+bool workload_is_kv(const struct workload *workload)
+{
+    return workload->kv;
+}
+
+bool workload_has_entities(const struct workload *workload)
+{
+    return workload->has_entities;
+}
+
+void workload_reset(struct workload *workload, bool has_transfers)
+{
+    workload->has_transfers = has_transfers && workload->transfers.count > 0;
+    memset(workload->told, 0, sizeof workload->told);
+    memset(workload->told_counts, 0, sizeof workload->told_counts);
+    workload->only_line = NULL;
+}
+
+void workload_repeat(struct workload *workload, const char *line)
+{
+    workload->only_line = line;
+}
+
+static void payload_set(struct workload_operation *op, const void *bytes, size_t count)
+{
+    op->payload = malloc(count + 1);
+    lk_assert(op->payload != NULL);
+    if (count > 0) memcpy(op->payload, bytes, count);
+    op->payload_bytes = (uint32_t)count;
+}
+
+void workload_translate(struct workload_operation *op, struct word line)
+{
+    const enum notation_use use = op->query            ? NOTATION_QUERY
+                                  : op->is_of_operator ? NOTATION_OPERATORS_COMMAND
+                                                       : NOTATION_COMMAND;
+    char why[WHY_BYTES];
+    struct buffer request;
+    buffer_open(&request, 2 * WORKLOAD_LINE_BYTES);
+    op->kind = notation_read(line, use, &request, why);
+    const struct word payload = op->kind != KIND_PLAIN ? word_of_buffer(&request) : line;
+    payload_set(op, payload.text, payload.bytes);
+    buffer_close(&request);
+}
+
+size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char *ret, size_t capacity)
+{
+    struct buffer lines;
+    buffer_open(&lines, INT32_MAX);
+    if (command_is_method(kind)) {
+        notation_write_reply(&lines, (enum pb_kind)kind, code, reply);
+        reply = word_of_buffer(&lines);
+    }
+    const size_t bytes = MIN(reply.bytes, capacity - 1);
+    *(char *)mempcpy(ret, reply.text, bytes) = 0;
+    buffer_close(&lines);
+    return bytes;
+}
+
+/* --- kv ------------------------------------------------------------------------------------------------------- */
+
+/* A value that a recent put may have stored. Values are the numbers of operations. */
+static int64_t some_value(struct random *r, uint32_t number)
+{
+    uint64_t back = random_below(r, 12);
+    return back < number ? (int64_t)(number - back) : 0;
+}
+
+static void kv_large(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
+                     struct workload_operation *op)
+{
+    enum { STATE_BYTES_MAX = 768 << 10 }; /* a simulated snapshot holds at most 1 MiB */
+    size_t capacity = plan->command_bytes_max < sizeof workload->text ? plan->command_bytes_max : sizeof workload->text;
+    uint64_t key = random_below(r, plan->has_large_state ? 32 : 4) % (STATE_BYTES_MAX / capacity);
+    int used = snprintf(workload->text, sizeof workload->text, "put large%" PRIu64 " %" PRIu32, key, number);
+    size_t bytes = (size_t)random_between(r, (uint64_t)used, capacity - 1);
+    memset(workload->text + used, '.', bytes - (size_t)used);
+    for (size_t i = (size_t)used; plan->has_large_state && i < bytes; i++)
+        workload->text[i] = (char)('a' + random_u64(r) % 26);
+    payload_set(op, workload->text, bytes);
+}
+
+static void kv_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
+                    struct workload_operation *op)
+{
+    if (!op->query && random_chance(r, plan->large_per_1000, 1000)) {
+        kv_large(workload, r, plan, number, op);
+        return;
+    }
+    struct linearizable_operation *seen = &op->seen;
+    op->key = number / WORKLOAD_WINDOW * KEYS_AT_A_TIME + random_below(r, KEYS_AT_A_TIME);
+    op->has_history = !op->query || op->consistency != NODE_LOCAL;
+    uint64_t pick = op->query ? 0 : random_below(r, 100);
+    seen->a = (int64_t)number + 1;
+    int used = 0;
+    char *text = workload->text;
+    size_t capacity = sizeof workload->text;
+    if (pick < 10) {
+        seen->kind = LINEARIZABLE_GET;
+        used = snprintf(text, capacity, "get k%" PRIu64, op->key);
+    } else if (pick < 40) {
+        seen->kind = LINEARIZABLE_PUT;
+        used = snprintf(text, capacity, "put k%" PRIu64 " %" PRId64, op->key, seen->a);
+    } else if (pick < 65) {
+        seen->kind = LINEARIZABLE_CAS;
+        seen->a = some_value(r, number);
+        seen->b = (int64_t)number + 1;
+        used = snprintf(text, capacity, "cas k%" PRIu64 " %" PRId64 " %" PRId64, op->key, seen->a, seen->b);
+    } else if (pick < 92) {
+        seen->kind = LINEARIZABLE_ADD;
+        seen->a = (int64_t)random_between(r, 1, 9);
+        used = snprintf(text, capacity, "incr k%" PRIu64 " %" PRId64, op->key, seen->a);
+    } else {
+        seen->kind = LINEARIZABLE_DEL;
+        used = snprintf(text, capacity, "del k%" PRIu64, op->key);
+    }
+    payload_set(op, text, (size_t)used);
+}
+
+static void told_remember(struct workload *workload, const char *reply)
+{
+    for (unsigned i = 0; i < TOLD_KINDS; i++) {
+        if (strncmp(reply, told_kinds[i].start, strlen(told_kinds[i].start)) != 0) continue;
+        const char *word = reply + strlen(told_kinds[i].start);
+        size_t digits = strspn(word, "0123456789");
+        if (digits == 0 || (word[digits] == '-') != told_kinds[i].has_dash) continue;
+        sscanf(word, "%[^, \t\n]", workload->told[i][workload->told_counts[i]++ % TOLD_WORDS]);
+        return;
+    }
+}
+
+void workload_understand(struct workload *workload, struct workload_operation *op, int32_t code, const uint8_t *reply,
+                         uint32_t reply_bytes)
+{
+    char text[WORKLOAD_REPLY_BYTES_MAX + 1];
+    memcpy(text, reply, reply_bytes);
+    text[reply_bytes] = 0;
+    told_remember(workload, text);
+    if (code == LOCKSTEP_OVER_QUOTA) op->has_history = false; /* the command had no effect */
+    if (!workload->kv || !op->has_history) return;
+    op->seen.done = code == 0;
+    op->seen.result = code == 0 ? strtoll(text, NULL, 10) : 0;
+}
+
+/* --- lines and bytes ------------------------------------------------------------------------------------------ */
+
+static size_t line_fill(struct workload *workload, struct random *r, const char *line, uint32_t number)
+{
+    size_t used = 0, capacity = sizeof workload->text - sizeof workload->told[0][0];
+    uint64_t told = random_below(r, TOLD_WORDS);
+    while (*line != 0 && used < capacity) {
+        long long first, last;
+        int consumed = 0;
+        unsigned kind = 0;
+        while (kind < TOLD_KINDS && strncmp(line, told_kinds[kind].mark, strlen(told_kinds[kind].mark)) != 0) kind++;
+        if (strncmp(line, "{id}", 4) == 0) {
+            used += (size_t)snprintf(workload->text + used, 32, "%" PRIu32, number);
+            line += 4;
+        } else if (kind < TOLD_KINDS) {
+            used = (size_t)(stpcpy(workload->text + used, workload->told[kind][told]) - workload->text);
+            line += strlen(told_kinds[kind].mark);
+        } else if (*line == '{' && sscanf(line, "{%lld..%lld}%n", &first, &last, &consumed) == 2 && consumed > 0 &&
+                   first <= last) {
+            uint64_t step = random_between(r, 0, (uint64_t)last - (uint64_t)first);
+            used += (size_t)snprintf(workload->text + used, 32, "%lld", first + (long long)step);
+            line += consumed;
+        } else {
+            workload->text[used++] = *line++;
+        }
+    }
+    return used;
+}
+
+static void any_make(struct workload *workload, struct random *r, const struct lines *lines, uint32_t number,
+                     struct workload_operation *op)
+{
+    const char *line = workload->only_line;
+    size_t bytes;
+    if (line == NULL && lines->count > 0) line = lines->list[random_below(r, lines->count)];
+    if (line != NULL) {
+        op->is_of_operator = strncmp(line, "! ", 2) == 0;
+        bytes = line_fill(workload, r, op->is_of_operator ? line + 2 : line, number);
+    } else {
+        bytes = (size_t)random_below(r, BYTES_MAX + 1);
+        random_fill(r, workload->text, bytes);
+    }
+    if (line != NULL && (workload->has_entities || op->is_of_operator || (workload->is_managed && line[0] == '.')))
+        workload_translate(op, word_of_bytes(workload->text, bytes));
+    else
+        payload_set(op, workload->text, bytes);
+}
+
+static void read_make(struct random *r, struct workload_operation *op)
+{
+    uint64_t pick = random_below(r, 5);
+    op->consistency = pick < 2    ? NODE_LINEARIZABLE
+                      : pick == 2 ? NODE_FOLLOWER
+                      : pick == 3 ? NODE_BOUNDED_STALE
+                                  : NODE_LOCAL;
+    if (op->consistency == NODE_BOUNDED_STALE) op->max_staleness_ns = SIM_MS << random_below(r, 14);
+    op->has_min_index = random_chance(r, 1, 2);
+    if (op->has_min_index && random_chance(r, 1, 8)) op->entries_ahead = (uint32_t)random_below(r, 4);
+}
+
+void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
+                   struct workload_operation *op)
+{
+    op->query = random_chance(r, plan->query_per_1000, 1000) && workload->only_line == NULL;
+    if (!workload->kv && op->query && workload->queries.count == 0 && workload->commands.count > 0) op->query = false;
+    if (op->query) read_make(r, op);
+    bool is_for_transfers =
+        workload->has_transfers && !op->query && workload->only_line == NULL && random_chance(r, 1, 3);
+    if (workload->kv && !random_chance(r, 1, 8))
+        kv_make(workload, r, plan, number, op);
+    else if (is_for_transfers)
+        any_make(workload, r, &workload->transfers, number, op);
+    else
+        any_make(workload, r, op->query ? &workload->queries : &workload->commands, number, op);
+    op->is_transfer = is_for_transfers && op->kind == KIND_ASK;
+}

@@ -1,0 +1,729 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* world.h - a cluster of simulated hosts (kit/sim/host/sim_host.h), with the faults and clients of a seed.
+ *
+ *   world.c            starts and ends nodes through sim_host.h, and runs the step that is due next
+ *   faults.c           chooses the faults and their times
+ *   rot.c              corrupts bytes of a member's files
+ *   members.c          an operator who changes the members
+ *   admin.c            an operator who upgrades the machine and skips commands
+ *   defects.c          decides which calls of the machine fail
+ *   earlier.c          puts back an older copy of a member's directory, or of one file
+ *   incarnation.c      a majority is lost for good, and a survivor goes on alone
+ *   memory.c           shared memory between the nodes of one host
+ *   observers.c        processes that follow a node's committed commands
+ *   watchers.c         clients that follow the events, at any node
+ *   service.c          the witness's service, and clients that follow its stream
+ *   clients.c          the clients' requests, answers and histories
+ *   keeper.c           a client that only keeps its session alive
+ *   witness.c          sits between runner and machine, and sees every command and reply
+ *   checks.c           the rules that must hold after every step
+ *   machine_changes.c  checks versions and skipped commands
+ *   audit.c            checks the money, the quota and the timers of machines/accounts.c
+ *   transfers.c        checks the deferred replies of that machine, and lets clients wait for them
+ *   lists.c            compares the indexes of that machine with a scan
+ *   notes.c            checks the timers and the jobs of machines/locks.c
+ *   leases.c           checks the promises that reads by lease rely on
+ *   slow.c             slow hardware that does not heal, and the progress that is required on it
+ *   run.c              one seed: bootstrap, safety phase, liveness phase, end
+ *
+ * No floating point, address or hash table order decides anything. So a seed gives the same run, byte for byte, on
+ * every host and compiler. */
+#ifndef LOCKSTEP_KIT_SIM_WORLD_H
+#define LOCKSTEP_KIT_SIM_WORLD_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/buffer.h"
+#include "lockstep/service.h"
+#include "server/node/node.h"
+#include "kit/sim/copies.h"
+#include "kit/sim/plan.h"
+#include "kit/sim/trace.h"
+#include "kit/sim/host/sim_host.h"
+#include "kit/sim/host/sim_link.h"
+
+enum { SIM_CLIENTS_MAX = 32, SIM_CALLS_WAITING_MAX = 256, SIM_DEFECTS_MAX = 16 };
+enum { SIM_COPIES = 8 * SIM_NODES_MAX }; /* a node has up to eight processes */
+
+/* The versions of the machine, counted from 0. Their texts and the trace count from 1. */
+enum {
+    SIM_VERSIONS_SOUND = 3,
+    SIM_VERSION_PASSES_DRY_RUNS = SIM_VERSIONS_SOUND, /* starts only in a dry run */
+    SIM_VERSION_BROKEN,                               /* never starts */
+    SIM_VERSIONS,
+};
+
+struct world;
+struct truth;
+struct observers;
+struct workload;
+struct workload_operation;
+
+/* The state that the checks have seen of a node's current process; zeroed at each start. */
+struct seen {
+    log_position next_position;
+    raft_term term, role_term; /* role_term: of the newest leadership noted */
+    enum raft_role role;
+    raft_index last, commit;
+    uint32_t last_crc;
+    uint64_t state_transfers;
+    bool operational; /* the node's log is open */
+};
+
+struct member {
+    struct sim_host host; /* first, so that sim_host_working leads to the member */
+    struct world *world;
+    unsigned i;
+    unsigned configured;       /* the version in the node's configuration file */
+    log_position applied_last; /* the furthest command that a machine has applied on this host */
+
+    /* Time. */
+    uint64_t restart_ns; /* when the node starts again, while it is down */
+    int64_t log_late_ns; /* how far the node's newest entry as leader was behind the majority's clocks */
+    int64_t wall_offset_ns_max;
+    uint64_t iteration_stops_ns; /* the next iteration pauses this long after its first look at the clock */
+
+    /* Faults that are under way. */
+    bool flush_fails;         /* a flush failure is armed, so the node may exit */
+    uint64_t flush_failed_ns; /* when a flush failed; the node must exit soon after. 0 = none failed */
+    uint64_t full_until_ns;   /* the disk is full until then; 0 = not full */
+    uint64_t away_until_ns;   /* the node is isolated from shared memory until then; 0 = not isolated */
+    uint64_t slow_until_ns;   /* until then, the machine pauses for SIM_SLOW_NS after each batch */
+    bool stopping;            /* the node was told to stop */
+    bool given_up;            /* the node need not make progress in the liveness phase */
+
+    /* Clients' calls on their way to this node; first in, first out. */
+    struct {
+        uint32_t call;
+        uint64_t due_ns;
+    } calls[SIM_CALLS_WAITING_MAX];
+    uint32_t calls_head, calls_tail;
+
+    struct seen seen;
+    /* The node's state when it last died. The next start must still have this state. */
+    raft_term died_term;
+    raft_index died_durable;                      /* the last durable index */
+    raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
+    struct raft_configuration died_configuration; /* the newest in its log, committed or not */
+    bool died_alone_on_disk; /* it was the only member, and the entry that adds another was not durable yet */
+    /* The first diverged replay: where its node must notice, and the counts by which the same process is recognised. */
+    struct diverged_replay {
+        raft_index goal, change_index, base;
+        uint64_t starts, machine_starts;
+    } replay;
+    bool has_lacked_hash;   /* a machine has run without hash() on this host (X8) */
+    bool lost_skip_promise; /* a process of this node has died while it held a skip promise */
+    uint64_t starts;
+
+    raft_member id;         /* the id that the directory has had since it was first opened */
+    uint64_t trust_look_ns; /* when the operator next looks for the problem peer_unknown */
+    bool was_member;        /* the node has been a member with this directory */
+};
+
+/* A client: one operation at a time. */
+struct client {
+    uint8_t state;
+    unsigned node; /* the node that was asked last */
+    uint64_t due_ns;
+    uint32_t call; /* the call under way */
+    uint32_t operation;
+    uint64_t give_up_ns; /* when the client gives up the operation */
+    bool has_sessions;   /* the client uses sessions, and repeats a command whose outcome is unknown */
+    uint64_t session, seq;
+    unsigned session_incarnation; /* world.incarnations when the session was opened */
+    /* The newest entry that this client was told of. */
+    raft_index told_index;
+    uint64_t told_cluster_id; /* 0 = the client was told of no entry */
+    unsigned told_incarnation;
+};
+
+/* A client that does nothing but keep its session alive. */
+struct keeper {
+    uint64_t due_ns;
+    uint64_t session; /* 0 = none is open */
+    uint64_t number;  /* counts the keeper's sessions; answers about an earlier session are ignored */
+};
+
+/* The events of a command, in order: a hash for each prefix that watchers use. The first prefix is empty. */
+enum { SIM_WATCHERS_MAX = 3, SIM_PREFIXES = 2 };
+struct event_hashes {
+    uint64_t of[SIM_PREFIXES];
+};
+
+struct watcher {
+    struct subscriber subscriber;
+    unsigned prefix, node, incarnation;
+    uint64_t starts;          /* member.starts of the node when the watcher subscribed */
+    log_position checked;     /* the last command whose events are complete */
+    struct event_hashes seen; /* of the next command */
+    unsigned seen_count;
+};
+
+/* What a step of the stream Follow sees of the witness's state. */
+struct sight {
+    uint64_t position, lineage, version;
+};
+
+enum { SIM_STREAMS = 2 };
+struct stream {
+    unsigned node;
+    uint64_t starts;    /* member.starts of the node at the last step; 0 = no step was asked for */
+    bool waits;         /* the node has a step */
+    bool kills_machine; /* a chunk has come, and the machine is to die before the next one */
+    struct buffer responses;
+    struct sight seen; /* by the previous step; this is also the cursor */
+    uint64_t origin;   /* 0 = no step was answered */
+    raft_index index;  /* the next step must see this entry */
+};
+
+/* Leases (A13). lease_rounds records when a leader's newest rounds began. lease_promise records the leader to which a
+ * voter has promised to elect no other node, and until when. */
+enum { SIM_LEASE_ROUNDS = 64, SIM_TRANSFER_TERMS = 16 };
+struct lease_rounds {
+    raft_member leader;
+    raft_term term;
+    uint64_t newest, sent_ns[SIM_LEASE_ROUNDS];
+};
+struct lease_promise {
+    raft_member leader;
+    uint64_t until_ns;
+};
+
+/* Corruption of a member's files whose outcome is not known yet. */
+struct rot {
+    bool on;
+    bool runs;       /* the member was running when its files were corrupted, and keeps running */
+    uint64_t starts; /* member.starts at the time of the corruption */
+    unsigned i;
+    unsigned where;
+    uint64_t number, offset; /* which value or file, and where in it */
+    uint32_t count;
+    uint8_t was[512], is[512];
+    uint64_t undo_ns; /* when the bytes come back from a copy, if no peer could repair them */
+};
+
+/* A member's data directory as it was earlier. */
+struct earlier {
+    struct sim_disk *disk; /* NULL: none is kept */
+    struct sim_kv *kv;
+    unsigned i;
+    raft_member id;
+    unsigned incarnations;
+    uint64_t start;  /* the node's start counter when the copy was made */
+    raft_index last; /* the log ended here, or before */
+};
+
+/* The node that keeps its directory when all others lose theirs. The node stays down until it has begun a new
+ * incarnation of the cluster. */
+struct survivor {
+    struct member *m; /* NULL: there is none */
+    bool is_alone;    /* the other nodes have lost their directories */
+    uint64_t due_ns;  /* the time of that loss, then of the next attempt to recover */
+};
+
+/* Counts of the traffic through shared memory. */
+struct memory_counts {
+    uint64_t entries, beats, acks;
+    uint64_t lapped, falls;                    /* falls: a reader of a ring in this term fell back to TCP */
+    uint64_t observed;                         /* commands handed to observers */
+    uint64_t observers_lapped, observers_told; /* told: answers out of the log */
+};
+
+/* How a call of the machine fails. Outside apply(), the failures from FAILURE_ERROR on all return an error. */
+enum failure {
+    FAILURE_NONE,
+    FAILURE_CRASH,
+    FAILURE_HANG,
+    FAILURE_SLOW, /* the call works, and then the machine's thread stalls */
+    FAILURE_ERROR,
+    FAILURE_FATAL,
+    FAILURE_POISON,
+    FAILURE_TWO_ANSWERS,
+    FAILURE_LONG_REPLY,
+    FAILURE_EARLY_RETURN,
+    FAILURE_CRASH_AFTER_ANSWER,
+    FAILURES,
+};
+
+/* A reason for which calls of the machine fail. */
+struct defect {
+    uint64_t until_ns;
+    enum machine_call call;
+    enum failure failure;
+    unsigned nodes, versions; /* a bit for each */
+    log_position position;    /* 0 = any */
+    unsigned every;           /* not 0: a bad release, which fails from `position` on at every so many commands */
+    bool awaits_command;      /* `position` will be the next command that no machine was given before */
+    bool awaits_tick;         /* that command must be a tick */
+    bool at_replay;           /* only for commands that the host has applied before */
+    bool once, spares_dry_runs;
+};
+
+/* The operator who looks after the machine. */
+struct admin {
+    uint64_t due_ns, give_up_ns;
+    struct member *asked; /* NULL: no request is under way */
+    struct node_machine_request request;
+    unsigned configured; /* the version with which all members are to be restarted */
+    bool has_new_build;  /* each node that starts reads the next format level */
+    bool is_raised;      /* the newest committed configuration has that level */
+};
+
+/* The events in the machine's lifecycle that the summary counts. */
+enum count {
+    COUNT_FAILURES,
+    COUNT_FORMAT_RAISES,
+    COUNT_UPGRADES,
+    COUNT_REPAIRS,
+    COUNT_VERSION_ROLLBACKS,
+    COUNT_ROLLBACKS,
+    COUNT_SKIPS,
+    COUNT_DIVERGENCES,
+    COUNT_DIVERGED_REPLAYS,
+    COUNT_WRONG_SNAPSHOTS,
+    COUNT_STATE_TRANSFERS,
+    COUNT_CONVERSIONS,
+    COUNT_TICKS,
+    COUNT_TICKS_AFTER_SKIP,
+    COUNT_WATCHED,
+    COUNT_CALLS,
+    COUNT_KEYS,
+    COUNT_REPEATED_KEYS,
+    COUNT_TRACED_ANSWERED,
+    COUNT_TRACED_NOT_APPENDED,
+    COUNT_STEPS,
+    COUNT_REPEATED_STEPS,
+    COUNT_LARGE_STEPS,
+    COUNT_PROMISES,
+    COUNT_LAGS,
+    COUNT_SLOW_ELECTIONS,
+    COUNT_SLOW_RETURNS,
+    COUNT_SLOW_BACKLOGS,
+    COUNT_OVER_QUOTA,
+    /* Only for machines/accounts.c. */
+    COUNT_WAITED,
+    COUNT_CONVERTED_WAITING,
+    COUNT_PASSED_QUOTA,
+    COUNT_HELD_TICKS,
+    COUNT_FAILED_JOBS,
+    COUNT_BEYOND_TOTAL,
+    COUNT_LATE,
+    COUNT_UNREADABLE,
+    COUNT_SENT_AGAIN,
+    COUNT_DROPPED,
+    COUNT_INDEXED_ROWS,
+    /* Only in the seeds with transfers. */
+    COUNT_REPLIES_AT_ONCE,
+    COUNT_REPLIES_LATER,
+    COUNT_REPLIES_BY_JOBS,
+    COUNT_REPLIES_TIMED_OUT,
+    COUNT_REPLIES_ENDED,
+    COUNT_REPLIES_LATE,
+    COUNT_RESULTS_FETCHED,
+    COUNT_CONVERTED_PENDING,
+    COUNT_RECALLED_KEYS,
+    /* Only for machines/locks.c. */
+    COUNT_FIRED,
+    COUNT_ANSWERED,
+    COUNT_ANSWERED_AGAIN,
+    COUNT_RENEWED,
+    COUNT_GIVEN_UP,
+    COUNT_JOBS_LEFT_FAILED,
+    COUNT_ANSWERS_WAITED,
+    COUNT_REFUSED,
+    COUNT_BLAMED,
+    COUNT_RESENT,
+    COUNTS,
+};
+
+struct world {
+    struct sim_plan plan;
+    struct random random; /* for all choices except the nodes' own */
+    uint64_t now_ns;
+    struct trace trace;
+    struct copies *copies;
+    struct sim_net *net;
+    struct sim_site site;
+    struct sim_links *links;
+    struct memory_counts memory;
+    struct member members[SIM_NODES_MAX];
+    struct observers *observers;
+    struct truth *truth;
+    struct lease_rounds lease_rounds[SIM_NODES_MAX];
+    struct lease_promise lease_promises[SIM_NODES_MAX];
+    /* The recent terms in which a candidate campaigned at its leader's request, each at term % SIM_TRANSFER_TERMS. */
+    raft_term transfer_terms[SIM_TRANSFER_TERMS];
+    struct workload *workload;
+    struct {
+        bool has_accounts, has_locks;
+        bool
+            is_drained; /* the limits were lifted, and then no message waited, and no reply or timer of the locks was left */
+    } audit;
+    struct {
+        bool has_failure;            /* the witness has failed a tick */
+        log_position may_crash_last; /* the locks crash in no later tick: the last position of the faults */
+        log_position crashed;        /* the latest tick of this incarnation in which the locks have crashed */
+    } ticks;
+    struct transfers {
+        struct transfer *list; /* by rising numbers of their replies */
+        struct awaited *awaited;
+        size_t count, awaited_count;
+    } transfers;
+
+    struct keeper keeper;
+    struct watcher watchers[SIM_WATCHERS_MAX];
+    unsigned watcher_count;
+    uint64_t watchers_due_ns;
+    struct stream streams[SIM_STREAMS];
+    uint64_t streams_due_ns;
+    struct client clients[SIM_CLIENTS_MAX];
+    bool clients_rest;              /* no new operations */
+    int64_t clock_steps_ns;         /* A31: the sum of all errors and steps of wall clocks */
+    uint64_t slow_way_ns;           /* A31: how much longer a message can take on slow hardware */
+    int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
+    uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
+    struct operation *operations;
+    uint32_t operation_count, operation_capacity;
+    struct call *calls;
+    uint32_t call_count, call_capacity;
+    log_position floor_position; /* the highest position that any client was told */
+    raft_index floor_index;
+    struct floor *floors; /* every past floor_index, with the time when it was reached */
+    uint32_t floor_count, floor_capacity;
+    uint64_t applied_operations;
+    uint64_t newest_known_call_ns; /* the start time of the last operation that ended with a known outcome */
+
+    struct plugin_file files[SIM_VERSIONS];
+    struct lockstep_machine tables[SIM_VERSIONS]; /* the witness, as each version */
+    bool copy_is_used[SIM_COPIES];
+    struct defect defects[SIM_DEFECTS_MAX];
+    log_position given_last;   /* the furthest command that any machine was given */
+    struct member *to_diverge; /* the next command makes this member's state diverge; NULL = none */
+    bool diverges_replays;     /* a machine diverges when it applies a command that its node has hashes of */
+    bool has_diverged_replay;
+    bool changes_next_reply;
+    log_position changed_reply; /* each follower has its own reply to this command; 0 = there is none */
+    bool divergence_has_spread; /* a snapshot has carried the divergence to a replica that counts for a majority */
+    unsigned diverged;          /* a bit for each node that has ever had a diverged state */
+    struct admin admin;
+    struct known_change *machine_changes;
+    unsigned machine_change_count;
+    struct log_point shown; /* the furthest entry that a read has shown, and the furthest command that was answered */
+    uint64_t counts[COUNTS];
+
+    bool faults_on;
+    struct rot rot;
+    struct survivor survivor;
+    struct earlier earlier;
+    unsigned incarnations;    /* new incarnations of the cluster that have begun */
+    uint64_t repaired;        /* entries and snapshots that peers supplied */
+    uint64_t healed;          /* entries and snapshots that a running node replaced by itself */
+    uint64_t put_back;        /* earlier directories and files that were refused */
+    bool all_hosts_went_down; /* at durability "os": a start is refused from now on */
+    raft_member lost;         /* the voter whose directory was taken away; 0 = none */
+    unsigned lost_i;
+    unsigned changes; /* changes of members that were requested and have not ended */
+    uint64_t changes_until_ns;
+    uint64_t fault_due_ns[FAULTS], faults_next_ns;
+    struct {
+        uint64_t until_ns;
+    } partitions[SIM_NODES_MAX][SIM_NODES_MAX];
+
+    const char *phase;
+    uint64_t steps;
+    uint64_t undecided; /* histories that were too hard to judge */
+};
+
+/* Report a broken rule and end the process. Prints seed, time, text, the last events and the replay command. */
+_Noreturn void world_violated(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* world.c */
+void world_open(struct world *world, const struct sim_plan *plan, struct copies *copies, struct workload *workload,
+                bool print);
+void world_close(struct world *world);
+/* Advance the time to the next step and run it. If no step is due by `end_ns`, advance to end_ns and return false. */
+bool world_step(struct world *world, uint64_t end_ns);
+void world_start(struct world *world, unsigned i);
+/* Start a stopped node on its directory as it is, let the node greet all peers, and end it. Nothing else runs, and
+ * nothing is checked. Returns the error that the node ended with, or 0. */
+int world_try(struct world *world, unsigned i, char why[NODE_WHY_BYTES_MAX]);
+/* Cancel the faults that were planned for the member's disk. */
+void world_disarm(struct member *m);
+/* End the process of node i. With `power` the seed decides which unflushed writes survive; otherwise all do. */
+void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_ns);
+/* Cut the power of node i's host, whether the node runs or not. */
+void world_host_down(struct world *world, unsigned i, uint64_t restart_ns);
+/* Pause all threads of node i for `ns`. */
+void world_pause(struct world *world, unsigned i, uint64_t ns);
+/* Give node i an empty directory. The node must not run. */
+void world_wipe(struct world *world, unsigned i);
+/* The node that this member takes for the leader; SIM_NODES_MAX = none. */
+unsigned world_leader(const struct member *m);
+/* The factor on the plan's ring, journal and entry sizes for a node that starts now. */
+static inline unsigned world_growth(const struct world *world)
+{
+    return world->plan.grow_ns != 0 && world->now_ns >= world->plan.grow_ns ? 2 : 1;
+}
+
+static inline bool world_paused(const struct member *m)
+{
+    return m->host.blocked_ns[NODE_LOOP] > m->world->now_ns;
+}
+
+/* Whether the node is a member that is operational and can be asked now. */
+bool world_serves(const struct member *m);
+
+/* faults.c */
+void faults_begin(struct world *world);
+/* Stop injecting faults, and mend everything except the nodes that are given up. */
+void faults_end(struct world *world);
+void faults_work(struct world *world);
+
+/* rot.c */
+void rot_happen(struct world *world, struct member *m,
+                uint64_t until_ns);                  /* usually the node dies first, and restarts at until_ns */
+bool rot_excuses(const struct member *m, int error); /* whether the corruption explains this exit or failed start */
+void rot_undo(struct world *world);
+/* Whether this entry of the member's log is corrupt now and cannot be read. */
+bool rot_hides_entry(const struct member *m, raft_index index);
+void rot_survived(struct member *m); /* the member's node is operational despite the corruption */
+void rot_work(struct world *world);
+void rot_end(struct world *world);
+
+/* earlier.c */
+void earlier_happen(struct world *world, struct member *m);
+void earlier_forget(struct world *world);
+
+/* incarnation.c */
+void majority_lost(struct world *world, struct member *survivor);
+void incarnation_work(struct world *world);
+void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
+
+/* members.c */
+/* I4: follow the advice of a node that refuses a member. */
+void members_trust(struct member *m);
+void members_operate(struct world *world);
+bool members_change_runs(struct world *world); /* whether a requested change is not yet known to have ended */
+void members_changed(struct member *m, const struct node_change_result *result);
+
+/* memory.c */
+/* Put the shared-memory filter over the transport `beneath`. Closing the filter closes `beneath` too. */
+struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
+                              const struct transport_handshake *handshake);
+
+/* observers.c */
+void observers_open(struct world *world);
+void observers_close(struct world *world); /* before the links */
+uint64_t observers_next_ns(const struct world *world);
+void observers_work(struct world *world);
+/* Whether every observer of a node that must catch up has received all committed commands. */
+bool observers_level(const struct world *world);
+
+/* watchers.c */
+void watchers_open(struct world *world);
+void watchers_work(struct world *world);
+bool watchers_level(const struct world *world); /* whether every watcher has passed all applied commands */
+void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload name, struct lockstep_payload content);
+
+/* service.c */
+#define SIM_APPLY_PATH "/sim.S/Apply"
+#define SIM_STREAM     (UINT64_C(1) << 61) /* this bit of a tag: a stream asked */
+const struct lockstep_service *service_of_version(unsigned version);
+/* Run a step of Follow in this member's machine. */
+void service_follow(const struct member *m, struct sight now, struct lockstep_call *call);
+void streams_open(struct world *world);
+void streams_close(struct world *world);
+void streams_work(struct world *world);
+void streams_answered(struct world *world, uint64_t tag, const struct reply *answer); /* also for a chunk */
+bool streams_idle(const struct world *world); /* whether no step waits, except at a node that is given up */
+
+/* clients.c */
+void clients_open(struct world *world);
+void clients_close(struct world *world);
+uint64_t clients_next_ns(const struct world *world);
+void clients_work(struct world *world);
+/* Deliver the oldest call that is on its way to this node. */
+void clients_arrive(struct world *world, struct member *m);
+void clients_node_died(struct world *world, struct member *m);
+/* The cluster has begun a new incarnation, and the clients keep running. Their earlier answers count only for commands
+ * that are still committed. */
+void clients_new_incarnation(struct world *world);
+/* Replace one half (0 or 1) of the clients that have sessions with new processes, which know nothing. All other clients
+ * pause for a while. */
+void clients_start_anew(struct world *world, unsigned half);
+struct node_owner clients_owner(struct member *m);
+const char *clients_name(const struct world *world); /* one name, so that any client may end a job; "" = none */
+/* Judge all histories. */
+void clients_judge(struct world *world);
+/* Whether no client has an operation or a step under way. */
+bool clients_idle(const struct world *world);
+
+/* transfers.c */
+#define SIM_KEPT_NS (60 * SIM_S) /* Y33: entities keep results and idempotency keys at least so long */
+void transfers_close(struct world *world);
+void transfers_forget_from(struct world *world, log_position position); /* as checks_forget_from() */
+/* A client was told to send this query. Any client may do so, because all have the same name. */
+void transfers_await(struct world *world, const char *query);
+/* Now and then, make the operation such a query. Allocates its payload. */
+bool transfers_make_query(struct world *world, struct workload_operation *ret);
+void transfers_answered(struct world *world, uint64_t number, int32_t code, const char *text);
+
+/* clocks.c */
+void clocks_move(struct member *m, int64_t by_ns); /* step the wall clock */
+void clocks_check_leader(struct member *m, bool has_appended);
+
+/* leases.c */
+void leases_said(struct world *world, unsigned from, const struct raft_message *message);
+
+/* keeper.c */
+#define SIM_KEEPER (UINT64_C(1) << 63) /* this bit of a tag: the keeper asked */
+#define SIM_THIEF  (SIM_KEEPER >> 1)   /* the tag of all requests in a session of another client */
+void keeper_open(struct world *world);
+uint64_t keeper_next_ns(const struct world *world);
+void keeper_work(struct world *world);
+void keeper_forget(struct world *world); /* the keeper abandons its session and opens a new session */
+void keeper_answered(struct world *world, uint64_t tag, const struct reply *outcome);
+
+/* witness.c */
+void witness_open(struct world *world); /* makes the versions */
+/* The lineage of a state after this version has applied one more command. */
+uint64_t witness_lineage(uint64_t before, log_position position, unsigned version);
+unsigned witness_version(const struct world *world, const struct version_id *id);
+
+/* defects.c */
+void defects_break_call(struct member *m, uint64_t until_ns);
+void defects_break_command(struct member *m, uint64_t until_ns);
+/* Make the active version fail at a share of all new commands, on every node. */
+void defects_break_release(struct world *world, uint64_t until_ns);
+void defects_break_file(struct member *m);
+bool defects_file_is_intact(const struct member *m, unsigned version);
+/* How this call fails. The command is NULL outside apply(). */
+enum failure defects_failure(const struct member *m, unsigned version, bool is_dry_run, enum machine_call call,
+                             const struct lockstep_command *command);
+/* Whether no replica has applied this command, and none will without a machine change. */
+bool defects_stop_everybody(const struct world *world, log_position position);
+/* End all defects but those that the cluster must get past. */
+void defects_end(struct world *world);
+
+/* admin.c */
+void admin_happen(struct member *m);
+/* L9: let a bad release fail under load, and go back from it within the bound. Nothing else may be broken. */
+void admin_roll_back(struct world *world, uint64_t bound_ns);
+void admin_work(struct world *world);
+
+/* machine_changes.c */
+void machine_changes_commit(struct member *m,
+                            const struct machine_record *record); /* the record's newest machine change */
+void machine_changes_new_incarnation(struct world *world, raft_index kept);
+void machine_changes_check_level(struct world *world, const struct configuration *committed);
+bool machine_changes_skip_position(const struct world *world, log_position position);
+unsigned machine_changes_version(const struct world *world, log_position position);
+/* Whether the machine that is working may not know of a machine change about this position or an earlier one. */
+bool machine_changes_outdate(const struct member *m, log_position position);
+void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
+void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
+void machine_changes_check_alarm(struct member *m);  /* the node has reported that replicas differ */
+void machine_changes_check_replay(struct member *m); /* A24, after each iteration */
+
+/* checks.c */
+struct truth *truth_open(void);
+void truth_close(struct truth *truth);
+void checks_started(struct member *m);
+void checks_dies(struct member *m);
+void checks_turned(struct member *m);
+void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send);
+void checks_wiped(struct member *m);
+/* The cluster goes on with this node's log. Entries that are committed and durable there stay; others may be lost. */
+void checks_new_incarnation(struct member *m);
+/* checks_said() records a message that a node sends to a peer by any transport. checks_shared() checks that a message
+ * from shared memory was really sent. */
+void checks_said(struct member *m, const struct raft_message *message);
+void checks_shared(struct member *m, const struct transport_message *received);
+/* The role of node i in the newest committed configuration: enum raft_member_role, 0 = no member. */
+uint8_t checks_role(const struct world *world, unsigned i);
+unsigned checks_voters(const struct world *world); /* old and new voters alike */
+bool checks_joint(const struct world *world);
+/* Whether this id is in a configuration in use: one that is committed, or that a node uses or used when it died. */
+bool checks_in_use(const struct world *world, raft_member id);
+/* Whether the nodes that are neither given up nor lost are a majority in every configuration in use. */
+bool checks_majority_left(const struct world *world);
+raft_index checks_committed(const struct world *world);
+/* The hash that identifies a command in the checks below. It includes (session, seq) if there is a session. */
+/* A committed entry that this member still holds. */
+const uint8_t *checks_entry(const struct member *m, raft_index index, struct entry_header *ret);
+/* Whether a command with this checks_command_hash() was applied at an earlier position. */
+bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before);
+uint64_t checks_command_hash(uint32_t kind, uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
+struct lockstep_tail_record;
+/* An observer received a command from an entry with this checksum. m is the node that the observer follows, or NULL if
+ * that node's process has ended. */
+void checks_observed(const struct member *m, struct world *world, const struct lockstep_tail_record *record,
+                     uint32_t crc);
+/* An observer was told that position `wanted` is compacted, and that the log begins at `oldest`. */
+void checks_observer_gone(const struct member *m, struct world *world, log_position wanted, log_position oldest);
+/* Check at the end that every command that an observer received is committed. */
+void checks_observed_all(struct world *world);
+log_position checks_applied_last(const struct world *world);
+uint64_t checks_applied_time_ns(const struct world *world); /* of that command; 0 = not known */
+/* Forget the commands from this position on; machines will apply them again, perhaps with other results. */
+void checks_forget_from(struct world *world, log_position position);
+/* A machine is given position `next` after `last`. */
+void checks_skipped(struct member *m, log_position last, log_position next);
+/* A machine applied a command. Every machine must apply the same command at that position, with the same reply. */
+void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
+                    const void *reply, size_t reply_bytes);
+/* The machine has finished that command. Every machine must have added the same events. */
+void checks_events(struct member *m, log_position position, struct event_hashes events);
+/* The events of a command; NULL = no machine has applied this position, or a machine change has taken the result
+ * back. */
+const struct event_hashes *checks_events_of(const struct world *world, log_position position);
+void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
+void checks_snapshot(struct member *m, log_position position, int error);
+/* A8: after the same position, every machine must give the same result for the same question. `does` words the
+ * question. */
+void checks_same(struct member *m, log_position position, uint64_t question_hash, uint64_t result_hash,
+                 const char *does);
+/* Change how often a command may be in the log: once more when submitted, once less when surely not appended. */
+void checks_attempt(struct world *world, uint64_t payload_hash, int change);
+/* Check the answer that a client got for a command. */
+void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,
+                 const void *reply, size_t reply_bytes);
+
+/* health.c */
+#define SIM_SLOW_NS (2 * SIM_S)
+/* A23: slow a follower down while clients work. Check that the nodes say so, and that the follower does not lead. */
+void health_slow_follower(struct world *world);
+/* Run until the cluster health at each node fits the world, in which the cluster `works` or not. Returns the highest
+ * may_fail. */
+unsigned health_settle(struct world *world, bool works, uint64_t bound_ns);
+/* Kill or stop so many voters, until faults_end(). */
+void health_take_voters(struct world *world, unsigned count);
+/* Check that no new entry is committed, and that every node says so. */
+void health_expect_refusal(struct world *world, uint64_t bound_ns);
+
+/* slow.c */
+/* L12, L13, A34: run the slow phase. The clients must be working, and nothing else may be broken. */
+void slow_run(struct world *world);
+
+/* run.c */
+struct run_result {
+    uint64_t hash, steps, events, simulated_ns, operations, undecided, recovery_ns, starts, repaired, healed, put_back,
+        incarnations;
+    struct memory_counts memory;
+    raft_index committed;
+    uint64_t counts[COUNTS];
+};
+/* The trace of the running world, for the code that reports a failure. */
+const struct trace *run_trace(void);
+void run_seed(const struct sim_plan *plan, struct copies *copies, struct workload *workload, bool print,
+              struct run_result *ret);
+
+/* --- divergence.c --- */
+
+/* A35: give a follower of the healthy cluster a wrong state, and run until it refuses requests. */
+void divergence_expect_outvoted(struct world *world);
+/* Whether this member's reply to the command is to differ from all others. Call it before checks_applied(). */
+bool divergence_changes_reply(struct member *m, const struct lockstep_command *command);
+
+#endif

@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* calls.c - see calls.h. */
+#include "kit/testing/calls.h"
+
+#include "proto/grpc/grpc.h"
+#include "statemachine/runtime/managed/managed.h"
+#include "statemachine/runner/step.h"
+
+enum { CALL_JSON_BYTES_MAX = 64 << 20 };
+
+#define TYPE_WHOLE(type) (int)(type).count, (const char *)(type).at /* for "%.*s" */
+
+/* --- methods --- */
+
+const char *method_short_name(const struct service_method *method)
+{
+    return strrchr(method->path, '/') + 1;
+}
+
+/* --- lines --- */
+
+static struct word call_line_name(const char *text)
+{
+    return (struct word){text, strcspn(text, " {")};
+}
+
+/* The name is an end of the path: Deposit, Bank/Deposit or /bank.v1.Bank/Deposit. */
+static bool method_has_name(const struct service_method *method, struct word name)
+{
+    if (name.bytes < strlen(method_short_name(method)) || name.bytes > method->path_bytes) return false;
+    const char *end = method->path + method->path_bytes - name.bytes;
+    return word_is(name, end) && (end == method->path || end[-1] == '/' || end[-1] == '.');
+}
+
+bool call_line_is_meant(const struct machine_under_test *machine, const char *text)
+{
+    for (size_t i = 0; machine->service != NULL && i < machine->service->method_count; i++)
+        if (method_has_name(&machine->service->methods[i], call_line_name(text))) return true;
+    return machine->info.has_only_service;
+}
+
+const struct service_method *call_line_take_method(const struct machine_under_test *machine, const char **text,
+                                                   char why[WHY_BYTES])
+{
+    const struct service_table *service = machine->service;
+    const struct service_method *found = NULL;
+    struct word name = call_line_name(*text);
+    for (size_t i = 0; i < service->method_count; i++) {
+        if (!method_has_name(&service->methods[i], name)) continue;
+        if (found != NULL) {
+            (void)why_say(why, "several methods have this name; write a whole path, such as %s", found->path);
+            return NULL;
+        }
+        found = &service->methods[i];
+    }
+    if (found == NULL)
+        (void)why_say(
+            why,
+            "there is no method '%.*s'; write METHOD {JSON}, with a method that 'lockstep machine check' lists, "
+            "such as %s",
+            WORD_SHOWN(name), method_short_name(service->methods));
+    *text += name.bytes + strspn(*text + name.bytes, " ");
+    return found;
+}
+
+static bool call_message_from_json(const struct machine_under_test *machine, struct lockstep_bytes type,
+                                   struct word json, struct buffer *to, char why[WHY_BYTES])
+{
+    char cause[TRANSCODE_WHY_BYTES];
+    struct transcode_bytes message;
+    if (machine->transcoder == NULL) return why_say(why, "JSON cannot be used: %s", machine->transcoder_failure);
+    if (json_process_module.to_protobuf(machine->transcoder, (struct transcode_bytes){type.at, type.count},
+                                        (struct transcode_bytes){(const uint8_t *)json.text, json.bytes}, &message,
+                                        cause) != 0)
+        return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(type), cause);
+    kit_append(to, (struct word){(const char *)message.at, message.count});
+    return true;
+}
+
+bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
+                            const char *json, struct buffer *to, char why[WHY_BYTES])
+{
+    return call_message_from_json(machine, method->request_type, word_of(json), to, why);
+}
+
+struct word call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
+                                 struct word request)
+{
+    char cause[TRANSCODE_WHY_BYTES];
+    struct transcode_bytes json;
+    if (machine->transcoder == NULL ||
+        json_process_module.to_json(machine->transcoder,
+                                    (struct transcode_bytes){method->request_type.at, method->request_type.count},
+                                    (struct transcode_bytes){(const uint8_t *)request.text, request.bytes},
+                                    CALL_JSON_BYTES_MAX, &json, cause) != 0)
+        return request;
+    return word_of_bytes(json.at, json.count);
+}
+
+void call_payload_write(const struct service_method *method, struct word request, struct buffer *to)
+{
+    kit_append(to, NO_BYTES); /* opens the buffer */
+    if (method->kind != LOCKSTEP_METHOD_COMMAND) {
+        const struct step step = {
+            .path = lockstep_text(method->path), .request = {request.text, request.bytes}, .has_request = true};
+        if (!step_write(&step, to)) kit_out_of_memory();
+        return;
+    }
+    kit_append(to, (struct word){method->path, method->path_bytes + 1});
+    kit_append(to, request);
+}
+
+/* --- results --- */
+
+const struct service_method *interaction_method(const struct machine_under_test *machine,
+                                                const struct interaction *interaction)
+{
+    if (interaction->request != KIND_CALL) return NULL;
+    struct call_view view = call_view_of(buffer_bytes(&interaction->payload), buffer_count(&interaction->payload));
+    return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
+}
+
+bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction)
+{
+    const uint8_t *bytes = buffer_bytes(&interaction->payload);
+    const size_t count = buffer_count(&interaction->payload);
+    const struct call_view view = call_view_of(bytes, count);
+    struct step step = {.request = {view.request, view.request_bytes}};
+    if (method->kind != LOCKSTEP_METHOD_COMMAND) (void)step_read(bytes, count, &step);
+    return validator_accepts(method->request_validator, (struct word){step.request.at, step.request.count},
+                             &(struct validator_mistake){0});
+}
+
+/* A response that has no JSON becomes a string of hexadecimal digits. */
+static bool call_response_write(const struct machine_under_test *machine, const struct service_method *method,
+                                struct word response, struct buffer *to, char why[WHY_BYTES])
+{
+    char cause[TRANSCODE_WHY_BYTES];
+    struct transcode_bytes json;
+    int rc = LOCKSTEP_EUNAVAILABLE;
+    if (machine->transcoder != NULL)
+        rc = json_process_module.to_json(
+            machine->transcoder, (struct transcode_bytes){method->response_type.at, method->response_type.count},
+            (struct transcode_bytes){(const uint8_t *)response.text, response.bytes}, CALL_JSON_BYTES_MAX, &json,
+            cause);
+    if (rc == 0) {
+        kit_print(to, "%.*s\n", (int)json.count, (const char *)json.at);
+        return true;
+    }
+    kit_print(to, "\"%%");
+    for (size_t i = 0; i < response.bytes && i < 256; i++) kit_print(to, " %02x", (uint8_t)response.text[i]);
+    kit_print(to, "%s\"\n", response.bytes > 256 ? " ..." : "");
+    return rc != LOCKSTEP_EINVAL || why_say(why, "the response of %s is wrong: %s", method_short_name(method), cause);
+}
+
+bool call_response_respell(const struct machine_under_test *machine, const struct service_method *method,
+                           struct word json, struct buffer *to, char why[WHY_BYTES])
+{
+    struct buffer response = {0};
+    const bool is_right = call_message_from_json(machine, method->response_type, json, &response, why) &&
+                          call_response_write(machine, method, word_of_buffer(&response), to, why);
+    buffer_close(&response);
+    return is_right;
+}
+
+bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
+                          struct kit_message result, struct buffer *to, char why[WHY_BYTES])
+{
+    bool is_command = method->kind == LOCKSTEP_METHOD_COMMAND, is_right = true;
+    if (is_command && result.number == 0) return call_response_write(machine, method, result.head, to, why);
+    for (struct kit_message part; !is_command && kit_message_take(&result.body, &part);)
+        if (part.number == CHILD_STEP_RESPONSE) is_right &= call_response_write(machine, method, part.body, to, why);
+    if (result.number == CHILD_UNANSWERED)
+        return why_say(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
+    if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
+        return why_say(why, "%s refuses with the code %d, which is no status of gRPC", method_short_name(method),
+                       result.number);
+    return is_right;
+}
+
+void call_result_write(const struct machine_under_test *machine, const struct service_method *method,
+                       struct kit_message result, struct buffer *to)
+{
+    char why[WHY_BYTES];
+    (void)call_responses_write(machine, method, result, to, why);
+    if (result.number > 0 && result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
+        kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), WORD_WHOLE(result.head));
+    else if (result.number > 0)
+        kit_print(to, "refused (code %d): %.*s\n", result.number, WORD_WHOLE(result.head));
+    for (struct kit_message part; method->kind != LOCKSTEP_METHOD_COMMAND && kit_message_take(&result.body, &part);) {
+        if (part.number == CHILD_STEP_CONTINUES) kit_print(to, "the stream would go on at once\n");
+        if (part.number != CHILD_STEP_WAITS) continue;
+        kit_print(to, "the stream would wait for an event with the prefix \"");
+        kit_append(to, part.head);
+        kit_print(to, "\"\n");
+    }
+}

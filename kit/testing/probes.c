@@ -1,0 +1,821 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* probes.c - see probes.h. The table is at the end. A function that returns false has filled the violation. */
+#include "kit/testing/probes.h"
+
+#include <inttypes.h>
+
+#include "base/crc32c.h"
+#include "base/text.h"
+#include "kit/testing/calls.h"
+
+enum { SAMPLES_MAX = 8, FROZEN_INTERACTIONS = 16, EXCERPT_COLUMNS_BEFORE = 60 };
+
+struct interaction_origin {
+    size_t line_count;
+    uint64_t draw;
+};
+
+struct rerun {
+    const struct probe *probe;
+    const struct recording *recording;
+    const struct interaction *interactions;
+    const struct interaction_origin *origins;
+    size_t count;
+    const struct machine_under_test *recorded, *machine;
+    struct child_process child;
+    struct child_setup setup;
+    struct buffer snapshot;
+    struct violation *violation;
+    struct upgrade_note upgrade;
+    size_t upgrade_at;          /* the old version's last interaction */
+    bool has_other_timer_order; /* from then on the versions may differ with good reason */
+};
+
+/* Give the newest interactions their origin. */
+static void recording_mark(struct recording *recording, uint64_t seed)
+{
+    struct random random;
+    random_seed(&random, seed);
+    while (ITEM_COUNT(struct interaction_origin, recording->origins) < HISTORY_COUNT(recording->runner)) {
+        struct interaction_origin origin = {recording->line_count, random_u64(&random)};
+        kit_append(&recording->origins, BYTES_OF(origin));
+    }
+}
+
+void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script)
+{
+    *recording = (struct recording){.script = script};
+    bool is_alive = script_runner_open_test(&recording->runner, machine, false);
+    recording_mark(recording, 0);
+    while (is_alive && !recording->runner.has_cycle && recording->line_count < SCRIPT_COUNT(*script)) {
+        const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];
+        is_alive = script_runner_run_line(&recording->runner, line->text);
+        recording_mark(recording, line->seed);
+    }
+}
+
+void recording_close(struct recording *recording)
+{
+    script_runner_close(&recording->runner);
+    buffer_close(&recording->origins);
+}
+
+static void rerun_use_recording(struct rerun *r, const struct recording *recording)
+{
+    r->recording = recording;
+    r->interactions = HISTORY(recording->runner);
+    r->origins = ITEMS(struct interaction_origin, recording->origins);
+    r->count = HISTORY_COUNT(recording->runner);
+    r->recorded = recording->runner.machine;
+}
+
+/* --- violations --- */
+
+static bool rerun_report(struct rerun *r, size_t at, const char *text)
+{
+    *r->violation =
+        (struct violation){.line_count = at < r->count ? r->origins[at].line_count : r->recording->line_count};
+    snprintf(r->violation->text, sizeof r->violation->text, "%s", text);
+    r->violation->is_hang = r->child.has_hung || r->recording->runner.child.has_hung;
+    r->violation->backtrace = r->child.machine != NULL ? r->child.backtrace : r->recording->runner.child.backtrace;
+    r->violation->upgrade = r->upgrade;
+    if (at == r->upgrade_at) r->violation->upgrade.cause = NULL; /* the upgrade itself has failed */
+    return false;
+}
+
+static bool excerpt_is_plain(char byte)
+{
+    return byte >= ' ' && byte <= '~';
+}
+
+/* Show a line of the bytes, from a little before the first difference. */
+static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t difference)
+{
+    size_t at = difference;
+    for (size_t columns = 0; at > 0 && bytes.text[at - 1] != '\n' && columns < EXCERPT_COLUMNS_BEFORE; at--)
+        columns += excerpt_is_plain(bytes.text[at - 1]) ? 1 : strlen("\\x00");
+    text_append(to, capacity, "%s",
+                at == bytes.bytes                      ? "(nothing)"
+                : at > 0 && bytes.text[at - 1] != '\n' ? "..."
+                                                       : "");
+    for (; at < bytes.bytes && strlen(to) + 1 < capacity && (at <= difference || bytes.text[at] != '\n'); at++) {
+        text_append(to, capacity, excerpt_is_plain(bytes.text[at]) ? "%c" : "\\x%02x", (uint8_t)bytes.text[at]);
+    }
+}
+
+static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct word expected, struct word found)
+{
+    size_t same = 0;
+    if (word_equals(expected, found)) return true;
+    while (same < expected.bytes && same < found.bytes && expected.text[same] == found.text[same]) same++;
+    rerun_report(r, at, text);
+    excerpt_write(r->violation->expected, sizeof r->violation->expected, expected, same);
+    excerpt_write(r->violation->found, sizeof r->violation->found, found, same);
+    return false;
+}
+
+/* --- comparing --- */
+
+static struct word result_format(struct buffer *to, struct kit_message result)
+{
+    if (result.number != 0) kit_print(to, "refused (code %d): ", result.number);
+    kit_append(to, result.head);
+    for (struct kit_message event; kit_message_take(&result.body, &event);) {
+        const struct word parts[] = {word_of("\n"), event.head, word_of(" "), event.body};
+        for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) kit_append(to, parts[i]);
+    }
+    return word_of_buffer(to);
+}
+
+/* Whether each type of the old version has the same fields in the new version. */
+static bool versions_share_records(const struct machine_info *old, const struct machine_info *new)
+{
+    for (const struct type_info *a = old->types; a < old->types + old->type_count; a++)
+        for (const struct type_info *b = new->types; b < new->types + new->type_count; b++)
+            if (strcmp(a->name, b->name) == 0 && !layout_equal(&a->record, &b->record)) return false;
+    return true;
+}
+
+/* Leave out the differences that an added field or rule makes by itself: records as text, and lockstep's own refusals,
+ * which list the rules. */
+static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
+{
+    bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
+    if (result->number >= LOCKSTEP_NO_RULE ||
+        (r->interactions[at].kind == INTERACTION_QUERY && r->interactions[at].deferred_by == 0) ||
+        r->interactions[at].request == KIND_FINISH)
+        result->head = NO_BYTES;
+    for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);) {
+        struct pb_dead_letter dead_letter;
+        struct buffer masked = {0};
+        if (event_read_dead_letter(event, &dead_letter)) {
+            dead_letter.why = NO_BYTES;
+            event.body = KIT_ENCODE(&masked, &dead_letter);
+        }
+        kit_message_put(scratch, 0, event.head, event.body);
+        buffer_close(&masked);
+    }
+    result->body = word_of_buffer(scratch);
+}
+
+/* Whether both lists have events of the same names, but in another order. */
+static bool events_are_reordered(struct word these, struct word those)
+{
+    uint32_t balance = 0;
+    bool differs = false;
+    for (struct kit_message a, b; kit_message_take(&these, &a);) {
+        if (!kit_message_take(&those, &b)) return false;
+        differs |= !word_equals(a.head, b.head);
+        balance += crc32c(a.head.text, a.head.bytes) - crc32c(b.head.text, b.head.bytes);
+    }
+    return differs && balance == 0 && those.bytes == 0;
+}
+
+/* Compare the results of a call as JSON. Other differences, such as in events, are left to the comparison of the bytes. */
+static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_message expected, struct kit_message found)
+{
+    const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
+    struct buffer texts[2] = {0};
+    if (method == NULL || (expected.number == found.number && word_equals(expected.head, found.head) &&
+                           word_equals(expected.body, found.body)))
+        return true;
+    call_result_write(r->recorded, method, expected, &texts[0]);
+    call_result_write(r->recorded, method, found, &texts[1]);
+    bool is_same = rerun_expect(r, at, "the response differs", word_of_buffer(&texts[0]), word_of_buffer(&texts[1]));
+    buffer_close(&texts[0]);
+    buffer_close(&texts[1]);
+    return is_same;
+}
+
+static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
+{
+    struct kit_message expected = interaction_result(&r->interactions[at]);
+    struct buffer buffers[6] = {0};
+    if (!rerun_compare_responses(r, at, expected, found)) return false;
+    if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
+        /* Y12: the order of timers with equal times depends on the sizes of the records */
+        r->has_other_timer_order |= r->interactions[at].kind == LOCKSTEP_TICK &&
+                                    !versions_share_records(&r->recorded->info, &r->machine->info) &&
+                                    events_are_reordered(expected.body, found.body);
+        if (r->has_other_timer_order) return true;
+        result_mask(r, at, &expected, &buffers[0]);
+        result_mask(r, at, &found, &buffers[1]);
+    }
+    if (!word_equals(expected.head, found.head) || !word_equals(expected.body, found.body) ||
+        expected.number != found.number) {
+        expected = interaction_show(r->recorded, &r->interactions[at], expected, &buffers[4]);
+        found = interaction_show(r->recorded, &r->interactions[at], found, &buffers[5]);
+    }
+    bool has_same_reply = expected.number == found.number && word_equals(expected.head, found.head);
+    if (!has_same_reply) expected.body = found.body = NO_BYTES;
+    bool is_same = rerun_expect(r, at,
+                                has_same_reply && r->interactions[at].kind != INTERACTION_QUERY ? "an event differs"
+                                                                                                : "the reply differs",
+                                result_format(&buffers[2], expected), result_format(&buffers[3], found));
+    for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(&buffers[i]);
+    return is_same;
+}
+
+/* All due times up to the next nanosecond mean "at once". */
+static struct word child_state_format(char to[128], const struct child_state *state, uint64_t now_ns)
+{
+    snprintf(to, 128, "hash %016" PRIx64 "%016" PRIx64 "\ndue_ns %" PRIu64, state->hash.high, state->hash.low,
+             state->due_ns > now_ns ? state->due_ns : now_ns + 1);
+    return word_of(to);
+}
+
+/* If the hashes of a managed machine differ, its puts tell more than the hashes. */
+static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_state *expected)
+{
+    const struct child_state *found = &r->child.state;
+    uint64_t now_ns = r->interactions[at].stamp.time_ns;
+    char texts[2][128];
+    return (word_equals(BYTES_OF(expected->hash), BYTES_OF(found->hash)) ||
+            rerun_expect(r, at, "a key or a value differs",
+                         (struct word){expected->report.puts, expected->report.puts_bytes},
+                         (struct word){found->report.puts, found->report.puts_bytes})) &&
+           rerun_expect(r, at, "the state differs", child_state_format(texts[0], expected, now_ns),
+                        child_state_format(texts[1], found, now_ns));
+}
+
+/* U3: hashes of different versions are never compared. */
+static bool rerun_compare_state(struct rerun *r, size_t at)
+{
+    return r->child.machine != r->recorded || rerun_expect_state(r, at, &r->interactions[at].state);
+}
+
+/* --- the steps of probes; `at` is the interaction that a violation names --- */
+
+static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
+{
+    char text[sizeof r->violation->text] = "";
+    if (!has_worked) return rerun_report(r, at, r->child.failure);
+    return child_state_keeps_invariant(&r->child.state, text, sizeof text) || rerun_report(r, at, text);
+}
+
+static bool rerun_start(struct rerun *r, size_t at, const struct machine_under_test *machine)
+{
+    return rerun_check(r, at, child_process_start(&r->child, machine, r->setup));
+}
+
+static bool rerun_send(struct rerun *r, size_t first, size_t end)
+{
+    return rerun_check(r, end - 1, interactions_send(&r->child, &r->interactions[first], end - first));
+}
+
+/* Make a single call for these interactions, and compare. */
+static bool rerun_together(struct rerun *r, size_t first, size_t end)
+{
+    if (!rerun_send(r, first, end)) return false;
+    struct word results = r->child.answer;
+    for (size_t at = first; at < end; at++) {
+        struct kit_message result = kit_message_first(NO_BYTES);
+        if (at > first && r->interactions[at].kind == INTERACTION_QUERY) continue;
+        (void)kit_message_take(&results, &result);
+        if (!rerun_compare_result(r, at, result)) return false;
+    }
+    return rerun_compare_state(r, end - 1);
+}
+
+static bool rerun_singly(struct rerun *r, size_t first, size_t end)
+{
+    while (first < end && rerun_together(r, first, first + 1)) first++;
+    return first == end;
+}
+
+static const char *upgrade_explain(const struct machine_info *old, const struct machine_info *new)
+{
+    if (strcmp(old->version, new->version) == 0)
+        return "both files have the same version text, so convert() does not run";
+    return new->has_convert ? "convert() has changed nothing" : "the new version has no convert()";
+}
+
+/* Write the frozen state, and restore it into an empty machine of the version under test. */
+static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
+{
+    const struct machine_under_test *writer = r->child.machine;
+    if (!rerun_check(r, at, child_process_write(&r->child, NULL))) return false;
+    buffer_clear(&r->snapshot);
+    kit_append(&r->snapshot, r->child.answer);
+    const struct lockstep_hash before = r->child.state.hash;
+    bool has_worked = (!changes_process || child_process_load(&r->child, r->machine, r->setup)) &&
+                      child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot));
+    if (writer != r->machine) {
+        r->upgrade = (struct upgrade_note){.has_happened = true, .line_count = r->origins[at].line_count};
+        r->upgrade_at = at;
+        /* lockstep computes the hash of a managed machine, so here two versions can be compared. */
+        if (writer->info.is_managed && word_equals(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
+            r->upgrade.cause = upgrade_explain(&writer->info, &r->machine->info);
+    }
+    return rerun_check(r, at, has_worked);
+}
+
+/* Snapshots follow the interactions with the lowest draws. Such an interaction is still among the lowest in a shorter
+ * script. */
+static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapshots)
+{
+    unsigned lower = 0;
+    for (size_t i = 0; i < r->count && lower < snapshots; i++) lower += r->origins[i].draw < r->origins[at].draw;
+    return lower < snapshots;
+}
+
+/* Some queries stay, because only they show the state of a machine without hash(). */
+static bool rerun_omits(const struct rerun *r, size_t at)
+{
+    return r->interactions[at].kind == INTERACTION_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
+}
+
+static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
+{
+    char text[2 * WHY_BYTES] = "";
+    interaction_explain_fault(&r->interactions[at], type, text, sizeof text);
+    return rerun_report(r, at, text);
+}
+
+/* --- the probes --- */
+
+static bool probe_crashes(struct rerun *r)
+{
+    const struct child_process *child = &r->recording->runner.child;
+    return child->pid != 0 || rerun_report(r, r->count, child->failure);
+}
+
+static bool probe_guard(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++)
+        if (r->interactions[at].state.report.mistake == r->probe->mistake)
+            return rerun_report(r, at, r->interactions[at].state.report.text);
+    return true;
+}
+
+static bool probe_responses(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
+        struct buffer ignored = {0};
+        char why[WHY_BYTES];
+        if (method == NULL || !interaction_is_well_formed(method, &r->interactions[at])) continue; /* SV25 */
+        bool is_right =
+            call_responses_write(r->recorded, method, interaction_result(&r->interactions[at]), &ignored, why);
+        buffer_close(&ignored);
+        if (!is_right) return rerun_report(r, at, why);
+    }
+    return true;
+}
+
+static bool probe_faults(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        const struct interaction *interaction = &r->interactions[at];
+        const struct kit_message result = interaction_result(interaction);
+        if (interaction->state.faulty_type[0] != 0) return rerun_report_fault(r, at, interaction->state.faulty_type);
+        if (interaction->kind == INTERACTION_QUERY && result.number == LOCKSTEP_FAULTED)
+            return rerun_report_fault(r, at, "a query");
+    }
+    return true;
+}
+
+static bool probe_exceptions(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        struct kit_message result = interaction_result(&r->interactions[at]);
+        struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("");
+        struct pb_dead_letter dead_letter;
+        char text[4 * WHY_BYTES];
+        for (struct kit_message event;
+             r->interactions[at].kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
+            if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
+                why = dead_letter.why;
+        snprintf(text, sizeof text, "a handler fails: %.*s", WORD_WHOLE(why));
+        if (why.bytes > 0) return rerun_report(r, at, text);
+    }
+    return true;
+}
+
+static bool probe_addresses(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        struct word events = interaction_result(&r->interactions[at]).body;
+        struct pb_dead_letter dead_letter;
+        char text[2 * WHY_BYTES];
+        for (struct kit_message event; kit_message_take(&events, &event);) {
+            const struct pb_kept_message *kept = &dead_letter.message;
+            if (!event_read_dead_letter(event, &dead_letter) || kept->from.bytes == 0) continue;
+            if (kept->code != LOCKSTEP_MALFORMED && kept->code != LOCKSTEP_NO_SUCH_NAME) continue;
+            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_SHOWN(kept->from),
+                     WORD_WHOLE(dead_letter.why));
+            return rerun_report(r, at, text);
+        }
+    }
+    return true;
+}
+
+static bool probe_cycles(struct rerun *r)
+{
+    for (size_t at = 0; r->recording->runner.has_cycle && at < r->count; at++) {
+        struct pb_dead_letter dead_letter;
+        char text[3 * WHY_BYTES];
+        if (!interaction_find_cycle(&r->interactions[at], &dead_letter)) continue;
+        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_SHOWN(dead_letter.message.from),
+                 WORD_WHOLE(dead_letter.message.message), WORD_SHOWN(dead_letter.message.to),
+                 WORD_WHOLE(dead_letter.why));
+        return rerun_report(r, at, text);
+    }
+    return true;
+}
+
+static bool probe_again(struct rerun *r)
+{
+    return rerun_start(r, 0, r->machine) && rerun_singly(r, 0, r->count);
+}
+
+static bool probe_poison(struct rerun *r)
+{
+    r->setup.poison_seed = r->count > 0 ? r->origins[r->count - 1].draw | 1 : 1;
+    return probe_again(r);
+}
+
+static bool probe_queries(struct rerun *r)
+{
+    bool passes = rerun_start(r, 0, r->machine);
+    for (size_t at = 0; passes && at < r->count; at++)
+        passes = (r->interactions[at].kind != INTERACTION_QUERY || rerun_compare_state(r, at)) &&
+                 (rerun_omits(r, at) || rerun_singly(r, at, at + 1));
+    return passes;
+}
+
+static bool probe_batches(struct rerun *r)
+{
+    bool passes = rerun_start(r, 0, r->machine);
+    for (size_t first = 0, end; passes && first < r->count; first = end) {
+        for (end = first + 1; end < r->count && r->interactions[first].kind != INTERACTION_QUERY; end++)
+            if (r->interactions[end].kind == INTERACTION_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0)
+                break;
+        passes = rerun_together(r, first, end);
+    }
+    return passes;
+}
+
+static bool probe_snapshots(struct rerun *r)
+{
+    const struct probe *probe = r->probe;
+    bool passes = rerun_start(r, 0, r->recorded);
+    for (size_t at = 0; passes && at < r->count; at++) {
+        passes = rerun_singly(r, at, at + 1);
+        if (!passes || !rerun_has_snapshot(r, at, probe->snapshots)) continue;
+        size_t end = at + probe->frozen_interactions < r->count ? at + probe->frozen_interactions + 1 : r->count;
+        passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
+                 rerun_move(r, at, probe->changes_process) && rerun_compare_state(r, at);
+    }
+    return passes;
+}
+
+/* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
+static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_waiting)
+{
+    struct pb_list_response page = {.next = NO_BYTES};
+    *has_waiting |= child_process_usage(&r->child).waiting_messages > 0;
+    do {
+        if (!child_process_call(&r->child, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page))
+            return rerun_check(r, at, false);
+        for (struct pb_entity entity; pb_next(&page.entities, &entity);)
+            kit_print(to, "%.*s %.*s %s %" PRIu64 " %.*s\n", WORD_WHOLE(entity.address), WORD_WHOLE(entity.phase),
+                      entity.stopped ? "stopped" : "running", entity.timer_ns, WORD_WHOLE(entity.record));
+    } while (page.next.bytes > 0);
+    return true;
+}
+
+/* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the
+ * entities are compared, and a child process with the default order takes over, because later commands name those
+ * ids. */
+static bool probe_order(struct rerun *r)
+{
+    struct buffer mixed = {0}, in_order = {0};
+    unsigned comparisons = 0;
+    bool passes = rerun_start(r, 0, r->machine);
+    for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
+        r->child.page->setup.mix_seed = r->origins[at].draw;
+        passes = rerun_send(r, at, at + 1);
+        if (!passes || word_equals(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
+        comparisons++;
+        bool has_waiting = false;
+        passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->machine) &&
+                 rerun_singly(r, 0, at + 1) && rerun_list(r, at, &in_order, &has_waiting) &&
+                 (has_waiting ||
+                  rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed)));
+        buffer_close(&mixed);
+        buffer_close(&in_order);
+    }
+    return passes;
+}
+
+/* --- rollbacks by the quota ---
+ * The runtime rolls back a call that exceeds the quota after the handler has returned, so the state machine cannot
+ * notice. One process runs the script with such rollbacks. A second process plays a replica that has restarted since,
+ * and therefore has no trace of them in its memory. */
+
+enum { QUOTA_RESTARTS_MAX = 3 };
+enum { QUOTA_SEED_EXHAUSTS = 1, QUOTA_SEED_RETRIES = 2 }; /* bits of a line's seed */
+
+/* A line has run under an exhausted quota between these two interactions. */
+struct quota_span {
+    size_t lowered_at, restored_at;
+};
+
+static bool quota_set(struct script_runner *runner, uint64_t bytes)
+{
+    struct buffer request = {0};
+    bool is_alive =
+        script_runner_operate(runner, KIND_SET_LIMITS, KIT_ENCODE(&request, &(struct pb_limits){.quota = bytes}));
+    buffer_close(&request);
+    return is_alive;
+}
+
+/* The line's seed makes the choices, so they stay the same while the script is shrunk. */
+static bool quota_run_line(struct script_runner *runner, const struct script_line *line, struct buffer *spans)
+{
+    const bool is_query_or_operator = line->text[0] == '?' || line->text[0] == '!';
+    const bool exhausts_quota = (line->seed & QUOTA_SEED_EXHAUSTS) != 0;
+    const bool retries = (line->seed & QUOTA_SEED_RETRIES) != 0;
+    if (is_query_or_operator || !exhausts_quota) return script_runner_run_line(runner, line->text);
+
+    const uint64_t quota_bytes = child_process_usage(&runner->child).quota;
+    struct quota_span span = {.lowered_at = HISTORY_COUNT(*runner)};
+    if (!quota_set(runner, 1)) return false;
+
+    /* Let time jump. Otherwise a timer that is rolled back would be retried throughout a long pause. */
+    const uint32_t ticks_left = runner->ticks_left;
+    runner->ticks_left = 0;
+    if (!script_runner_run_line(runner, line->text)) return false;
+    runner->ticks_left = ticks_left;
+    span.restored_at = HISTORY_COUNT(*runner);
+    kit_append(spans, BYTES_OF(span));
+
+    if (!quota_set(runner, quota_bytes)) return false;
+    return !retries || script_runner_run_line(runner, line->text);
+}
+
+/* Repeat a span so that no rolled-back call leaves a trace. A rejected command is omitted, which is cheap. A tick or a
+ * worker's answer changes the state even if its handler is rolled back, so those need a real restart. */
+static bool quota_repeat_span(struct rerun *r, struct quota_span span, unsigned *restarts_left)
+{
+    bool needs_restart = false;
+    for (size_t at = span.lowered_at + 1; at < span.restored_at; at++) {
+        const struct interaction *call = &r->interactions[at];
+        const bool is_command =
+            call->kind == LOCKSTEP_FROM_CLIENT && (call->request == KIND_PLAIN || call->request == KIND_CALL);
+        const bool keeps_state = word_equals(BYTES_OF(call->state.hash), BYTES_OF(r->child.state.hash));
+        if (is_command && keeps_state && interaction_result(call).number != 0) {
+            /* Setting the same quota again changes nothing, and fills the command's position in the log. */
+            struct interaction filler = r->interactions[span.lowered_at];
+            filler.stamp = call->stamp;
+            if (!rerun_check(r, at, interactions_send(&r->child, &filler, 1))) return false;
+            continue;
+        }
+
+        if (!rerun_singly(r, at, at + 1)) return false;
+        needs_restart |= !is_command && !keeps_state;
+    }
+
+    if (!rerun_singly(r, span.restored_at, span.restored_at + 1)) return false;
+    if (!needs_restart || *restarts_left == 0) return true;
+
+    --*restarts_left;
+    return rerun_check(r, span.restored_at, child_process_freeze(&r->child)) && rerun_move(r, span.restored_at, true);
+}
+
+static bool quota_repeat(struct rerun *r, const struct buffer *spans)
+{
+    unsigned restarts_left = QUOTA_RESTARTS_MAX;
+    size_t at = 0;
+    if (!rerun_start(r, 0, r->machine)) return false;
+
+    for (size_t i = 0; i < ITEM_COUNT(struct quota_span, *spans); i++) {
+        const struct quota_span span = ITEMS(struct quota_span, *spans)[i];
+        if (!rerun_singly(r, at, span.lowered_at + 1) || !quota_repeat_span(r, span, &restarts_left)) return false;
+        at = span.restored_at + 1;
+    }
+    return rerun_singly(r, at, r->count);
+}
+
+/* The script does not show the changes of the quota, so the report names their lines. */
+static void quota_explain(const struct rerun *r, const struct buffer *spans)
+{
+    struct violation *violation = r->violation;
+    for (size_t i = 0; i < ITEM_COUNT(struct quota_span, *spans); i++) {
+        const size_t lowered_at = ITEMS(struct quota_span, *spans)[i].lowered_at;
+        const size_t line = r->origins[lowered_at].line_count;
+        if (line > violation->line_count) break;
+
+        const bool is_retried = (SCRIPT_LINES(*r->recording->script)[line - 1].seed & QUOTA_SEED_RETRIES) != 0;
+        text_append(violation->text, sizeof violation->text, "; line %zu ran with the quota exhausted%s", line,
+                    is_retried ? ", and then again" : "");
+    }
+}
+
+static bool probe_quota(struct rerun *r)
+{
+    const struct recording *original = r->recording;
+    struct recording recording = {.script = original->script};
+    struct buffer spans = {0};
+
+    bool is_alive = script_runner_open_test(&recording.runner, r->machine, false);
+    while (is_alive && recording.line_count < original->line_count) {
+        const struct script_line *line = &SCRIPT_LINES(*recording.script)[recording.line_count++];
+        is_alive = quota_run_line(&recording.runner, line, &spans);
+        recording_mark(&recording, line->seed);
+    }
+
+    rerun_use_recording(r, &recording);
+    bool passes = probe_crashes(r) && quota_repeat(r, &spans);
+    if (!passes) quota_explain(r, &spans);
+    rerun_use_recording(r, original);
+
+    buffer_close(&spans);
+    recording_close(&recording);
+    return passes;
+}
+
+/* --- the probes of limits, delays and upgrades --- */
+
+static bool probe_limits(struct rerun *r)
+{
+    return limits_hold(r->recording, r->violation);
+}
+
+static bool probe_delays(struct rerun *r)
+{
+    return delays_are_tolerated(r->recording, r->violation);
+}
+
+/* The new version takes over, and must only survive. */
+static bool probe_upgrade(struct rerun *r)
+{
+    bool passes = rerun_start(r, 0, r->recorded);
+    for (size_t at = 0; passes && at < r->count; at++) {
+        passes = rerun_send(r, at, at + 1);
+        if (passes && rerun_has_snapshot(r, at, 1))
+            passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_move(r, at, true);
+    }
+    return passes;
+}
+
+/* Two processes convert the last state of the old version. */
+static bool probe_convert_twice(struct rerun *r)
+{
+    if (r->count == 0) return true;
+    size_t at = r->count - 1;
+    bool passes = rerun_start(r, 0, r->recorded);
+    for (size_t i = 0; passes && i < r->count; i++) passes = rerun_send(r, i, i + 1);
+    if (!passes || !rerun_check(r, at, child_process_freeze(&r->child)) || !rerun_move(r, at, true)) return false;
+    const struct child_state first = r->child.state;
+    if (first.report.mistake == MISTAKE_POINTER) return rerun_report(r, at, first.report.text);
+    r->setup.poison_seed = r->origins[at].draw | 1;
+    return rerun_check(r, at,
+                       child_process_load(&r->child, r->machine, r->setup) &&
+                           child_process_restore(&r->child, r->recorded, word_of_buffer(&r->snapshot))) &&
+           rerun_expect_state(r, at, &first);
+}
+
+const struct probe probes[] = {
+    {"crashes", "one command after the other",
+     "In a cluster, such a call holds up all clients while the machine starts again. Refuse wrong input instead.", 0,
+     .passes = probe_crashes},
+    {"pointers", "the bytes from the map are only read",
+     "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all\n"
+     "snapshots. Copy the bytes, change the copy, and call lockstep_put().",
+     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_POINTER},
+    {"queries", "query() changes nothing",
+     "A query may not change the map, a timer or a job, nor emit an event; such a query is refused with\n"
+     "code 1008. query() must return 0, or a code of 1 to 999.",
+     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_QUERY},
+    {"timers", "each timer's call succeeds, and the timers come to rest",
+     "In a cluster, a refused timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
+     "the log busy. If that is intended, add --skip timers.",
+     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
+    {"faults", "no handler fails with an exception",
+     "In a cluster, the command is refused with code 1002, and a timer becomes a dead letter. Refuse wrong input\n"
+     "instead. If the fault is intended, add --skip faults.",
+     NEEDS_MANAGED, .passes = probe_exceptions},
+    {"responses", "each call ends with a valid message or a status",
+     "A client gets an error instead. Reply with the encoded message that the .proto file names, and put only\n"
+     "UTF-8 into its strings. Refuse with a status of 1 to 16. Only a stream may send twice, or resume.",
+     NEEDS_SERVICE, .passes = probe_responses},
+    {"faults", "every turn of a handler",
+     "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
+     "If the fault is intended, add --skip faults.",
+     NEEDS_ENTITIES, .passes = probe_faults},
+    {"addresses", "every message between entities", "Check the type and the message in LOCKSTEP_TELL.", NEEDS_ENTITIES,
+     .passes = probe_addresses},
+    {"cycles", "the messages of each command and timer come to an end",
+     "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves "
+     "dead letters.\n"
+     "If so many messages are intended, add --skip cycles.",
+     NEEDS_ENTITIES, .passes = probe_cycles},
+    {"processes", "in a second process",
+     "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
+     "has not written, such as a struct's padding.\n"
+     "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
+     0, .passes = probe_again, .setup.has_wrong_clock = true},
+    {"processes", "with other bytes in unused memory",
+     "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
+     "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
+     NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_poison},
+    {"processes", "with other bytes in unused memory",
+     "The machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
+     "variable without a value. Clear them with memset(). Commands and values have no final 0, so read texts\n"
+     "with lockstep_string(). The machine may also keep a pointer from an earlier call, or call rand().",
+     NEEDS_MANAGED, .passes = probe_poison},
+    {"invariant", "the invariant holds after every command and tick",
+     "The commands lead to a state that the invariant forbids, or the invariant itself has a mistake. The invariant\n"
+     "must only read.",
+     NEEDS_INVARIANT, .passes = probe_again, .setup.checks_invariant = true},
+    {"queries", "with fewer queries",
+     "A query changes the state. Each replica gets other queries, so query() must only read.",
+     NEEDS_PLAIN | NEEDS_QUERY, .passes = probe_queries},
+    {"batches", "with many commands in a batch",
+     "The machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() that\n"
+     "lasts from one command to the next, and for work before or after its loop.",
+     NEEDS_PLAIN, .passes = probe_batches},
+    {"snapshots", "restored from a snapshot",
+     "The snapshot loses a part of the state. Compare snapshot_write() and restore() with all that apply() changes.",
+     NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX},
+    {"snapshots", "restored from a snapshot that comes in small chunks",
+     "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN,
+     .passes = probe_snapshots, .snapshots = 2, .setup.read_bytes_max = 3},
+    {"snapshots", "restored in a new process",
+     "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
+     "snapshot.\n"
+     "Keep all state in the record of an entity, or in the machine that open() returns.",
+     NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
+    {"snapshots", "restored in a new process",
+     "A part of the state is outside the map: probably in a static variable, or behind\n"
+     "a pointer from an earlier call. Only the map survives a restart, so keep all state in the map.",
+     NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
+    {"snapshots", "with commands while a snapshot is written",
+     "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "
+     "snapshot.\n"
+     "Or leave both functions out: then commands wait while snapshot_write() runs.",
+     NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX, .frozen_interactions = FROZEN_INTERACTIONS},
+    {"quota", "with calls that the quota rolls back",
+     "The state machine remembers a call that was rolled back, probably in a cache or a static variable. The quota\n"
+     "can roll back a call after its handler has returned 0. Keep all state in the map, or check the cache against\n"
+     "the map at the start of each call.",
+     NEEDS_MANAGED, .passes = probe_quota},
+    {"order", "with messages in another order",
+     "The result depends on an order that is not promised: only messages between the same two entities keep their "
+     "order.\n"
+     "If both results are right, add --skip order.",
+     NEEDS_ENTITIES, .passes = probe_order, .setup.checks_invariant = true},
+    {"limits", "with a turn a tick, a small quota and one attempt for a job",
+     "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
+     "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.\n"
+     "An invariant that holds only when all messages have arrived must ask view->is_quiet.",
+     NEEDS_ENTITIES, .passes = probe_limits},
+    {"delays", "with delayed messages between partition keys",
+     "With shards, a message to another partition key can arrive after the reply, and after later commands and "
+     "timers.\n"
+     "Let the handlers tolerate that, or give both entities the same key up to the first /.\n"
+     "An invariant that holds only when all messages have arrived must ask view->is_quiet.",
+     NEEDS_ENTITIES, .passes = probe_delays},
+    {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
+     NEEDS_OLD, .passes = probe_upgrade, .setup.checks_invariant = true},
+    {"upgrade", "converted in two processes",
+     "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
+     "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
+     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_convert_twice},
+    {"answers", "in the new version instead of the old version",
+     "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, .passes = probe_again},
+    {"answers", "before and after an upgrade",
+     "The upgrade loses or changes a part of the state. Look for a dropped field, or at how restore() reads the old "
+     "version.",
+     NEEDS_OLD | NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_snapshots, .snapshots = 1, .changes_process = true},
+    {"answers", "before and after an upgrade",
+     "The new version misreads the map of the old version. If keys or values have changed their form, give the new\n"
+     "version another version text, and rewrite them in convert().",
+     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 1, .changes_process = true},
+    {0},
+};
+
+bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded)
+{
+    unsigned kind = recorded->info.is_managed       ? NEEDS_MANAGED
+                    : recorded->info.type_count > 0 ? NEEDS_ENTITIES
+                                                    : NEEDS_PLAIN;
+    unsigned offers = NEEDS_OLD | ((probe->needs & kind) != 0 ? NEEDS_KINDS : 0);
+    if (recorded->info.has_query) offers |= NEEDS_QUERY;
+    if (recorded->info.has_invariant) offers |= NEEDS_INVARIANT;
+    if (recorded->service != NULL) offers |= NEEDS_QUERY | NEEDS_SERVICE;
+    return (probe->needs & ~offers) == 0;
+}
+
+bool probe_finds(const struct probe *probe, const struct recording *recording, const struct machine_under_test *machine,
+                 struct violation *ret)
+{
+    struct rerun r = {.probe = probe, .setup = probe->setup, .machine = machine, .violation = ret};
+    rerun_use_recording(&r, recording);
+    bool passes = probe->passes(&r);
+    child_process_stop(&r.child);
+    buffer_close(&r.snapshot);
+    return !passes;
+}

@@ -1,0 +1,290 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* script.c - see script.h. */
+#include "kit/testing/script.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/text.h"
+
+/* The script takes the buffer's memory over. Returns the line. */
+static const char *script_add(struct buffer *script, struct buffer text, uint64_t seed)
+{
+    kit_append(&text, (struct word){"", 1});
+    struct script_line line = {(char *)text.memory, seed};
+    kit_append(script, BYTES_OF(line));
+    return line.text;
+}
+
+void script_close(struct buffer *script)
+{
+    for (size_t i = 0; i < SCRIPT_COUNT(*script); i++) free(SCRIPT_LINES(*script)[i].text);
+    buffer_close(script);
+}
+
+/* --- from patterns --- */
+
+static struct buffer pattern_fill(const char *pattern, struct random *random, size_t id)
+{
+    struct buffer text = {0};
+    for (int bytes; *pattern != 0; pattern += bytes) {
+        uint64_t first = 0, last = 0;
+        bytes = 0;
+        if (*pattern == '{') (void)sscanf(pattern, "{%" SCNu64 "..%" SCNu64 "}%n", &first, &last, &bytes);
+        if (bytes > 0 && first <= last) {
+            kit_print(&text, "%" PRIu64, random_between(random, first, last));
+        } else if (strncmp(pattern, "{id}", 4) == 0) {
+            kit_print(&text, "%zu", id);
+            bytes = 4;
+        } else {
+            kit_append(&text, (struct word){pattern, 1});
+            bytes = 1;
+        }
+    }
+    return text;
+}
+
+static bool pattern_check(const struct machine_under_test *machine, const char *pattern, char *why)
+{
+    struct buffer sample = {0};
+    struct random random;
+    random_seed(&random, 0);
+    bool is_right = line_check(machine, script_add(&sample, pattern_fill(pattern, &random, 1), 0), why);
+    script_close(&sample);
+    return is_right;
+}
+
+unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file, char why[WHY_BYTES])
+{
+    char *scratch = NULL;
+    unsigned invalid_line = 0;
+
+    for (unsigned number = 1; invalid_line == 0; number++) {
+        const char *line = line_read(file, &scratch);
+        if (line == NULL) break;
+        if (line[0] == 0 || line_is_expectation(line)) continue;
+
+        struct buffer text = {0};
+        kit_append(&text, word_of(line));
+        if (!pattern_check(machine, script_add(patterns, text, 0), why)) invalid_line = number;
+    }
+
+    free(scratch);
+    return invalid_line;
+}
+
+void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random)
+{
+    for (size_t i = 0; i < SCRIPT_COUNT(*patterns); i++) {
+        struct buffer text = pattern_fill(SCRIPT_LINES(*patterns)[i].text, random, i + 1);
+        script_add(script, text, random_u64(random));
+    }
+}
+
+void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
+                 struct random *random, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        const char *pattern = SCRIPT_LINES(*patterns)[random_below(random, SCRIPT_COUNT(*patterns))].text;
+        struct buffer text = pattern_fill(pattern, random, i + 1);
+        size_t kept = random_between(random, 1, buffer_count(&text));
+        /* A line that ends in a blank could not be read back. */
+        if (random_chance(random, 1, 20) && !line_truncate_call(machine, &text, kept) &&
+            buffer_bytes(&text)[kept - 1] > ' ')
+            buffer_truncate(&text, kept);
+        script_add(script, text, random_u64(random));
+    }
+}
+
+/* --- from rules --- */
+
+enum { QUEUES_MAX = 16, KEYS_AT_A_TIME = 3, LINES_PER_KEY = 20, GENERATED_ITEMS_MAX = 256 };
+
+struct generator {
+    const struct machine_under_test *machine;
+    struct random *random;
+    struct script_runner runner;
+    struct buffer line;
+    uint64_t first_key; /* a few keys meet often; the keys move on, because entities come to rest in a last phase */
+    char queues[QUEUES_MAX][LOCKSTEP_WORD_BYTES];
+    size_t queue_count, interactions_seen;
+};
+
+bool machine_under_test_locate(const struct machine_under_test *machine, const struct pb_entity *entity,
+                               uint32_t *ret_type, uint32_t *ret_phase)
+{
+    struct word name = word_before(entity->address, '/');
+    for (uint32_t t = 0; t < machine->info.type_count; t++) {
+        const struct type_info *type = &machine->info.types[t];
+        for (uint32_t phase = 0; word_is(name, type->name) && phase < type->phase_count; phase++) {
+            if (!word_is(entity->phase, type->phases[phase])) continue;
+            *ret_type = t;
+            *ret_phase = phase;
+            return true;
+        }
+    }
+    return false;
+}
+
+static uint64_t generate_key(struct generator *g)
+{
+    return g->first_key + random_below(g->random, KEYS_AT_A_TIME);
+}
+
+/* Many numbers are keys, because a field often names another entity. Some are the limits of their type. */
+static void generate_number(struct generator *g, const struct lockstep_field *field)
+{
+    bool is_signed = field->kind == LOCKSTEP_SIGNED, is_negative = is_signed && random_chance(g->random, 1, 5);
+    uint64_t limit = (UINT64_MAX >> (64 - 8 * field->item_bytes + is_signed)) + is_negative;
+    uint64_t choice = random_below(g->random, 20);
+    uint64_t number = choice < 10   ? generate_key(g)
+                      : choice < 19 ? random_between(g->random, 1, choice < 16 ? 100 : 10000)
+                                    : limit;
+    kit_print(&g->line, "%s%" PRIu64, is_negative ? "-" : "", number < limit ? number : limit);
+}
+
+static void generate_text(struct generator *g, uint32_t bytes_max)
+{
+    char key[24];
+    snprintf(key, sizeof key, "%" PRIu64, generate_key(g));
+    if (bytes_max > GENERATED_ITEMS_MAX || random_chance(g->random, 9, 10))
+        kit_print(&g->line, "%.*s", (int)bytes_max, key);
+    else
+        for (uint32_t i = 0; i < bytes_max; i++) kit_append(&g->line, word_of("x"));
+}
+
+static void generate_fields(struct generator *g, const struct lockstep_layout *layout, bool is_json);
+
+static void generate_item(struct generator *g, const struct lockstep_field *field, bool is_json)
+{
+    switch (field->kind) {
+    case LOCKSTEP_TEXT:
+        kit_print(&g->line, "%s", is_json ? "\"" : "");
+        generate_text(g, field->item_bytes - 1);
+        kit_print(&g->line, "%s", is_json ? "\"" : "");
+        break;
+    case LOCKSTEP_BOOL: kit_print(&g->line, "%s", random_chance(g->random, 1, 2) ? "true" : "false"); break;
+    case LOCKSTEP_DOUBLE:
+        kit_print(&g->line, "%s", random_chance(g->random, 1, 5) ? "-" : "");
+        generate_number(g, field);
+        kit_print(&g->line, ".%" PRIu64, random_below(g->random, 100));
+        break;
+    case LOCKSTEP_STRUCT:
+        kit_print(&g->line, "{");
+        generate_fields(g, field->layout, true);
+        kit_print(&g->line, "}");
+        break;
+    default: generate_number(g, field);
+    }
+}
+
+static void generate_list(struct generator *g, const struct lockstep_field *field, bool is_json)
+{
+    uint64_t count = random_chance(g->random, 1, 10) ? GENERATED_ITEMS_MAX : random_between(g->random, 1, 3);
+    if (is_json) kit_print(&g->line, "[");
+    for (uint32_t i = 0; i < count && i < field->items_max; i++) {
+        if (i > 0) kit_print(&g->line, ",");
+        generate_item(g, field, is_json);
+    }
+    if (is_json) kit_print(&g->line, "]");
+}
+
+/* The fields of a message are NAME=VALUE, and those of a nested struct are JSON. */
+static void generate_fields(struct generator *g, const struct lockstep_layout *layout, bool is_json)
+{
+    for (uint32_t i = 0, written = 0; i < layout->field_count; i++) {
+        const struct lockstep_field *field = &layout->fields[i];
+        if (random_chance(g->random, 1, 10) && !field->is_required) continue; /* the field is 0 */
+        if (is_json)
+            kit_print(&g->line, "%s\"%s\":", written++ > 0 ? "," : "", field->name);
+        else
+            kit_print(&g->line, " %s=", field->name);
+        (field->items_max != 0 ? generate_list : generate_item)(g, field, is_json || field->kind == LOCKSTEP_STRUCT);
+    }
+}
+
+/* A rule of this kind that the type has in this phase, or in any phase for LOCKSTEP_ANY. NULL = there is none. */
+static const struct rule_info *generate_choice(struct generator *g, uint32_t type, uint32_t kind, uint32_t phase)
+{
+    const struct rule_info *chosen = NULL;
+    for (size_t i = 0, fitting = 0; i < ITEM_COUNT(struct rule_info, g->machine->rules); i++) {
+        const struct rule_info *rule = &ITEMS(struct rule_info, g->machine->rules)[i];
+        bool fits = rule->type == type && rule->kind == kind &&
+                    (rule->phase == phase || rule->phase == LOCKSTEP_ANY || phase == LOCKSTEP_ANY);
+        if (fits && random_chance(g->random, 1, ++fitting)) chosen = rule;
+    }
+    return chosen;
+}
+
+/* A line about an entity: mostly a message, sometimes a worker's answer or a query. Y35: only a worker sends an
+ * internal message. */
+static void generate_message(struct generator *g)
+{
+    uint32_t type = (uint32_t)random_below(g->random, g->machine->info.type_count), phase = 0;
+    char address[2 * LOCKSTEP_WORD_BYTES];
+    struct pb_show_response shown;
+    snprintf(address, sizeof address, "%s/%" PRIu64, g->machine->info.types[type].name, generate_key(g));
+    bool exists = child_process_call(&g->runner.child, KIND_SHOW,
+                                     &(struct pb_show_request){.address = word_of(address)}, &shown) &&
+                  machine_under_test_locate(g->machine, &shown.entity, &type, &phase);
+    const struct rule_info *rule =
+        generate_choice(g, type, LOCKSTEP_MESSAGE, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
+    bool may_work = exists && g->queue_count > 0;
+    if (exists && shown.entity.stopped) {
+        kit_print(&g->line, "! %s .resume", address);
+        return;
+    }
+    if (rule == NULL || rule->access > (may_work ? LOCKSTEP_WORKERS : LOCKSTEP_PUBLIC) ||
+        random_chance(g->random, 1, 20)) {
+        kit_print(&g->line, "? %s", address);
+        rule = generate_choice(g, type, LOCKSTEP_QUERY, phase);
+    } else if (may_work && (rule->access == LOCKSTEP_WORKERS || random_chance(g->random, 1, 5))) {
+        kit_print(&g->line, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
+    } else {
+        kit_print(&g->line, "%s", address);
+    }
+    if (rule == NULL) return;
+    kit_print(&g->line, " %s", rule->message.name);
+    generate_fields(g, &rule->message, false);
+}
+
+/* Go half of the way to the next timer, all of the way, or far beyond. */
+static void generate_pause(struct generator *g)
+{
+    uint64_t left_ms = (g->runner.child.state.due_ns - g->runner.now.time_ns - 1) / LOCKSTEP_MILLISECONDS(1) + 1;
+    if (LOCKSTEP_SECONDS(left_ms / 1000) > LOCKSTEP_HOURS(24 * 400)) left_ms = 2000; /* no timer is in sight */
+    uint64_t halves = (const uint64_t[]){1, 2, 2, 6}[random_below(g->random, 4)];
+    kit_print(&g->line, "%s %s", halves > 2 ? "++" : "+",
+              text_write_duration(LOCKSTEP_MILLISECONDS(left_ms * halves / 2)).text);
+}
+
+/* No rule names a queue, so the names come from events. */
+static void generator_learn_queues(struct generator *g)
+{
+    for (; g->interactions_seen < HISTORY_COUNT(g->runner); g->interactions_seen++) {
+        struct word events = interaction_result(&HISTORY(g->runner)[g->interactions_seen]).body;
+        for (struct kit_message event; kit_message_take(&events, &event);) {
+            size_t i = 0;
+            if (!word_take(&event.head, EVENT_QUEUE)) continue;
+            while (i < g->queue_count && !word_is(event.head, g->queues[i])) i++;
+            if (i == g->queue_count && i < QUEUES_MAX)
+                text_printable(g->queues[g->queue_count++], LOCKSTEP_WORD_BYTES, event.head.text, event.head.bytes);
+        }
+    }
+}
+
+void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,
+                     size_t count)
+{
+    struct generator g = {.machine = machine, .random = random};
+    bool is_alive = script_runner_open_test(&g.runner, machine, false);
+    for (size_t i = 0; is_alive && !g.runner.has_cycle && i < count; i++) {
+        g.first_key = 1 + i / LINES_PER_KEY;
+        g.line = (struct buffer){0};
+        (random_chance(random, 1, 10) ? generate_pause : generate_message)(&g);
+        is_alive = script_runner_run_line(&g.runner, script_add(script, g.line, random_u64(random)));
+        generator_learn_queues(&g);
+    }
+    script_runner_close(&g.runner);
+}

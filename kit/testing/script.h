@@ -1,0 +1,40 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* script.h - the lines of a test: drawn from an author's file, or generated from the rules of entities.
+ * A script is a buffer of struct script_line. Thread: main. */
+#ifndef LOCKSTEP_KIT_TESTING_SCRIPT_H
+#define LOCKSTEP_KIT_TESTING_SCRIPT_H
+
+#include "base/random.h"
+#include "kit/testing/script_runner.h"
+
+struct script_line {
+    char *text;
+    /* Decides whether a batch ends or a snapshot falls here. Each line has its own seed, so that these places stay when
+     * other lines are removed. */
+    uint64_t seed;
+};
+#define SCRIPT_LINES(script) ITEMS(struct script_line, script)
+#define SCRIPT_COUNT(script) ITEM_COUNT(struct script_line, script)
+
+/* Read and check an author's file. Its lines are patterns: {1..9} stands for a number, and {id} for an unused number.
+ * Returns 0, or the number of the first invalid line after writing `why`. */
+unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file,
+                     char why[WHY_BYTES]);
+
+/* Add a line for each pattern, in their order. */
+void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
+/* Add lines from patterns that are chosen at random. Some lines are truncated, as a wrong client may send them. */
+void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
+                 struct random *random, size_t count);
+/* Add messages, workers' answers, queries and pauses. They are run in a child process meanwhile, so that most messages
+ * fit the phase of their entity. If the machine fails or has a cycle, the script ends with that line. */
+void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,
+                     size_t count);
+
+void script_close(struct buffer *script);
+
+/* The type and phase of an entity, as indexes. false = the machine has no such type or phase. */
+bool machine_under_test_locate(const struct machine_under_test *machine, const struct pb_entity *entity,
+                               uint32_t *ret_type, uint32_t *ret_phase);
+
+#endif

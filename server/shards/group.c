@@ -1,0 +1,656 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* group.c - see group.h: reading the shards, adding and removing shards, moving buckets. */
+#include "server/shards/group.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+
+enum { MOVE_ENTITIES_MAX = 4096 }; /* in buckets that move together */
+#define CLOCKS_APART_NS_MAX UINT64_C(5000000000)
+
+/* --- calls --- */
+
+int group_fail(struct group *group, int error, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(group->why, sizeof group->why, format, arguments);
+    va_end(arguments);
+    return error;
+}
+
+int group_wait(struct group *group)
+{
+    if (group->env.pause(group->env.context)) return 0;
+    return group_fail(
+        group, LOCKSTEP_ETIMEDOUT,
+        "a move has not ended; it goes on by itself when both its shards work, see 'lockstep shard list'");
+}
+
+void group_clear_map(struct shard_map *map)
+{
+    memset(map, 0, offsetof(struct shard_map, shards) + (map->last + 1) * sizeof *map->shards);
+}
+
+static const char *group_endpoints(const struct group *group, uint32_t number)
+{
+    return group->members[number].located != NULL ? group->members[number].located
+                                                  : group->map.shards[number].endpoints;
+}
+
+int group_send(struct group *group, const char *endpoints, enum pb_kind kind, const void *request)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    lk_assert(pb_bytes_as(method->request, request) <= sizeof group->request);
+    const struct word bytes = word_between(group->request, pb_write_as(method->request, group->request, request));
+    int rc = group->env.call(group->env.context, endpoints, kind, bytes, &group->answer);
+    if (rc == 0 && !pb_read_as(method->response, group->answer.reply, &group->response)) {
+        group->answer.why = "the reply is no valid message";
+        rc = LOCKSTEP_EPROTO;
+    }
+    return rc == 0 ? 0 : group_fail(group, rc, "%s", group->answer.why);
+}
+
+int group_call(struct group *group, uint32_t number, enum pb_kind kind, const struct pb_type *type, const void *request)
+{
+    lk_assert(type == pb_method_of(kind)->request);
+    int rc = group_send(group, group_endpoints(group, number), kind, request);
+    return rc == 0 ? 0 : group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.why);
+}
+
+/* Send a shard the map, as KIND_TEACH or KIND_JOIN. */
+static int group_send_map(struct group *group, uint32_t number, enum pb_kind kind, struct word secret)
+{
+    struct pb_join_request join = {.secret = secret};
+    (void)pb_read(word_between(group->encoded_map, shard_map_write(group->encoded_map, &group->map)), &join.map);
+    join.map.self = number;
+    return kind == KIND_JOIN ? GROUP_CALL(group, number, kind, &join) : GROUP_CALL(group, number, kind, &join.map);
+}
+
+/* --- reading --- */
+
+/* A leaving shard that does not answer is left out, so that a lost shard without buckets can be removed. */
+static bool group_asks(const struct group *group, uint32_t number)
+{
+    return shard_map_has(&group->map, number) &&
+           (group->map.shards[number].status == SHARD_STATUS_ACTIVE || group->members[number].error == 0);
+}
+
+int group_read_one(struct group *group, const char *endpoints)
+{
+    struct shard_map *map = &group->scratch;
+    group_clear_map(map);
+    int rc = group_send(group, endpoints, KIND_GET_MAP, &(struct pb_empty){0});
+    if (rc < 0 || (rc == 0 && shard_map_read(map, &group->response.shard_map))) return rc;
+    return group_fail(group, LOCKSTEP_EINVAL, "the machine at %s has no entities; only entities can be sharded",
+                      endpoints);
+}
+
+static int group_look_at_member(struct group *group, uint32_t number)
+{
+    const char *endpoints = group_endpoints(group, number);
+    int rc = group_read_one(group, endpoints);
+    if (rc < 0 && rc != LOCKSTEP_EINVAL)
+        return group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.why);
+    if (rc != 0 || group->scratch.self != number || group->scratch.group != group->map.group)
+        return group_fail(group, LOCKSTEP_EFOREIGN,
+                          "the cluster at %s is not shard %" PRIu32
+                          "; repeat an interrupted 'lockstep shard add', give 'lockstep shard rejoin' the shard's new "
+                          "endpoints, restore the shard, or "
+                          "remove it with 'lockstep shard remove %" PRIu32 "'",
+                          endpoints, number, number);
+    group->members[number].mode = group->scratch.mode;
+    group->members[number].cluster_id = group->answer.cluster_id;
+    return 0;
+}
+
+static int group_read_member(struct group *group, uint32_t number)
+{
+    int rc = group_look_at_member(group, number);
+    const uint64_t known = shard_map_generation(&group->map), told = shard_map_generation(&group->scratch);
+    if (rc == 0 && told > known) { /* SH17 */
+        group_clear_map(&group->map);
+        group->map.group = group->scratch.group;
+    }
+    if (rc == 0 && told >= known) (void)shard_map_merge(&group->map, &group->scratch);
+    if (rc == 0) group->map.mark = MAX(group->map.mark, group->scratch.mark);
+    return rc;
+}
+
+void group_read_members(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        group->members[number].error = shard_map_has(&group->map, number) ? group_read_member(group, number) : 0;
+    /* SH17: a cluster that a rejoin has replaced is about to fence itself. */
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        struct group_member *member = &group->members[number];
+        if (member->error == 0 && shard_map_has(&group->map, number) &&
+            member->cluster_id != group->map.shards[number].cluster_id)
+            member->mode = SHARD_MODE_FENCED;
+    }
+}
+
+int group_read(struct group *group, const char *endpoints)
+{
+    int rc = group_read_one(group, endpoints);
+    if (rc != 0) return rc;
+    group->first = group->scratch.self;
+    group->first_id = group->answer.cluster_id;
+    group->map.group = group->scratch.self != 0 ? group->scratch.group : group->answer.cluster_id;
+    (void)shard_map_merge(&group->map, &group->scratch);
+    /* SH14: the map of a fenced shard may name the shards from which it was copied, whose later changes do not concern the copy. */
+    const bool is_fenced = group->scratch.mode == SHARD_MODE_FENCED;
+    if (!is_fenced) group_read_members(group);
+    for (uint32_t number = 1; is_fenced && number <= group->map.last; number++)
+        group->members[number].error = shard_map_has(&group->map, number) ? group_look_at_member(group, number) : 0;
+    return 0;
+}
+
+/* Fails if the cluster that was read first is no shard, or a restored copy whose map names the original shards. */
+static int group_check_first(struct group *group)
+{
+    const struct group_member *first = &group->members[group->first];
+    if (group->map.last == 0)
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "this cluster has no shards; 'lockstep shard add' gives it a second one");
+    if (group->first > group->map.last)
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "the application has gone back to a backup that lacks this shard; stop its nodes for good, "
+                          "and ask another shard");
+    if (!shard_map_has(&group->map, group->first) || first->error != 0 || first->located != NULL ||
+        first->cluster_id == group->first_id)
+        return 0;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "this cluster is a copy of shard %" PRIu32 ", which runs at %s; give 'lockstep shard rejoin' the "
+                      "endpoints of all copies",
+                      group->first, group->map.shards[group->first].endpoints);
+}
+
+int group_check_members(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        int *error = &group->members[number].error;
+        if (*error != 0 && group_asks(group, number) && (*error = group_read_member(group, number)) != 0) return *error;
+    }
+    return group_check_first(group);
+}
+
+static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const struct pb_bucket_record *record)
+{
+    const enum pb_bucket_state state = record->state;
+    bool is_served = state == BUCKET_STATE_SERVED, is_away = state == BUCKET_STATE_AWAY;
+    bool has_copy = !is_away && state != BUCKET_STATE_RECEIVING && state != BUCKET_STATE_DELETING;
+    bucket->last_epoch = MAX(bucket->last_epoch, record->epoch);
+    bucket->is_busy |=
+        state == BUCKET_STATE_PACKING || state == BUCKET_STATE_UNPACKING || state == BUCKET_STATE_DELETING;
+    bucket->is_moving |= !is_served && !is_away;
+    if (is_served)
+        bucket->first_epoch = bucket->copies++ == 0 ? record->epoch : MIN(bucket->first_epoch, record->epoch);
+    bool is_newer =
+        bucket->holder == 0 || record->epoch > bucket->epoch || (record->epoch == bucket->epoch && is_served);
+    if (!has_copy || !is_newer) return;
+    bucket->holder = shard;
+    bucket->is_served = is_served;
+    bucket->is_pinned = record->pinned;
+    bucket->epoch = record->epoch;
+    bucket->entities = record->entities;
+}
+
+int group_survey(struct group *group)
+{
+    int rc = group_check_members(group);
+    memset(group->buckets, 0, sizeof group->buckets);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
+        if (!group_asks(group, number) ||
+            (rc = GROUP_CALL(group, number, KIND_LIST_BUCKETS, &(struct pb_bucket_range){0})) != 0)
+            continue;
+        for (struct pb_bucket_record record; pb_next(&group->response.list_buckets_response.buckets, &record);)
+            group_note_bucket(&group->buckets[record.bucket % BUCKETS], number, &record);
+    }
+    return rc;
+}
+
+/* SH16: the changes of a shard's status reach that shard last. */
+static int group_spread_map_before(struct group *group, uint32_t last)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (number == last || !shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
+        int rc = group_send_map(group, number, KIND_TEACH, word_of(""));
+        if (rc != 0 && group_asks(group, number)) return rc;
+    }
+    return 0;
+}
+
+int group_spread_map(struct group *group)
+{
+    return group_spread_map_before(group, 0);
+}
+
+/* Fails unless all shards answer, and none waits for a rejoin. */
+static int group_check_serving(struct group *group)
+{
+    int rc = group_check_members(group);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
+        if (group_asks(group, number) && group->members[number].mode != SHARD_MODE_SERVING)
+            rc = group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is %s; run 'lockstep shard rejoin' first",
+                            number, pb_shard_mode.names[group->members[number].mode]);
+    return rc;
+}
+
+/* Fails unless the cluster at `other` runs the same file as the cluster at `first`, and has about the same log time. Its clock is read
+ * between two readings of the first clock, so a slow request is no difference. */
+static int group_check_alike(struct group *group, const char *first, const char *other)
+{
+    struct group_version versions[2];
+    uint64_t times_ns[3];
+    int rc = group->env.version(group->env.context, first, &versions[0]);
+    if (rc == 0) rc = group->env.version(group->env.context, other, &versions[1]);
+    if (rc == 0 && strcmp(versions[0].sha256, versions[1].sha256) != 0)
+        return group_fail(
+            group, LOCKSTEP_EINVAL,
+            "the cluster at %s runs %s (%.12s), but the cluster at %s runs %s (%.12s); give both the same "
+            "version, with 'lockstep machine upgrade' and one file",
+            other, versions[1].text, versions[1].sha256, first, versions[0].text, versions[0].sha256);
+    for (int i = 0; rc == 0 && i < 3; i++)
+        if ((rc = group_send(group, i == 1 ? other : first, KIND_READ_CLOCK, &(struct pb_empty){0})) == 0)
+            times_ns[i] = group->response.clock.time_ns;
+    if (rc != 0) return rc;
+    const bool is_ahead = times_ns[1] > times_ns[2];
+    const uint64_t apart_ns = is_ahead ? times_ns[1] - times_ns[2] : times_ns[0] - MIN(times_ns[0], times_ns[1]);
+    if (apart_ns <= CLOCKS_APART_NS_MAX) return 0;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "the log time at %s is %s %s that at %s, so timers would fire at the wrong time; correct the "
+                      "clocks, and run 'lockstep time rewind' at a cluster whose clocks were ahead",
+                      other, text_about_duration(apart_ns / 1000000).text, is_ahead ? "ahead of" : "behind", first);
+}
+
+/* --- adding --- */
+
+static int group_record(struct group *group, uint32_t number, uint64_t cluster_id, const char *endpoints)
+{
+    lk_assert(number >= 1 && number <= SHARDS_MAX);
+    struct shard *shard = &group->map.shards[number];
+    if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
+        return group_fail(group, LOCKSTEP_EINVAL, "the endpoints of a shard may have 1,023 bytes, without blanks");
+    if (strcmp(shard->endpoints, endpoints) == 0) return 0;
+    *shard = (struct shard){
+        MAX(shard->status, (uint64_t)SHARD_STATUS_ACTIVE), shard->returns, 0, shard->version + 1, cluster_id, ""};
+    strcpy(shard->endpoints, endpoints);
+    group->map.last = MAX(group->map.last, number);
+    return 0;
+}
+
+/* SH17: an earlier application may have begun from the same cluster, so this one gets a later generation. */
+static int group_begin(struct group *group, const char *endpoints)
+{
+    int rc = group_send(group, endpoints, KIND_READ_CLOCK, &(struct pb_empty){0});
+    if (rc != 0) return rc;
+    group->map.shards[1].version = group->response.clock.time_ns / 1000000 * SHARD_VERSION_STEP;
+    rc = group_record(group, 1, group->map.group, endpoints);
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) group->map.owners[bucket].shard = 1;
+    return rc == 0 ? group_send_map(group, 1, KIND_JOIN, word_of("")) : rc;
+}
+
+/* The new shard gets the settings of a page of queues. Returns the next page in *page. */
+static int group_copy_queues(struct group *group, uint32_t from, uint32_t to, uint64_t *page)
+{
+    struct pb_list_queues_response response;
+    int rc = GROUP_CALL(group, from, KIND_LIST_QUEUES, &(struct pb_page_request){*page});
+    const struct word reply = group->answer.reply;
+    char *copy = rc == 0 ? malloc(reply.bytes + 1) : NULL;
+    if (copy == NULL) return rc != 0 ? rc : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+    (void)pb_read(word_of_bytes(memcpy(copy, reply.text, reply.bytes), reply.bytes), &response);
+    for (struct pb_queue queue; rc == 0 && pb_next(&response.queues, &queue);)
+        rc = GROUP_CALL(group, to, KIND_CONFIGURE, &queue.settings);
+    *page = response.next;
+    free(copy);
+    return rc;
+}
+
+/* The quota stays, because it depends on the shard's memory. */
+static int group_copy_settings(struct group *group, uint32_t from, uint32_t to)
+{
+    const struct pb_usage *usage = &group->response.usage;
+    uint64_t page = 0;
+    int rc = GROUP_CALL(group, from, KIND_GET_USAGE, &(struct pb_empty){0});
+    if (rc == 0)
+        rc = GROUP_CALL(group, to, KIND_SET_LIMITS,
+                        &(struct pb_limits){.turns = usage->turns, .messages = usage->messages});
+    while (rc == 0 && (rc = group_copy_queues(group, from, to, &page)) == 0 && page != 0) continue;
+    return rc;
+}
+
+/* The number for the cluster at these endpoints, which group->scratch describes. */
+static int group_choose_number(struct group *group, const char *endpoints, uint64_t cluster_id, uint32_t *ret)
+{
+    const struct shard_map *own = &group->scratch;
+    uint32_t number = 1;
+    while (number <= group->map.last && group->map.shards[number].cluster_id != cluster_id) number++;
+    *ret = MAX(number, group->map.last == 0 ? 2u : 1u);
+    if (own->self != 0 && own->group != group->map.group)
+        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is a shard of another application", endpoints);
+    if (own->self > group->map.last || (own->self != 0 && own->self != number))
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "the cluster at %s has been a shard; if it is restored, run 'lockstep shard rejoin'. If a "
+                          "restore has left it out, stop it, and start it with empty directories",
+                          endpoints);
+    if (group->map.last == 0 && cluster_id == group->map.group)
+        return group_fail(group, LOCKSTEP_EINVAL, "%s is the same cluster; name an empty second one", endpoints);
+    if (number > SHARDS_MAX || group->map.shards[number].status == SHARD_STATUS_REMOVED)
+        return group_fail(group, LOCKSTEP_EINVAL, "%s",
+                          number > SHARDS_MAX ? "all 1,000 numbers of shards have been used"
+                                              : "this cluster was removed; start it with an empty directory");
+    if (own->self != 0) return 0;
+    int rc = group_send(group, endpoints, KIND_GET_USAGE, &(struct pb_empty){0});
+    const struct pb_usage *usage = &group->response.usage;
+    if (rc != 0 || (usage->entities == 0 && usage->caused == usage->settled)) return rc;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "the cluster at %s has entities, jobs or dead letters; only an empty cluster can be added",
+                      endpoints);
+}
+
+/* All shards know the new shard before it exists, so every hint names a known shard. Two runs cannot give the same number to
+ * different clusters, because both tell the first shard first. */
+int group_add(struct group *group, const char *first, const char *endpoints, uint32_t *ret_number)
+{
+    int rc = group->map.last != 0 ? group_check_first(group) : 0;
+    if (rc == 0) rc = group_read_one(group, endpoints);
+    const uint64_t cluster_id = group->answer.cluster_id;
+    const bool has_joined = group->scratch.self != 0;
+    if (rc == 0) rc = group_choose_number(group, endpoints, cluster_id, ret_number);
+    if (rc == 0 && !has_joined) rc = group_check_alike(group, first, endpoints);
+    if (rc != 0) return rc;
+    const uint32_t number = *ret_number;
+    uint32_t source = 1;
+    if (group->map.last == 0) rc = group_begin(group, first);
+    for (uint32_t other = 1; rc == 0 && other <= group->map.last; other++)
+        if (other != number && group->members[other].error != 0 && group_asks(group, other))
+            rc = group_read_member(group, other);
+    if (rc == 0) rc = group_record(group, number, cluster_id, endpoints);
+    group->members[number].error = has_joined ? 0 : LOCKSTEP_EFOREIGN;
+    if (rc == 0) rc = group_spread_map(group);
+    if (rc != 0 || has_joined) return rc;
+    while (source == number || !group_asks(group, source)) source = source % group->map.last + 1;
+    rc = group_copy_settings(group, source, number);
+    if (rc == 0) rc = GROUP_CALL(group, source, KIND_GET_SECRET, &(struct pb_empty){0});
+    if (rc != 0) return rc;
+    group->members[number] = (struct group_member){.cluster_id = cluster_id};
+    return group_send_map(group, number, KIND_JOIN, group->response.secret.secret);
+}
+
+/* --- moving --- */
+
+/* Choose the next owner of each bucket; 0 = the bucket stays. Returns the number of moves. A shard gives its highest
+ * buckets, so that it keeps few ranges. */
+static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
+{
+    uint32_t counts[SHARDS_MAX + 1] = {0}, shares[SHARDS_MAX + 1] = {0}, active = 0, moves = 0;
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) counts[group->buckets[bucket].holder]++;
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        active += group->map.shards[number].status == SHARD_STATUS_ACTIVE;
+    /* The shards that have more than their share keep the remainder. */
+    for (uint32_t pass = 0, left = active > 0 ? BUCKETS % active : 0; pass < 2; pass++)
+        for (uint32_t number = 1; number <= group->map.last; number++) {
+            if (active == 0 || group->map.shards[number].status != SHARD_STATUS_ACTIVE) continue;
+            if ((counts[number] > BUCKETS / active) != (pass == 0)) continue;
+            shares[number] = BUCKETS / active + (left > 0);
+            left -= left > 0;
+        }
+    for (uint32_t bucket = BUCKETS, receiver = group->map.last; bucket-- > 0;) {
+        const uint32_t holder = group->buckets[bucket].holder;
+        while (receiver > 0 && counts[receiver] >= shares[receiver]) receiver--;
+        const bool stays = group->buckets[bucket].is_pinned && group->map.shards[holder].status == SHARD_STATUS_ACTIVE;
+        ret[bucket] = counts[holder] > shares[holder] && !stays ? receiver : 0;
+        if (ret[bucket] == 0) continue;
+        lk_assert(receiver != holder && group->map.shards[receiver].status == SHARD_STATUS_ACTIVE);
+        counts[holder]--;
+        counts[receiver]++;
+        moves++;
+    }
+    return moves;
+}
+
+/* What a plan means for a shard. */
+struct group_change {
+    int32_t buckets;
+    uint64_t entities, bytes, quota; /* before the moves */
+    double gained_bytes;
+};
+
+/* Entities of one shard count as equally large. */
+static int group_weigh_plan(struct group *group, const uint32_t plan[BUCKETS], struct group_change *changes)
+{
+    const char *first = NULL;
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const char *endpoints = group->map.shards[number].endpoints;
+        if (!group_asks(group, number)) continue;
+        int rc = first != NULL ? group_check_alike(group, first, endpoints) : 0;
+        if (rc != 0 || (rc = GROUP_CALL(group, number, KIND_GET_USAGE, &(struct pb_empty){0})) != 0) return rc;
+        const struct pb_usage *usage = &group->response.usage;
+        changes[number] =
+            (struct group_change){.entities = usage->entities, .bytes = usage->bytes, .quota = usage->quota};
+        if (first == NULL) first = endpoints;
+    }
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) {
+        struct group_change *giver = &changes[group->buckets[bucket].holder], *receiver = &changes[plan[bucket]];
+        if (plan[bucket] == 0) continue;
+        const double bytes =
+            (double)giver->bytes * (double)group->buckets[bucket].entities / (double)MAX(giver->entities, 1);
+        giver->buckets--;
+        giver->gained_bytes -= bytes;
+        receiver->buckets++;
+        receiver->gained_bytes += bytes;
+    }
+    return 0;
+}
+
+static int group_check_plan(struct group *group, const uint32_t plan[BUCKETS], bool announces)
+{
+    struct group_change changes[SHARDS_MAX + 1] = {{0}};
+    int rc = group_weigh_plan(group, plan, changes);
+    for (int is_checked = 0; rc == 0 && is_checked <= announces; is_checked++)
+        for (uint32_t number = 1; number <= group->map.last; number++) {
+            const struct group_change *change = &changes[number];
+            const double bytes = MAX((double)change->bytes + change->gained_bytes, 0);
+            char line[256] = "";
+            if (change->buckets == 0) continue;
+            text_append(line, sizeof line,
+                        "shard %" PRIu32 " %s %d bucket%s, and then uses about %s of its quota of %s", number,
+                        change->buckets > 0 ? "takes" : "gives", abs(change->buckets),
+                        abs(change->buckets) > 1 ? "s" : "", text_about_bytes((uint64_t)bytes).text,
+                        text_about_bytes(change->quota).text);
+            if (is_checked)
+                group->env.announce(group->env.context, line);
+            else if (change->gained_bytes > 0 && bytes > 0.9 * (double)change->quota)
+                return group_fail(
+                    group, LOCKSTEP_EINVAL,
+                    "%s, but a tenth must stay free; raise that quota with 'lockstep state quota', or add a shard",
+                    line);
+        }
+    return rc;
+}
+
+static const char *group_explain_decline(enum pb_decline decline)
+{
+    switch (decline) {
+    case DECLINE_VERSION: return "it runs another version of the machine; upgrade all shards to the same version";
+    case DECLINE_QUOTA: return "its quota is too low; see 'lockstep state quota' for that shard";
+    case DECLINE_CLOCK: return "its log time is over 5 s behind; check the clocks of both shards";
+    case DECLINE_SKIPPED:
+        return "it could not apply a chunk; check its limits.command, and 'lockstep machine skip --list'";
+    default: return "the chunks were corrupt; try again";
+    }
+}
+
+/* Wait until a shard's record of the bucket has reached this epoch, and is at rest. */
+static int group_await_bucket(struct group *group, uint32_t shard, uint32_t bucket, uint64_t epoch,
+                              struct group_progress progress, struct pb_bucket_record *ret)
+{
+    for (progress.is_waiting = true;; group->env.progress(group->env.context, &progress)) {
+        int rc = GROUP_CALL(group, shard, KIND_LIST_BUCKETS, &(struct pb_bucket_range){bucket, 1});
+        if (rc != 0) return rc;
+        bool is_read = pb_next(&group->response.list_buckets_response.buckets, ret);
+        if (is_read && ret->epoch >= epoch && (ret->state == BUCKET_STATE_SERVED || ret->state == BUCKET_STATE_AWAY))
+            return 0;
+        if ((rc = group_wait(group)) != 0) return rc;
+    }
+}
+
+/* Move the bucket *next, together with those after it that take the same way, while they are small. Then *next is the first
+ * bucket that has not moved. LOCKSTEP_ABSENT: another run has moved one of the buckets. */
+static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_t *next,
+                      struct group_progress *progress)
+{
+    const uint32_t first = *next, giver = group->buckets[first].holder, receiver = plan[first];
+    struct pb_bucket_owner moves[MOVES_AT_ONCE];
+    uint64_t entities = 0;
+    struct pb_bucket_record record;
+    for (; *next < MIN(first + MOVES_AT_ONCE, (uint32_t)BUCKETS) && plan[*next] == receiver; ++*next) {
+        const struct group_bucket *bucket = &group->buckets[*next];
+        entities += bucket->entities;
+        if (*next > first && (bucket->holder != giver || entities > MOVE_ENTITIES_MAX)) break;
+        moves[*next - first] = (struct pb_bucket_owner){*next, bucket->epoch, receiver};
+    }
+    int rc = GROUP_CALL(group, giver, KIND_GIVE, &(struct pb_give_request){PB_ITEMS(moves, *next - first)});
+    for (uint32_t number = first; rc == 0 && number < *next; number++) {
+        rc = group_await_bucket(group, receiver, number, group->buckets[number].epoch + 1, *progress, &record);
+        if (rc != 0) return rc;
+        if (record.decline != DECLINE_NONE)
+            return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " has declined bucket %" PRIu32 ", because %s",
+                              receiver, number, group_explain_decline(record.decline));
+        progress->moved++;
+        progress->entities += record.entities;
+    }
+    if (rc == 0) group->env.progress(group->env.context, progress);
+    return rc;
+}
+
+/* Survey until no bucket moves, and put the owners into the map. */
+static int group_survey_at_rest(struct group *group)
+{
+    for (unsigned rounds_without_move = 0;;) {
+        uint32_t missing = BUCKET_NONE;
+        bool is_moving = false;
+        int rc = group_survey(group);
+        if (rc != 0) return rc;
+        for (uint32_t number = 0; number < BUCKETS; number++) {
+            const struct group_bucket *bucket = &group->buckets[number];
+            is_moving |= bucket->is_moving;
+            if (!bucket->is_served)
+                missing = number;
+            else if (bucket->epoch > group->map.owners[number].epoch)
+                group->map.owners[number] = (struct bucket_owner){bucket->epoch, bucket->holder};
+        }
+        if (!is_moving && missing == BUCKET_NONE) return 0;
+        /* A whole move can happen between the answers of two shards, but not again and again. */
+        rounds_without_move = is_moving ? 0 : rounds_without_move + 1;
+        if (rounds_without_move == 100)
+            return group_fail(group, LOCKSTEP_EUNAVAILABLE,
+                              "no shard that answers has bucket %" PRIu32 "; start or restore shard %" PRIu64
+                              ", or give up its entities with 'lockstep shard rejoin --give-up'",
+                              missing, group->map.owners[missing].shard);
+        if ((rc = group_wait(group)) != 0) return rc;
+    }
+}
+
+int group_rebalance(struct group *group)
+{
+    struct group_progress progress = {0};
+    uint32_t plan[BUCKETS];
+    int rc = group_check_serving(group);
+    while (rc == 0 && (rc = group_survey_at_rest(group)) == 0) {
+        progress.planned = progress.moved + group_plan(group, plan);
+        if (progress.planned == progress.moved) return group_spread_map(group);
+        rc = group_check_plan(group, plan, progress.moved == 0);
+        for (uint32_t number = 0; rc == 0 && number < BUCKETS;)
+            if (plan[number] != 0)
+                rc = group_move(group, plan, &number, &progress);
+            else
+                number++;
+        if (rc == LOCKSTEP_ABSENT) rc = 0;
+        if (rc == 0) group_read_members(group); /* another run may have added or removed a shard */
+    }
+    return rc;
+}
+
+static int group_check_number(struct group *group, uint32_t number)
+{
+    if (number != 0 && number <= group->map.last) return 0;
+    return group_fail(group, LOCKSTEP_EINVAL, "there is no shard %" PRIu32 "; see 'lockstep shard list'", number);
+}
+
+int group_place(struct group *group, uint32_t bucket, uint32_t number, bool pins)
+{
+    struct group_progress progress = {.planned = 1};
+    uint32_t plan[BUCKETS] = {0};
+    int rc = group_check_serving(group);
+    if (rc == 0 && (number > group->map.last || group->map.shards[number].status != SHARD_STATUS_ACTIVE))
+        return group_fail(group, LOCKSTEP_EINVAL, "there is no active shard %" PRIu32 "; see 'lockstep shard list'",
+                          number);
+    if (rc == 0) rc = group_survey_at_rest(group);
+    plan[bucket] = number;
+    if (rc == 0 && group->buckets[bucket].holder != number && (rc = group_check_plan(group, plan, true)) == 0)
+        rc = group_move(group, plan, &(uint32_t){bucket}, &progress);
+    return rc == 0 ? GROUP_CALL(group, number, KIND_PIN, &(struct pb_pin_request){bucket, pins}) : rc;
+}
+
+int group_cancel_removal(struct group *group, uint32_t number)
+{
+    int rc = group_check_number(group, number);
+    if (rc != 0) return rc;
+    struct shard *shard = &group->map.shards[number];
+    if (shard->status == SHARD_STATUS_REMOVED)
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "shard %" PRIu32 " is removed already; add an empty cluster as a new shard", number);
+    shard->returns += shard->status == SHARD_STATUS_LEAVING;
+    shard->status = SHARD_STATUS_ACTIVE;
+    rc = group_check_members(group);
+    if (rc == 0) rc = group_spread_map_before(group, number);
+    return rc == 0 ? group_send_map(group, number, KIND_TEACH, word_of("")) : rc;
+}
+
+/* No shard gives a bucket to a shard that it knows to be leaving. So the shard stays empty once no bucket moves. */
+int group_remove(struct group *group, uint32_t number)
+{
+    uint32_t others = 0, plan[BUCKETS];
+    for (uint32_t other = 1; other <= group->map.last; other++)
+        others += other != number && group->map.shards[other].status == SHARD_STATUS_ACTIVE;
+    if (group_check_number(group, number) != 0) return LOCKSTEP_EINVAL;
+    if (others == 0)
+        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is the last one; add another shard first", number);
+    struct shard *shard = &group->map.shards[number];
+    shard->status = MAX(shard->status, (uint64_t)SHARD_STATUS_LEAVING);
+    int rc = group_check_serving(group);
+    /* A shard that does not answer has no plan to check. The rebalance fails if that shard has buckets. */
+    if (rc == 0 && group_asks(group, number) && (rc = group_survey_at_rest(group)) == 0 && group_plan(group, plan) > 0)
+        rc = group_check_plan(group, plan, false);
+    if (rc == 0) rc = group_spread_map(group);
+    if (rc == 0) rc = group_rebalance(group);
+    if (rc == 0)
+        group_read_members(group); /* SH10: the news carries the marks of the shards that have taken the buckets */
+    if (rc == 0) rc = group_check_members(group);
+    if (rc == 0 && shard->status == SHARD_STATUS_ACTIVE)
+        rc = group_fail(group, LOCKSTEP_EINVAL, "the removal has been taken back meanwhile");
+    for (uint32_t bucket = 0; rc == 0 && bucket < BUCKETS; bucket++)
+        if (group->buckets[bucket].holder == number)
+            rc = group_fail(group, LOCKSTEP_EINVAL, "all other shards are leaving, too; add a shard first");
+    if (rc != 0) return rc;
+    bool answers = group_asks(group, number);
+    if (shard->status != SHARD_STATUS_REMOVED) {
+        /* SH15: any command now comes after the shard's last event. A query has no position. */
+        const bool has_position = answers && group_send_map(group, number, KIND_TEACH, word_of("")) == 0;
+        shard->last_position = has_position ? group->answer.position : UINT64_MAX;
+    }
+    shard->status = SHARD_STATUS_REMOVED;
+    rc = group_spread_map(group);
+    if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));
+    return rc;
+}

@@ -1,0 +1,75 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* marks.c - see group.h: the rounds in which a backup finds restore points.
+ * Rule, worded in statemachine/runtime/entities/README.md: SH10 restore-point. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "server/shards/group.h"
+#include "lockstep/errors.h"
+
+/* Send GetMark or RaiseMark, and read the reply's map into group->scratch. */
+static int marks_send(struct group *group, const char *endpoints, enum pb_kind kind, const void *request)
+{
+    group_clear_map(&group->scratch);
+    int rc = group_send(group, endpoints, kind, request);
+    if (rc != 0) return rc == LOCKSTEP_NO_METHOD ? LOCKSTEP_ENOTFOUND : rc;
+    if (!shard_map_read(&group->scratch, &group->response.mark_state.map))
+        return group_fail(group, LOCKSTEP_EPROTO, "the cluster at %s has no valid map", endpoints);
+    if (group->scratch.mode == SHARD_MODE_SERVING) return 0;
+    return group_fail(group, LOCKSTEP_EUNAVAILABLE, "shard %" PRIu32 " is %s; run 'lockstep shard rejoin'",
+                      group->scratch.self, pb_shard_mode.names[group->scratch.mode]);
+}
+
+static int marks_ask_member(struct group *group, uint32_t number, enum pb_kind kind, const void *request)
+{
+    const struct pb_mark_state *state = &group->response.mark_state;
+    const struct shard *shard = &group->map.shards[number];
+    struct group_member *member = &group->members[number];
+    int rc = marks_send(group, shard->endpoints, kind, request);
+    if (rc != 0 && group->scratch.self == 0)
+        return group_fail(group, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EFOREIGN : rc, "shard %" PRIu32 ": %s", number,
+                          group->answer.why);
+    if (rc != 0) return rc;
+    if (group->scratch.self != number || state->cluster_id != shard->cluster_id)
+        return group_fail(group, LOCKSTEP_EFOREIGN,
+                          "the cluster at %s is not shard %" PRIu32
+                          "; repeat an interrupted 'lockstep shard add', or restore the shard",
+                          shard->endpoints, number);
+    *member = (struct group_member){.cluster_id = state->cluster_id,
+                                    .mark = state->map.mark,
+                                    .mark_position = state->position,
+                                    .last_position = state->last_position,
+                                    .time_ns = state->time_ns};
+    snprintf(member->version, sizeof member->version, "%.*s", WORD_SHOWN(state->version));
+    return 0;
+}
+
+int group_read_marks(struct group *group, const char *endpoints)
+{
+    group_clear_map(&group->map);
+    int rc = marks_send(group, endpoints, KIND_GET_MARK, &(struct pb_empty){0});
+    group->first = group->scratch.self;
+    group->map.group = group->scratch.group;
+    if (rc == 0) (void)shard_map_merge(&group->map, &group->scratch);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
+        if (shard_map_has(&group->map, number) &&
+            (rc = marks_ask_member(group, number, KIND_GET_MARK, &(struct pb_empty){0})) == 0)
+            (void)shard_map_merge(&group->map, &group->scratch);
+    return rc;
+}
+
+/* A shard that is removed during the round stays in the round, because the restore point may be before its last move. */
+int group_raise_marks(struct group *group)
+{
+    const struct pb_mark mark = {group->map.mark + 1};
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!shard_map_has(&group->map, number)) continue;
+        int rc = marks_ask_member(group, number, KIND_RAISE_MARK, &mark);
+        if (rc != 0) return rc;
+        const struct group_member *member = &group->members[number];
+        if (member->mark != mark.mark || group->scratch.last > group->map.last)
+            return group_fail(group, LOCKSTEP_EGONE,
+                              "other backups, or new shards, have come between all tries; try again");
+    }
+    return 0;
+}

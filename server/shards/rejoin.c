@@ -1,0 +1,411 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* rejoin.c - see group.h: lets restored shards serve again.
+ *
+ *   compare ─> the operator accepts ─> hold all shards ─> compare again ─> all refuse the old cluster ids
+ *       ─> one owner for each bucket ─> counts of messages that fit ─> release
+ *
+ * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a wrong number.
+ * Rules, worded in statemachine/runtime/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/shards/group.h"
+#include "lockstep/errors.h"
+
+int group_locate(struct group *group, const char *endpoints)
+{
+    int rc = group_read_one(group, endpoints);
+    const uint32_t number = group->scratch.self;
+    if (rc != 0) return rc;
+    if (number == 0 || group->scratch.group != group->map.group)
+        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is no shard of this application", endpoints);
+    (void)shard_map_merge(&group->map, &group->scratch);
+    if (!shard_map_has(&group->map, number) || !shard_endpoints_are_valid(endpoints, strlen(endpoints)))
+        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " was removed, or its endpoints are too long",
+                          number);
+    group->members[number].located = endpoints;
+    return 0;
+}
+
+/* --- buckets --- */
+
+static bool rejoin_is_in_order(const struct group *group, uint32_t number)
+{
+    const struct group_bucket *bucket = &group->buckets[number];
+    const struct bucket_owner *hint = &group->map.owners[number];
+    return bucket->is_served && !bucket->is_moving && bucket->copies == 1 && bucket->epoch == bucket->last_epoch &&
+           (hint->epoch < bucket->epoch || (hint->epoch == bucket->epoch && hint->shard == bucket->holder));
+}
+
+static uint32_t rejoin_owner(const struct group *group, uint32_t number)
+{
+    uint32_t owner = group->buckets[number].holder;
+    if (owner == 0) owner = (uint32_t)group->map.owners[number].shard;
+    while (!shard_map_has(&group->map, owner)) owner = owner % group->map.last + 1;
+    return owner;
+}
+
+/* Print a line with the chosen buckets as ranges, unless there are none. */
+static void rejoin_list_buckets(struct buffer *to, const char *words, const bool is_chosen[BUCKETS])
+{
+    const char *before = words;
+    for (uint32_t first = 0, end; first < BUCKETS; first = end + 1) {
+        for (end = first; end < BUCKETS && is_chosen[end];) end++;
+        if (end == first) continue;
+        buffer_print(to, "%s %" PRIu32, before, first);
+        if (end > first + 1) buffer_print(to, "-%" PRIu32, end - 1);
+        before = ",";
+    }
+    if (before != words) buffer_print(to, "\n");
+}
+
+/* A move that was under way loses nothing. */
+static void rejoin_describe_buckets(const struct group *group, struct buffer *to)
+{
+    bool is_lost[BUCKETS], goes_back[BUCKETS], has_left[BUCKETS];
+    for (uint32_t number = 0; number < BUCKETS; number++) {
+        const struct group_bucket *bucket = &group->buckets[number];
+        is_lost[number] = bucket->holder == 0;
+        goes_back[number] = bucket->holder != 0 && bucket->epoch < bucket->last_epoch;
+        has_left[number] = bucket->copies > 0 && bucket->first_epoch < bucket->epoch;
+    }
+    rejoin_list_buckets(to, "buckets that are lost, and begin empty:", is_lost);
+    rejoin_list_buckets(to, "buckets that go back to an older copy:", goes_back);
+    rejoin_list_buckets(
+        to,
+        "buckets that have moved on, and keep the effects of messages that their old shard has forgotten:", has_left);
+}
+
+static int rejoin_survey(struct group *group)
+{
+    for (;;) {
+        bool is_busy = false;
+        int rc = group_survey(group);
+        for (uint32_t number = 0; number < BUCKETS; number++) is_busy |= group->buckets[number].is_busy;
+        if (rc != 0 || !is_busy || (rc = group_wait(group)) != 0) return rc;
+    }
+}
+
+static int rejoin_assign_at(struct group *group, uint32_t shard, uint32_t number)
+{
+    const struct bucket_owner *owner = &group->map.owners[number];
+    for (;;) {
+        int rc = GROUP_CALL(group, shard, KIND_ASSIGN,
+                            &(struct pb_bucket_owner){number, owner->epoch, (uint32_t)owner->shard});
+        if (rc != 0 || !group->response.assign_response.busy || (rc = group_wait(group)) != 0) return rc;
+    }
+}
+
+/* The owner comes first. So the newest copy also has the highest epoch if this run is interrupted. */
+static int rejoin_assign(struct group *group, uint32_t number)
+{
+    struct bucket_owner *owner = &group->map.owners[number];
+    *owner =
+        (struct bucket_owner){MAX(owner->epoch, group->buckets[number].last_epoch) + 1, rejoin_owner(group, number)};
+    int rc = rejoin_assign_at(group, (uint32_t)owner->shard, number);
+    for (uint32_t shard = 1; rc == 0 && shard <= group->map.last; shard++)
+        if (shard != owner->shard && shard_map_has(&group->map, shard)) rc = rejoin_assign_at(group, shard, number);
+    return rc;
+}
+
+static int rejoin_buckets(struct group *group)
+{
+    int rc = 0;
+    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++)
+        if (!rejoin_is_in_order(group, number)) rc = rejoin_assign(group, number);
+    return rc == 0 ? rejoin_survey(group) : rc;
+}
+
+/* --- the counts of messages --- */
+
+struct counts {
+    struct pair_counts {
+        uint64_t sent, confirmed, handled;
+    } pairs[BUCKETS][BUCKETS]; /* by the sending bucket, then by the receiving bucket */
+    /* By shard, for people. */
+    uint64_t lost[SHARDS_MAX + 1], forgotten[SHARDS_MAX + 1];
+};
+
+static int rejoin_read_bucket(struct group *group, uint32_t own, struct counts *counts)
+{
+    int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_LIST_COUNTS, &(struct pb_bucket_range){own, 1});
+    for (struct pb_pair_count count; rc == 0 && pb_next(&group->response.pair_counts.pairs, &count);) {
+        struct pair_counts *pair = &counts->pairs[count.from % BUCKETS][count.to % BUCKETS];
+        *pair = (struct pair_counts){pair->sent + count.sent, pair->confirmed + count.confirmed,
+                                     pair->handled + count.handled};
+    }
+    return rc;
+}
+
+static int rejoin_read_counts(struct group *group, struct counts *counts)
+{
+    int rc = 0;
+    memset(counts, 0, sizeof *counts);
+    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++)
+        if (group->buckets[number].is_served) rc = rejoin_read_bucket(group, number, counts);
+    return rc;
+}
+
+/* The counts of two serving shards change while they are read, and those of a packed bucket cannot be read. */
+static bool rejoin_can_compare(const struct group *group, uint32_t from, uint32_t to)
+{
+    const struct group_bucket *a = &group->buckets[from], *b = &group->buckets[to];
+    return a->is_served && b->is_served &&
+           (group->members[a->holder].mode == SHARD_MODE_FENCED || group->members[b->holder].mode == SHARD_MODE_FENCED);
+}
+
+static void rejoin_describe_counts(const struct group *group, struct counts *counts, struct buffer *to)
+{
+    bool differs[BUCKETS] = {false};
+    for (uint32_t from = 0; from < BUCKETS; from++)
+        for (uint32_t to_bucket = 0; to_bucket < BUCKETS; to_bucket++) {
+            const struct pair_counts *pair = &counts->pairs[from][to_bucket];
+            if ((pair->confirmed <= pair->handled && pair->handled <= pair->sent) ||
+                !rejoin_can_compare(group, from, to_bucket))
+                continue;
+            counts->lost[group->buckets[to_bucket].holder] += pair->confirmed - MIN(pair->confirmed, pair->handled);
+            counts->forgotten[group->buckets[from].holder] += pair->handled - MIN(pair->handled, pair->sent);
+            differs[from] = differs[to_bucket] = true;
+        }
+    for (uint32_t shard = 1; shard <= group->map.last; shard++) {
+        if (counts->lost[shard] != 0)
+            buffer_print(to, "shard %" PRIu32 " has lost %" PRIu64 " message%s that it had handled\n", shard,
+                         counts->lost[shard], counts->lost[shard] > 1 ? "s" : "");
+        if (counts->forgotten[shard] != 0)
+            buffer_print(to,
+                         "shard %" PRIu32 " has forgotten %" PRIu64 " message%s that other shards have handled, "
+                         "and may repeat that work\n",
+                         shard, counts->forgotten[shard], counts->forgotten[shard] > 1 ? "s" : "");
+    }
+    rejoin_list_buckets(to, "buckets that have sent or received those messages:", differs);
+}
+
+/* Raise the counts that one bucket keeps. */
+static int rejoin_raise(struct group *group, uint32_t own, const struct counts *counts)
+{
+    struct pb_pair_count raised[2 * BUCKETS], *end = raised;
+    for (uint32_t other = 0; other < BUCKETS; other++) {
+        const struct pair_counts *out = &counts->pairs[own][other], *in = &counts->pairs[other][own];
+        if (out->sent < out->handled) *end++ = (struct pb_pair_count){.from = own, .to = other, .sent = out->handled};
+        if (in->handled < in->confirmed)
+            *end++ = (struct pb_pair_count){.from = other, .to = own, .handled = in->confirmed};
+    }
+    for (const struct pb_pair_count *at = raised; at < end;
+         at += MIN(group->response.raise_counts_response.done, end - at)) {
+        int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_RAISE_COUNTS,
+                            &(struct pb_pair_counts){PB_ITEMS(at, (size_t)(end - at))});
+        if (rc != 0) return rc;
+    }
+    return 0;
+}
+
+/* --- comparing --- */
+
+/* Positions count only within one incarnation of a cluster. */
+static bool rejoin_is_later(const struct pb_origin *seen, const struct pb_origin *end)
+{
+    return seen->cluster_id == end->cluster_id ? seen->position > end->position : seen->time_ns > end->time_ns;
+}
+
+/* Tell of each fenced shard whose state ends before a request that another shard has seen. */
+static int rejoin_describe_histories(struct group *group, struct buffer *to)
+{
+    struct pb_origin ends[SHARDS_MAX + 1] = {{0}};
+    uint64_t seen_ns[SHARDS_MAX + 1] = {0};
+    for (int has_ends = 0; has_ends <= 1; has_ends++)
+        for (uint32_t number = 1; number <= group->map.last; number++) {
+            if (!shard_map_has(&group->map, number)) continue;
+            int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
+            if (rc != 0) return rc;
+            if (group->members[number].mode == SHARD_MODE_FENCED) ends[number] = group->response.shard_history.own;
+            for (struct pb_origin seen; has_ends && pb_next(&group->response.shard_history.seen, &seen);)
+                if (seen.shard <= SHARDS_MAX && ends[seen.shard].shard != 0 &&
+                    rejoin_is_later(&seen, &ends[seen.shard]))
+                    seen_ns[seen.shard] = MAX(seen_ns[seen.shard], seen.time_ns);
+        }
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (seen_ns[number] != 0)
+            buffer_print(
+                to, "shard %" PRIu32 " has lost its work from %s to at least %s, which other shards have seen\n",
+                number, text_write_time(ends[number].time_ns, 3).text, text_write_time(seen_ns[number], 3).text);
+    return 0;
+}
+
+/* Write the differences as a text with a final zero. */
+static int rejoin_compare(struct group *group, struct counts *counts, struct buffer *to)
+{
+    buffer_clear(to);
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group->members[number].is_given_up)
+            buffer_print(to, "shard %" PRIu32 " does not answer, and is given up with all its entities\n", number);
+    int rc = rejoin_survey(group);
+    if (rc == 0) rc = rejoin_describe_histories(group, to);
+    if (rc == 0) rc = rejoin_read_counts(group, counts);
+    if (rc != 0) return rc;
+    rejoin_describe_counts(group, counts, to);
+    rejoin_describe_buckets(group, to);
+    return buffer_append(to, "", 1) && !to->incomplete ? 0 : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+}
+
+/* --- the whole --- */
+
+/* Copies of running shards, such as those for a test, may only join each other. */
+static int rejoin_check_rivals(struct group *group)
+{
+    uint32_t replaced = 0, shared = 0;
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const struct group_member *member = &group->members[number];
+        if (member->located != NULL && member->error == 0 &&
+            group_read_one(group, group->map.shards[number].endpoints) == 0 && group->scratch.self == number &&
+            group->scratch.mode != SHARD_MODE_FENCED && group->answer.cluster_id != member->cluster_id)
+            replaced = number;
+        if (shard_map_has(&group->map, number) && group->members[number].located == NULL) shared = number;
+    }
+    if (replaced == 0 || shared == 0) return 0;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "the original of shard %" PRIu32 " still runs; stop it, or name a copy of shard %" PRIu32 " too",
+                      replaced, shared);
+}
+
+/* SH17: a shard that was added after the backup has buckets that the restored shards have, too. */
+static int rejoin_check_strangers(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        char endpoints[SHARD_ENDPOINTS_BYTES];
+        if (!shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
+        int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
+        if (rc != 0) return rc;
+        snprintf(endpoints, sizeof endpoints, "%.*s", WORD_WHOLE(group->response.shard_history.stranger));
+        const struct shard_map *map = &group->scratch;
+        if (endpoints[0] != 0 && group_read_one(group, endpoints) == 0 && map->group == group->map.group &&
+            map->mode != SHARD_MODE_FENCED && map->self > group->map.last)
+            return group_fail(group, LOCKSTEP_EINVAL,
+                              "the backup lacks shard %" PRIu32
+                              ", which still serves at %s; stop its nodes for good, and run this command again",
+                              map->self, endpoints);
+    }
+    return 0;
+}
+
+static int rejoin_give_up(struct group *group, uint32_t number)
+{
+    struct shard *shard = &group->map.shards[number];
+    uint32_t others = 0;
+    for (uint32_t other = 1; other <= group->map.last; other++)
+        others += other != number && shard_map_has(&group->map, other);
+    if (!shard_map_has(&group->map, number) || group->members[number].error == 0 || others == 0)
+        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is no lost shard; see 'lockstep shard list'",
+                          number);
+    group->members[number].is_given_up = true;
+    shard->status = SHARD_STATUS_REMOVED;
+    shard->last_position = UINT64_MAX; /* SH15 */
+    return 0;
+}
+
+/* From now on no hint is made, no move is decided, and no message is handled or confirmed. */
+static int rejoin_hold(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!shard_map_has(&group->map, number)) continue;
+        group->members[number].is_held |= group->members[number].mode == SHARD_MODE_SERVING;
+        int rc = GROUP_CALL(group, number, KIND_HOLD, &(struct pb_empty){0});
+        if (rc != 0) return rc;
+    }
+    group_read_members(group);
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group->members[number].error != 0)
+            return group_fail(group, group->members[number].error, "shard %" PRIu32 " has stopped answering; try again",
+                              number);
+    return 0;
+}
+
+/* Release the shards that were serving before this run. An interrupted run may have changed the other shards. */
+static void rejoin_undo_hold(struct group *group)
+{
+    char why[GROUP_WHY_BYTES];
+    strcpy(why, group->why);
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group->members[number].is_held &&
+            GROUP_CALL(group, number, KIND_RELEASE, &(struct pb_release_request){0}) == 0)
+            group->members[number].mode = SHARD_MODE_SERVING;
+    strcpy(group->why, why);
+}
+
+/* Ends with all shards held, and with differences that the operator has accepted. */
+static int rejoin_agree(struct group *group, struct counts *counts, bool *ret_differ)
+{
+    struct buffer accepted, now;
+    buffer_open(&accepted, INT32_MAX);
+    buffer_open(&now, INT32_MAX);
+    int rc = rejoin_compare(group, counts, &now);
+    while (rc == 0 && !word_equals(word_of_buffer(&now), word_of_buffer(&accepted))) {
+        const struct buffer spare = accepted;
+        accepted = now;
+        now = spare;
+        rejoin_undo_hold(group);
+        *ret_differ = buffer_count(&accepted) > 1;
+        if (*ret_differ && !group->env.accepts(group->env.context, (const char *)buffer_bytes(&accepted)))
+            rc = group_fail(
+                group, LOCKSTEP_ECLOSED,
+                "the shards are as they were; restore all of them to one restore point, or accept the differences");
+        if (rc == 0) rc = rejoin_hold(group);
+        if (rc == 0) rc = rejoin_compare(group, counts, &now);
+    }
+    if (rc != 0) rejoin_undo_hold(group);
+    buffer_close(&accepted);
+    buffer_close(&now);
+    return rc;
+}
+
+/* SH17: the clock orders the generations of two restores of the same backup. A shard that was given up gets an id that it never had. */
+static int rejoin_record_clusters(struct group *group)
+{
+    uint32_t asked = 1;
+    while (!shard_map_has(&group->map, asked) && asked < group->map.last) asked++;
+    int rc = GROUP_CALL(group, asked, KIND_READ_CLOCK, &(struct pb_empty){0});
+    if (rc != 0) return rc;
+    const uint64_t generation = MAX(shard_map_generation(&group->map) + 1, group->response.clock.time_ns / 1000000);
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const struct group_member *member = &group->members[number];
+        struct shard *shard = &group->map.shards[number];
+        const uint64_t cluster_id = member->is_given_up                  ? ~shard->cluster_id
+                                    : shard_map_has(&group->map, number) ? member->cluster_id
+                                                                         : shard->cluster_id;
+        if (cluster_id != shard->cluster_id || member->located != NULL)
+            shard->version = generation * SHARD_VERSION_STEP;
+        if (member->located != NULL) strcpy(shard->endpoints, member->located);
+        shard->cluster_id = cluster_id;
+    }
+    return group_spread_map(group);
+}
+
+int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ)
+{
+    struct counts *counts = malloc(sizeof *counts);
+    if (counts == NULL) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+    group_read_members(group); /* at the endpoints of group_locate() */
+    int rc = rejoin_check_rivals(group);
+    if (rc == 0 && lost != 0) rc = rejoin_give_up(group, lost);
+    if (rc == 0) rc = group_check_members(group);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
+        if (group->members[number].error != 0 && shard_map_has(&group->map, number))
+            rc =
+                group_fail(group, group->members[number].error,
+                           "shard %" PRIu32 " does not answer; start or restore it, or name it with --give-up", number);
+    if (rc == 0) rc = rejoin_check_strangers(group);
+    if (rc == 0) rc = rejoin_agree(group, counts, ret_differ);
+    if (rc == 0) rc = rejoin_record_clusters(group);
+    if (rc == 0) rc = rejoin_buckets(group);
+    if (rc == 0) rc = rejoin_read_counts(group, counts);
+    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_raise(group, number, counts);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
+        if (shard_map_has(&group->map, number))
+            rc = GROUP_CALL(group, number, KIND_RELEASE,
+                            &(struct pb_release_request){group->members[number].cluster_id});
+    free(counts);
+    return rc;
+}

@@ -1,0 +1,229 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* relay.c - see relay.h. Owns: the slots, with their requests.
+ *
+ * The *poller* asks the home shard for tasks. A task runs in a *slot*, of which each other shard has its own, so a shard that does not
+ * answer delays no other shard. A task goes back and forth, and each RelayStep has the next request; shards.proto
+ * shows the sequences. After a task without progress, its slot pauses. */
+#include "server/shards/relay.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+
+#define MS_NS UINT64_C(1000000)
+
+enum {
+    POLLER = 0,         /* the slot; no shard has the number 0 */
+    POLLER_BUSY_MS = 5, /* no event comes while the outbox is not empty */
+    PAUSE_MS_MAX = 64,
+    START_STEP = 648047, /* about 0.618 of all pairs of buckets, and odd, so that the starts spread evenly */
+};
+
+enum slot_kind { SLOT_MESSAGES, SLOT_MAP, SLOT_BUCKET, SHARD_SLOTS = SLOT_BUCKET + MOVES_AT_ONCE };
+
+struct slot {
+    enum { SLOT_IDLE, SLOT_READY, SLOT_SENT } state;
+    bool is_at_home;
+    uint32_t pause_ms;
+    uint64_t idle_until_ns;
+    char *endpoints; /* from malloc */
+    uint64_t cluster_id;
+    enum pb_kind kind;
+    struct buffer request; /* the next one, or the one that was sent */
+    /* A batch that broke the machine, and its messages that are still to be delivered one by one. */
+    struct buffer batch;
+    struct pb_batch rest;
+};
+
+struct relay {
+    bool is_woken;
+    uint32_t slot_count; /* that were ever used */
+    uint64_t poller_ns, gossip_ns, turn, start;
+    struct slot slots[RELAY_SLOTS];
+};
+
+struct relay *relay_open(void)
+{
+    struct relay *relay = calloc(1, sizeof *relay);
+    if (relay != NULL) relay->slot_count = 1;
+    return relay;
+}
+
+void relay_close(struct relay *relay)
+{
+    for (uint32_t i = 0; relay != NULL && i < relay->slot_count; i++) {
+        buffer_close(&relay->slots[i].request);
+        buffer_close(&relay->slots[i].batch);
+        free(relay->slots[i].endpoints);
+    }
+    free(relay);
+}
+
+/* --- slots --- */
+
+/* Returns the buffer for the slot's next request. */
+static struct buffer *slot_prepare(struct slot *slot, bool is_at_home, enum pb_kind kind)
+{
+    if (slot->request.limit_bytes == 0) buffer_open(&slot->request, LOCKSTEP_MESSAGE_BYTES_MAX);
+    buffer_clear(&slot->request);
+    slot->kind = kind;
+    slot->is_at_home = is_at_home;
+    slot->state = SLOT_READY;
+    return &slot->request;
+}
+
+static void slot_end_task(struct relay *relay, struct slot *slot, bool has_progressed, uint64_t now_ns)
+{
+    slot->state = SLOT_IDLE;
+    slot->pause_ms = has_progressed ? 0 : MIN(2 * slot->pause_ms + 1, (uint32_t)PAUSE_MS_MAX);
+    slot->idle_until_ns = now_ns + slot->pause_ms * MS_NS;
+    buffer_close(&slot->batch);
+    slot->rest = (struct pb_batch){0};
+    relay->is_woken |= has_progressed;
+}
+
+/* Returns false if the batch has no further message. */
+static bool slot_deliver_next(struct slot *slot)
+{
+    struct pb_carried_message message;
+    if (!pb_next(&slot->rest.messages, &message)) return false;
+    pb_append(slot_prepare(slot, false, KIND_DELIVER),
+              &(struct pb_batch){slot->rest.origin, PB_ITEMS(&message, 1), false});
+    return true;
+}
+
+/* SH5: the other shard cannot apply the slot's command. Returns false if there is no smaller command to try. */
+static bool slot_try_less(struct slot *slot, bool is_too_big)
+{
+    union pb_any sent;
+    if (!pb_read_as(pb_method_of(slot->kind)->request, word_of_buffer(&slot->request), &sent)) return false;
+    if (slot->kind == KIND_IMPORT && !sent.offer.broken) {
+        sent.offer.broken = true;
+        sent.offer.chunk = word_of("");
+        pb_append(slot_prepare(slot, false, KIND_IMPORT), &sent.offer);
+    } else if (slot->kind == KIND_DELIVER && buffer_count(&slot->batch) == 0) {
+        slot->batch = slot->request;
+        slot->request = (struct buffer){0};
+        slot->rest = sent.batch;
+        return slot_deliver_next(slot);
+    } else if (slot->kind == KIND_DELIVER && !sent.batch.broken && !is_too_big) {
+        pb_append(&slot->request, &(struct pb_batch){.broken = true});
+        slot->state = SLOT_READY;
+    } else {
+        return false;
+    }
+    return true;
+}
+
+static void slot_answered(struct relay *relay, struct slot *slot, const struct lockstep_result *result, uint64_t now_ns)
+{
+    bool is_refused = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED;
+    struct pb_relay_step step;
+    if (slot->kind == KIND_COMPARE && slot->cluster_id != 0 && result->error != 0) {
+        slot->cluster_id = 0; /* SH17: a restored shard may be at the same endpoints, with another id */
+        slot->state = SLOT_READY;
+    } else if (is_refused || result->error == LOCKSTEP_ETOOBIG) {
+        if (!slot_try_less(slot, !is_refused)) slot_end_task(relay, slot, false, now_ns);
+    } else if (result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &step)) {
+        slot_end_task(relay, slot, false, now_ns);
+    } else if (pb_method_of(step.kind) != NULL && pb_method_of(step.kind)->permission == PERMISSION_SHARD) {
+        buffer_append(slot_prepare(slot, slot->is_at_home == step.stays, step.kind), step.request.text,
+                      step.request.bytes);
+    } else if (!slot_deliver_next(slot)) {
+        slot_end_task(relay, slot, step.progressed, now_ns);
+    }
+}
+
+/* --- the poller --- */
+
+static void poller_begin_task(struct relay *relay, const struct pb_relay_task *task, uint64_t now_ns)
+{
+    const uint32_t shard = task->shard.number;
+    const uint32_t number =
+        shard * SHARD_SLOTS + (task->kind == KIND_READ_OUTBOX  ? SLOT_MESSAGES
+                               : task->kind == KIND_READ_CHUNK ? SLOT_BUCKET + task->chunk.bucket % MOVES_AT_ONCE
+                                                               : SLOT_MAP);
+    if (shard == 0 || shard > SHARDS_MAX) return;
+    struct slot *slot = &relay->slots[number];
+    relay->slot_count = MAX(relay->slot_count, number + 1);
+    if (slot->state != SLOT_IDLE || now_ns < slot->idle_until_ns) return;
+    free(slot->endpoints);
+    slot->endpoints = strndup(task->shard.endpoints.text, task->shard.endpoints.bytes);
+    slot->cluster_id = task->shard.cluster_id;
+    relay->start = (relay->start + START_STEP) % (BUCKETS * BUCKETS);
+    if (slot->endpoints == NULL) return;
+    if (task->kind == KIND_READ_OUTBOX)
+        pb_append(slot_prepare(slot, true, task->kind),
+                  &(struct pb_read_outbox_request){shard, (uint32_t)relay->start, false});
+    else if (task->kind == KIND_READ_CHUNK)
+        pb_append(slot_prepare(slot, true, task->kind), &task->chunk);
+    else
+        (void)slot_prepare(slot, true, KIND_GOSSIP);
+}
+
+static void poller_answered(struct relay *relay, const struct lockstep_result *result, uint64_t now_ns)
+{
+    struct pb_list_tasks_response response;
+    bool is_read = result->error == 0 && result->code == 0 && pb_read(result_reply(result), &response),
+         has_work = false;
+    for (struct pb_relay_task task; is_read && pb_next(&response.tasks, &task);) {
+        poller_begin_task(relay, &task, now_ns);
+        has_work |= task.kind != KIND_GOSSIP;
+    }
+    relay->slots[POLLER].state = SLOT_IDLE;
+    const uint64_t pause_ms = has_work ? POLLER_BUSY_MS : result->error != 0 ? PAUSE_MS_MAX : RELAY_GOSSIP_MS;
+    relay->poller_ns = now_ns + pause_ms * MS_NS;
+}
+
+static void poller_ask(struct relay *relay, uint64_t now_ns)
+{
+    struct buffer *request = slot_prepare(&relay->slots[POLLER], true, KIND_LIST_TASKS);
+    relay->is_woken = false;
+    if (now_ns < relay->gossip_ns) return;
+    relay->gossip_ns = now_ns + RELAY_GOSSIP_MS * MS_NS;
+    pb_append(request, &(struct pb_list_tasks_request){++relay->turn});
+}
+
+/* --- the functions of relay.h --- */
+
+bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
+{
+    if (relay_due_ns(relay) <= now_ns) poller_ask(relay, now_ns);
+    for (uint32_t number = 0; number < relay->slot_count; number++) {
+        struct slot *slot = &relay->slots[number];
+        if (slot->state == SLOT_READY && slot->request.incomplete)
+            relay_answered(relay, number, &(struct lockstep_result){.error = LOCKSTEP_ENOMEM}, now_ns);
+        if (slot->state != SLOT_READY) continue;
+        slot->state = SLOT_SENT;
+        *ret = (struct relay_request){.slot = number,
+                                      .shard = slot->is_at_home ? 0 : number / SHARD_SLOTS,
+                                      .endpoints = slot->is_at_home ? NULL : slot->endpoints,
+                                      .cluster_id = slot->cluster_id,
+                                      .kind = slot->kind,
+                                      .bytes = word_of_buffer(&slot->request)};
+        return true;
+    }
+    return false;
+}
+
+void relay_answered(struct relay *relay, uint32_t slot, const struct lockstep_result *result, uint64_t now_ns)
+{
+    lk_assert(slot < relay->slot_count && relay->slots[slot].state != SLOT_IDLE);
+    if (slot == POLLER)
+        poller_answered(relay, result, now_ns);
+    else
+        slot_answered(relay, &relay->slots[slot], result, now_ns);
+}
+
+void relay_wake(struct relay *relay)
+{
+    relay->is_woken = true;
+}
+
+uint64_t relay_due_ns(const struct relay *relay)
+{
+    if (relay->slots[POLLER].state != SLOT_IDLE) return UINT64_MAX;
+    return relay->is_woken ? 0 : relay->poller_ns;
+}
