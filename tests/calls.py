@@ -29,7 +29,9 @@ def read_objects(build):
     return {
         path: file
         for path, file in found.items()
-        if ".a.p/" in path and os.path.exists(path) and not os.path.relpath(path, build).startswith("tests/")
+        if ".a.p/" in path
+        and os.path.exists(path)
+        and not os.path.relpath(path, build).startswith(("tests/", "kit/sim/"))
     }
 
 

@@ -324,7 +324,7 @@ def same_names(files):
     for path, text in product_code(files):
         for match in FUNCTION.finditer(text):
             first = places.setdefault(match[1], path)
-            if first != path:
+            if first != path and (path, match[1]) != ("kit/sim/main.c", "main"):  # a second binary
                 number = text.count("\n", 0, match.start(1)) + 1
                 yield path, number, f"{first} has a function {match[1]}(), too; name what this one works on"
 
@@ -431,7 +431,9 @@ def rule_labels(files):
             cited = labels(text, 0, len(text))
         elif path.endswith((".c", ".h")) and not path.startswith("tests/"):
             for match in COMMENT_OR_LITERAL.finditer(text):
-                (cited if match[0].startswith("/*") else seen).extend(labels(text, *match.span()))
+                # The simulator identifies a failed check by its label, which must therefore exist.
+                is_citation = match[0].startswith("/*") or path.startswith("kit/sim/")
+                (cited if is_citation else seen).extend(labels(text, *match.span()))
         for number, label in seen:
             yield path, number, f"a user would meet the label {label}; say in plain words what the rule means here"
         for number, label in cited:

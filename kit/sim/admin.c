@@ -30,8 +30,8 @@ static bool admin_may_confirm(const struct member *m)
            node_upgrade_begins_at(&m->host.node->apply, halt->at);
 }
 
-static void admin_ask(struct member *m, const struct node_machine_request *request, unsigned version,
-                      struct node_machine_result *ret)
+static void admin_send_request(struct member *m, const struct node_machine_request *request, unsigned version,
+                               struct node_machine_result *ret)
 {
     node_machine_request(m->host.node, request, ret);
     trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_REQUEST, request->action, version + 1,
@@ -47,7 +47,7 @@ static void admin_store(struct member *m, unsigned version)
     for (; request.offset < file->count; request.offset += CHUNK_BYTES) {
         request.chunk = file->bytes + request.offset;
         request.chunk_bytes = file->count - request.offset < CHUNK_BYTES ? file->count - request.offset : CHUNK_BYTES;
-        admin_ask(m, &request, version, &result);
+        admin_send_request(m, &request, version, &result);
     }
 }
 
@@ -72,7 +72,7 @@ static void admin_repeat(struct world *world)
     unsigned version = witness_version(world, &admin->request.id);
     admin->request.position = m->host.node->machine->halt.at.position;
     admin->request.confirmed = admin_may_confirm(m);
-    admin_ask(m, &admin->request, version, &result);
+    admin_send_request(m, &admin->request, version, &result);
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
     if (result.done || result.error == LOCKSTEP_EINVAL) admin->asked = NULL;
     if (result.differences > 0 && copies_second(world->copies) == NULL) /* real versions may reply differently */
@@ -216,7 +216,7 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
         if (m->seen.term == term && appended != skips)
             world_violated(world, "L9: n%u skips a command while an upgrade waits", m->i + 1);
         request.confirmed = admin_may_confirm(m);
-        admin_ask(m, &request, version, &result);
+        admin_send_request(m, &request, version, &result);
         if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
         if (result.error == LOCKSTEP_EINVAL && !result.needs_confirmation)
             world_violated(world, "L9: the upgrade to version %u is refused: %s", version + 1, result.text);

@@ -74,7 +74,7 @@ struct floor {
 };
 
 /* A client was told of this entry. */
-static void told(struct world *world, raft_index index)
+static void client_record_answer(struct world *world, raft_index index)
 {
     if (index <= world->floor_index) return;
     world->floor_index = index;
@@ -234,7 +234,7 @@ static bool operation_wants_key(struct world *world, const struct workload_opera
            random_chance(&world->random, 1, what->is_transfer ? 2 : 16);
 }
 
-static void begin(struct world *world, struct client *client)
+static void client_begin_operation(struct world *world, struct client *client)
 {
     world->operations =
         grow(world->operations, world->operation_count, &world->operation_capacity, sizeof *world->operations);
@@ -319,7 +319,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
         if (operation->what.consistency == NODE_BOUNDED_STALE) operation->what.seen.called_ns = oldest_ns(world, c);
         if (c->incarnation == world->incarnations && c->position > world->floor_position)
             world->floor_position = c->position;
-        if (c->incarnation == world->incarnations) told(world, c->index);
+        if (c->incarnation == world->incarnations) client_record_answer(world, c->index);
         world->applied_operations++;
         world->counts[COUNT_CALLS] += operation->kind == COMMAND_CALL;
         world->counts[COUNT_REPEATED_KEYS] += session_is_key(operation->session) && operation->possible > 1;
@@ -389,7 +389,7 @@ void clients_work(struct world *world)
             if (world->clients_rest)
                 client->due_ns = SIM_NEVER;
             else
-                begin(world, client);
+                client_begin_operation(world, client);
             break;
         case CLIENT_WAITS: no_answer(world, client); break;
         case CLIENT_HEARS: hear(world, client); break;

@@ -80,7 +80,7 @@ void defects_break_command(struct member *m, uint64_t until_ns)
     defect_add(world, defect);
 }
 
-static uint8_t *version_bytes(const struct member *m, unsigned version, uint64_t *ret_count)
+static uint8_t *defects_version_bytes(const struct member *m, unsigned version, uint64_t *ret_count)
 {
     char path[128];
     snprintf(path, sizeof path, "n%u/" VERSION_FOLDER "/%s.so", m->i + 1,
@@ -91,7 +91,7 @@ static uint8_t *version_bytes(const struct member *m, unsigned version, uint64_t
 bool defects_file_is_intact(const struct member *m, unsigned version)
 {
     uint64_t count = 0;
-    const uint8_t *bytes = version_bytes(m, version, &count);
+    const uint8_t *bytes = defects_version_bytes(m, version, &count);
     return bytes != NULL && count > 0 && bytes[0] != 0;
 }
 
@@ -105,7 +105,7 @@ void defects_break_file(struct member *m)
     if (!defects_file_is_intact(m, version) || m->flush_failed_ns != 0) return;
     bool lost = random_chance(&world->random, 1, 2);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_VERSION_FILE, version + 1, lost);
-    version_bytes(m, version, &count)[0] = 0;
+    defects_version_bytes(m, version, &count)[0] = 0;
     if (!lost) return;
     world_disarm(m);
     snprintf(directory, sizeof directory, "n%u", m->i + 1);

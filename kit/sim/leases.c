@@ -4,7 +4,7 @@
  * timeouts from the start of the round (R5). */
 #include "kit/sim/world.h"
 
-static void note_round(struct world *world, unsigned from, const struct raft_message *message, uint64_t round)
+static void leases_note_round(struct world *world, unsigned from, const struct raft_message *message, uint64_t round)
 {
     struct lease_rounds *rounds = &world->lease_rounds[from];
     if (rounds->leader != message->from || rounds->term != message->term)
@@ -45,8 +45,8 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 {
     if (!world->plan.lease_reads || world->plan.seeks_stale_read) return;
     switch (message->type) {
-    case RAFT_APPEND_ENTRIES: note_round(world, from, message, message->as.append.round); break;
-    case RAFT_HEARTBEAT: note_round(world, from, message, message->as.heartbeat.round); break;
+    case RAFT_APPEND_ENTRIES: leases_note_round(world, from, message, message->as.append.round); break;
+    case RAFT_HEARTBEAT: leases_note_round(world, from, message, message->as.heartbeat.round); break;
     case RAFT_APPEND_ENTRIES_RESPONSE: note_answer(world, from, message); break;
     case RAFT_REQUEST_VOTE:
         if (message->as.vote.transfer)

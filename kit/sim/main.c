@@ -431,7 +431,7 @@ static bool number(const char *text, uint64_t *ret)
     return errno == 0 && end != text && *end == 0 && text[0] != '-';
 }
 
-static bool read_options(int argc, char **argv)
+static bool sim_read_options(int argc, char **argv)
 {
     static const struct option longs[] = {
         {"machine", required_argument, NULL, 'm'},
@@ -492,7 +492,7 @@ static bool read_options(int argc, char **argv)
 int main(int argc, char **argv)
 {
     char why[2048] = "";
-    if (!read_options(argc, argv)) {
+    if (!sim_read_options(argc, argv)) {
         usage(stderr);
         return 2;
     }

@@ -130,7 +130,7 @@ static bool watch_asked(struct transport *t, struct transport_question *ret)
     return watch_of(t)->inner->ops->asked(watch_of(t)->inner, ret);
 }
 
-static void watch_answer(struct transport *t, uint64_t ticket, const void *packet, size_t bytes)
+static void memory_watch_answer(struct transport *t, uint64_t ticket, const void *packet, size_t bytes)
 {
     watch_of(t)->inner->ops->answer(watch_of(t)->inner, ticket, packet, bytes);
 }
@@ -156,7 +156,7 @@ static const struct transport_ops watch_ops = {
     .frames_refused = watch_frames_refused,
     .observers = watch_observers,
     .asked = watch_asked,
-    .answer = watch_answer,
+    .answer = memory_watch_answer,
     .close = watch_close,
 };
 
@@ -171,8 +171,8 @@ static void report(void *context, const char *text)
     sim_host_log(&m->host, "transport", text);
 }
 
-struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
-                              const struct transport_handshake *handshake)
+struct transport *sim_memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
+                                  const struct transport_handshake *handshake)
 {
     struct world *world = m->world;
     struct watch *watch = calloc(1, sizeof *watch);

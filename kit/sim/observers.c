@@ -45,7 +45,7 @@ struct observers {
     struct observer all[SIM_OBSERVERS_MAX];
 };
 
-static unsigned end_of(const struct observer *o)
+static unsigned observer_end_of(const struct observer *o)
 {
     return SIM_NODES_MAX + o->k;
 }
@@ -61,7 +61,7 @@ static bool is_alive(const struct observer *o)
     return whom(o)->host.node != NULL && whom(o)->starts == o->starts;
 }
 
-static void note(struct observer *o, enum trace_kind what, uint64_t number)
+static void observer_note(struct observer *o, enum trace_kind what, uint64_t number)
 {
     trace_event(&o->world->trace, o->world->now_ns, o->node, what, o->k, number);
 }
@@ -114,7 +114,7 @@ static void look_again(struct observer *o)
     o->due_ns = o->world->now_ns + RETRY_MS * SIM_MS;
 }
 
-static void ended(void *context, unsigned connection, const char *why)
+static void observer_ended(void *context, unsigned connection, const char *why)
 {
     struct observer *o = context;
     (void)why;
@@ -130,14 +130,14 @@ static uint64_t clock_of(const void *context)
 /* --- a process -------------------------------------------------------------------------------------------------------- */
 
 /* Start a new process. from = 0: begin with the next committed command. cluster_id = 0: follow any cluster. */
-static void begin(struct observer *o, log_position from, uint64_t cluster_id)
+static void observer_start(struct observer *o, log_position from, uint64_t cluster_id)
 {
     struct world *world = o->world;
     int rc = tail_reader_open(&o->reader, from);
     lk_assert(rc == 0);
-    o->link = sim_link_open(world->links, end_of(o), o->host, clock_of, o);
+    o->link = sim_link_open(world->links, observer_end_of(o), o->host, clock_of, o);
     const struct local_link_owner owner = {
-        .context = o, .wake = woken, .judge = judge, .granted = granted, .packet = packet, .ended = ended};
+        .context = o, .wake = woken, .judge = judge, .granted = granted, .packet = packet, .ended = observer_ended};
     o->link->ops->attach(o->link, &owner);
     o->lapped = 0;
     o->next = from;
@@ -145,7 +145,7 @@ static void begin(struct observer *o, log_position from, uint64_t cluster_id)
     look_again(o);
 }
 
-static void end(struct observer *o)
+static void observer_exit(struct observer *o)
 {
     o->link->ops->close(o->link);
     tail_reader_close(&o->reader);
@@ -157,8 +157,8 @@ static void die(struct observer *o)
     struct random *random = &o->world->random;
     log_position applied = checks_applied_last(o->world), from = o->next;
     uint64_t cluster_id = o->next_id;
-    note(o, TRACE_OBSERVER_KILL, from);
-    end(o);
+    observer_note(o, TRACE_OBSERVER_KILL, from);
+    observer_exit(o);
     switch (random_below(random, 8)) {
     case 0: from = LOCKSTEP_TAIL_NOW, cluster_id = 0; break;
     case 1: from = 1, cluster_id = 0; break;
@@ -166,14 +166,14 @@ static void die(struct observer *o)
     case 3: from -= random_below(random, from < 16 ? from + 1 : 16); break;
     default: break;
     }
-    begin(o, from, cluster_id);
+    observer_start(o, from, cluster_id);
     o->due_ns = o->world->now_ns + random_below(random, SIM_S);
 }
 
 static void observer_pause(struct observer *o)
 {
     uint64_t ns = random_between(&o->world->random, SIM_MS, o->world->plan.fault_length_ns_max);
-    note(o, TRACE_OBSERVER_PAUSE, ns / SIM_MS);
+    observer_note(o, TRACE_OBSERVER_PAUSE, ns / SIM_MS);
     o->paused_until_ns = o->due_ns = o->world->now_ns + ns;
 }
 
@@ -184,7 +184,7 @@ static bool something_happens(struct observer *o)
     if (!world->faults_on || !random_chance(&world->random, 1, FAULT_ONE_IN)) return false;
     switch (random_below(&world->random, 4)) {
     case 0: die(o); return true;
-    case 1: sim_link_hang_up(world->links, end_of(o), o->node); return false;
+    case 1: sim_link_hang_up(world->links, observer_end_of(o), o->node); return false;
     default: observer_pause(o); return true;
     }
 }
@@ -210,9 +210,9 @@ static void dial(struct observer *o)
         o->cluster_id = node_cluster_id(m->host.node);
         o->cluster_incarnation = world->incarnations;
         if (o->next_id != 0 && o->next_id != o->cluster_id) { /* a real tail ends here and is restarted */
-            note(o, TRACE_OBSERVER_AGAIN, o->next);
-            end(o);
-            begin(o, 1, 0);
+            observer_note(o, TRACE_OBSERVER_AGAIN, o->next);
+            observer_exit(o);
+            observer_start(o, 1, 0);
             return;
         }
         o->member = m->host.node->identity.member_id;
@@ -227,7 +227,7 @@ static void dial(struct observer *o)
 
 /* --- reading ---------------------------------------------------------------------------------------------------------- */
 
-static void stopped(struct observer *o)
+static void observer_stopped(struct observer *o)
 {
     struct world *world = o->world;
     log_position oldest = o->reader.oldest_position;
@@ -235,9 +235,9 @@ static void stopped(struct observer *o)
         world_violated(world, "A11: an observer of n%u cannot go on: error %d: %s", o->node + 1, o->reader.error,
                        o->reader.why);
     checks_observer_gone(is_alive(o) ? whom(o) : NULL, world, o->next, oldest);
-    note(o, TRACE_OBSERVER_GONE, oldest);
-    end(o);
-    begin(o, oldest, o->next_id); /* like an observer that has loaded a snapshot */
+    observer_note(o, TRACE_OBSERVER_GONE, oldest);
+    observer_exit(o);
+    observer_start(o, oldest, o->next_id); /* like an observer that has loaded a snapshot */
 }
 
 static void hand_out(struct observer *o)
@@ -284,7 +284,7 @@ static void follow(struct observer *o)
     }
     if (move == TAIL_MOVED) hand_out(o);
     if (o->reader.error != 0) {
-        stopped(o);
+        observer_stopped(o);
         return;
     }
     o->due_ns = world->now_ns + random_between(&world->random, SIM_US, o->slow_ns_max);
@@ -302,7 +302,7 @@ static void step(struct observer *o)
 {
     struct world *world = o->world;
     o->due_ns = SIM_NEVER;
-    sim_link_work(world->links, end_of(o));
+    sim_link_work(world->links, observer_end_of(o));
     if (something_happens(o)) return;
     switch (o->state) {
     case LOOKING:
@@ -325,19 +325,19 @@ void observers_open(struct world *world)
         o->k = k;
         o->host = world->plan.host[random_below(&world->random, world->plan.nodes)];
         o->slow_ns_max = random_between(&world->random, 2 * SIM_US, world->plan.observer_ns_max);
-        begin(o, random_below(&world->random, 2), 0);
+        observer_start(o, random_below(&world->random, 2), 0);
     }
 }
 
 void observers_close(struct world *world)
 {
-    for (unsigned k = 0; k < world->plan.observers; k++) end(&world->observers->all[k]);
+    for (unsigned k = 0; k < world->plan.observers; k++) observer_exit(&world->observers->all[k]);
     free(world->observers);
 }
 
 static uint64_t next_ns(const struct observer *o)
 {
-    uint64_t news_ns = sim_link_first_ns(o->world->links, end_of(o));
+    uint64_t news_ns = sim_link_first_ns(o->world->links, observer_end_of(o));
     uint64_t due_ns = news_ns < o->due_ns ? news_ns : o->due_ns;
     return due_ns < o->paused_until_ns ? o->paused_until_ns : due_ns;
 }

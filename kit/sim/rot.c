@@ -42,7 +42,7 @@ static uint8_t *place(struct world *world, size_t *ret_bytes)
     return at;
 }
 
-static bool is_there(struct world *world)
+static bool rot_is_there(struct world *world)
 {
     const struct rot *rot = &world->rot;
     size_t all = 0;
@@ -161,7 +161,7 @@ void rot_undo(struct world *world)
     struct rot *rot = &world->rot;
     size_t all = 0;
     /* Keep bytes that were repaired or rewritten since the corruption. */
-    if (is_there(world)) memcpy(place(world, &all) + rot->offset, rot->was, rot->count);
+    if (rot_is_there(world)) memcpy(place(world, &all) + rot->offset, rot->was, rot->count);
     trace_event(&world->trace, world->now_ns, rot->i, TRACE_ROT_UNDONE, rot->where);
     rot->on = false;
 }
@@ -182,7 +182,7 @@ void rot_work(struct world *world)
     struct member *m = &world->members[rot->i];
     rot->undo_ns = world->now_ns + SIM_S;
     if (m->host.node == NULL) return; /* the node has not seen the corruption yet */
-    if (rot->runs && rot->starts == m->starts && !is_there(world)) {
+    if (rot->runs && rot->starts == m->starts && !rot_is_there(world)) {
         rot->on = false;
         world->healed++;
         return;

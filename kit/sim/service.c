@@ -62,7 +62,7 @@ static _Noreturn void stream_violated(struct world *world, const struct stream *
 }
 
 /* Let the next step begin a new stream. */
-static void stream_end(struct world *world, struct stream *stream)
+static void sim_stream_end(struct world *world, struct stream *stream)
 {
     buffer_clear(&stream->responses);
     *stream = (struct stream){.responses = stream->responses,
@@ -91,7 +91,7 @@ static void stream_ask(struct world *world, struct stream *stream)
     stream->waits = node_query(m->host.node, &query, false, SIM_STREAM | (uint64_t)(stream - world->streams)) == 0;
     sim_host_wake(&m->host, NODE_LOOP);
     buffer_close(&bytes);
-    if (!stream->waits && (is_first || random_chance(&world->random, 1, 16))) stream_end(world, stream);
+    if (!stream->waits && (is_first || random_chance(&world->random, 1, 16))) sim_stream_end(world, stream);
 }
 
 /* Check that exactly the applied commands of the log lead from the previous step's sight to this one. */
@@ -157,7 +157,7 @@ void streams_answered(struct world *world, uint64_t tag, const struct reply *ans
     world->counts[COUNT_LARGE_STEPS] += chunk.total_bytes > STEP_LARGE_BYTES;
     if (answer->error == 0 && chunk.status == 0) stream_take(world, stream, &chunk, answer->index);
     buffer_clear(&stream->responses);
-    if (chunk.status != 0 || stream->origin == 0 || random_chance(&world->random, 1, 64)) stream_end(world, stream);
+    if (chunk.status != 0 || stream->origin == 0 || random_chance(&world->random, 1, 64)) sim_stream_end(world, stream);
 }
 
 static bool stream_has_node(const struct world *world, const struct stream *stream)
@@ -172,7 +172,7 @@ void streams_work(struct world *world)
     for (struct stream *stream = world->streams; stream < world->streams + SIM_STREAMS; stream++) {
         struct member *m = &world->members[stream->node];
         if (!stream_has_node(world, stream)) {
-            stream_end(world, stream);
+            sim_stream_end(world, stream);
         } else if (stream->kills_machine) {
             trace_event(&world->trace, world->now_ns, m->i, TRACE_CHILDREN, 0);
             sim_processes_kill(&m->host);

@@ -279,7 +279,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     return audit_mark(&w->audit, command);
 }
 
-static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
+static size_t witness_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     return of_batch(batch)->outer_batch->peek(of_batch(batch)->outer_batch, ret, capacity);
 }
@@ -303,8 +303,8 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
-static void event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
-                  size_t count)
+static void witness_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                          size_t count)
 {
     struct witness *w = of_replies(replies);
     watchers_hash_event(&w->events, (struct lockstep_payload){name, name_bytes},
@@ -318,8 +318,8 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct witness *w = machine;
     w->outer_batch = batch;
     w->outer_replies = replies;
-    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = peek};
-    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = event};
+    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = witness_peek};
+    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = witness_event};
     w->command = NULL;
     log_position before = w->state.position, known = checks_applied_last(w->m->world);
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
@@ -341,8 +341,8 @@ static int witness_recall_key(void *machine, const struct lockstep_command *comm
     return key;
 }
 
-static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
-                         const void *bytes, size_t count)
+static void witness_query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                                 const void *bytes, size_t count)
 {
     struct witness *w = of_replies(replies);
     uint64_t head[2] = {(uint64_t)outcome, (uint64_t)(int64_t)code};
@@ -359,7 +359,7 @@ static int witness_answer(void *machine, uint32_t kind, const uint8_t *query, si
     w->query_hash = trace_hash(kind, query, query_bytes);
     w->outer_replies = replies;
     w->replies =
-        (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer, .client = replies->client};
+        (struct lockstep_replies){.size = sizeof w->replies, .answer = witness_query_answer, .client = replies->client};
     return kind == KIND_PLAIN ? w->inner_table->query(w->inner, query, query_bytes, &w->replies)
                               : w->inner_table->runtime->answer(w->inner, kind, query, query_bytes, &w->replies);
 }

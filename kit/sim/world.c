@@ -227,7 +227,8 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
     struct transport_owner transport_owner = node_transport_owner(m->host.node);
     struct transport_handshake handshake;
     node_transport_handshake(m->host.node, &handshake);
-    if (world->plan.shares_memory) m->host.transport = memory_open(m, m->host.transport, &transport_owner, &handshake);
+    if (world->plan.shares_memory)
+        m->host.transport = sim_memory_open(m, m->host.transport, &transport_owner, &handshake);
     node_attach(m->host.node, m->host.transport);
     return 0;
 }
@@ -349,7 +350,7 @@ static uint64_t restart_soon(struct world *world)
 }
 
 /* The process exited without being killed. A fault, a stop or a removal must explain the exit. */
-static void ended(struct member *m, int error, const char *why)
+static void world_node_ended(struct member *m, int error, const char *why)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EXIT, (uint64_t)(int64_t)error);
@@ -379,7 +380,7 @@ static void loop_iterate(struct member *m)
         node_stop(m->host.node);
     }
     if (error != 0 || (m->stopping && node_drained(m->host.node))) {
-        ended(m, error, why);
+        world_node_ended(m, error, why);
         return;
     }
     /* R8: the process must exit soon after a failed flush. */

@@ -509,8 +509,8 @@ void members_changed(struct member *m, const struct node_change_result *result);
 
 /* memory.c */
 /* Put the shared-memory filter over the transport `beneath`. Closing the filter closes `beneath` too. */
-struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
-                              const struct transport_handshake *handshake);
+struct transport *sim_memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
+                                  const struct transport_handshake *handshake);
 
 /* observers.c */
 void observers_open(struct world *world);

@@ -129,7 +129,7 @@ bool sim_disk_operation(struct sim_disk *sim, bool *ret_happened)
 }
 
 /* Finish a changing operation. Unless `alive`, cut the power and return EIO. */
-static int operation_end(struct sim_disk *sim, bool alive)
+static int disk_operation_end(struct sim_disk *sim, bool alive)
 {
     if (alive) return 0;
     if (sim->powered) sim_disk_power_cut(sim);
@@ -181,7 +181,7 @@ static int disk_open(void *context, const char *path, int flags, struct disk_fil
             inode_reserve(inode, 1);
             name_change(sim, path, inode, false);
         }
-        int rc = operation_end(sim, alive);
+        int rc = disk_operation_end(sim, alive);
         if (rc != 0) return rc;
     }
     struct disk_file *file = calloc(1, sizeof *file);
@@ -224,7 +224,7 @@ static uint64_t taken_bytes(const struct inode *inode)
     return inode->bytes > inode->reserved ? inode->bytes : inode->reserved;
 }
 
-static uint64_t used_bytes(const struct sim_disk *sim)
+static uint64_t disk_count_used_bytes(const struct sim_disk *sim)
 {
     uint64_t used = 0;
     for (size_t i = 0; i < sim->now.count; i++)
@@ -233,12 +233,12 @@ static uint64_t used_bytes(const struct sim_disk *sim)
 }
 
 /* Whether the disk has space for the file to grow to `end` bytes. */
-static bool may_take(const struct disk_file *file, uint64_t end)
+static bool disk_may_take(const struct disk_file *file, uint64_t end)
 {
     const struct sim_disk *sim = file->sim;
     uint64_t taken = taken_bytes(file->inode);
     if (!sim->powered || end <= taken || sim->capacity == UINT64_MAX) return true;
-    return used_bytes(sim) + (end - taken) <= sim->capacity;
+    return disk_count_used_bytes(sim) + (end - taken) <= sim->capacity;
 }
 
 static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
@@ -249,7 +249,7 @@ static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int c
     bool happened;
     lk_assert(!file->read_only);
     for (int i = 0; i < count; i++) bytes += parts[i].iov_len;
-    if (!may_take(file, offset + bytes)) return LOCKSTEP_ENOSPC;
+    if (!disk_may_take(file, offset + bytes)) return LOCKSTEP_ENOSPC;
     bool alive = sim_disk_operation(sim, &happened);
     if (happened && bytes > 0) {
         inode_reserve(inode, offset + bytes);
@@ -263,7 +263,7 @@ static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int c
     }
     sim->usage.written_bytes += bytes;
     watched(sim, SIM_DISK_WRITE, offset, bytes);
-    return operation_end(sim, alive);
+    return disk_operation_end(sim, alive);
 }
 
 static void inode_flush(struct inode *inode)
@@ -320,7 +320,7 @@ static int disk_flush(struct disk_file *file, bool metadata)
     if (happened && !sim->lies) inode_flush(file->inode);
     sim->usage.flushes++;
     watched(sim, SIM_DISK_FLUSH, 0, 0);
-    return operation_end(sim, alive);
+    return disk_operation_end(sim, alive);
 }
 
 /* Drop only clean pages. Dirty sectors stay; sectors that a failed flush left are read from the medium again. */
@@ -346,7 +346,7 @@ static int disk_reserve(struct disk_file *file, uint64_t bytes)
 {
     if (!file->sim->powered) return LOCKSTEP_EIO;
     if (file->sim->cannot_reserve || bytes <= file->inode->reserved) return 0;
-    if (!may_take(file, bytes)) return LOCKSTEP_ENOSPC;
+    if (!disk_may_take(file, bytes)) return LOCKSTEP_ENOSPC;
     file->inode->reserved = bytes;
     return 0;
 }
@@ -366,7 +366,7 @@ static int disk_rename(void *context, const char *from, const char *to)
         names_set(&sim->now, from, NULL, false);
         names_add(&sim->changes, from, NULL, false);
     }
-    return operation_end(sim, alive);
+    return disk_operation_end(sim, alive);
 }
 
 static int disk_unlink(void *context, const char *path)
@@ -376,7 +376,7 @@ static int disk_unlink(void *context, const char *path)
     if (sim->powered && names_find(&sim->now, path) == NULL) return LOCKSTEP_ENOTFOUND;
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) name_change(sim, path, NULL, false);
-    return operation_end(sim, alive);
+    return disk_operation_end(sim, alive);
 }
 
 static int disk_make_directory(void *context, const char *path)
@@ -386,7 +386,7 @@ static int disk_make_directory(void *context, const char *path)
     if (sim->powered && names_find(&sim->now, path) != NULL) return 0;
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) name_change(sim, path, NULL, true);
-    return operation_end(sim, alive);
+    return disk_operation_end(sim, alive);
 }
 
 /* Every name change so far becomes durable: the disk has few directories, and one journal for their names. */
@@ -405,7 +405,7 @@ static int disk_flush_directory(void *context, const char *path)
         }
         sim->changes.count = 0;
     }
-    return operation_end(sim, alive);
+    return disk_operation_end(sim, alive);
 }
 
 static int disk_exists(void *context, const char *path, bool *ret)
@@ -619,7 +619,7 @@ uint8_t *sim_disk_bytes(struct sim_disk *sim, const char *path, uint64_t *ret_by
 }
 
 /* Copy the file or directory `from` of another disk to this disk, durably. */
-static void put_name(struct sim_disk *sim, const struct name *from)
+static void disk_put_name(struct sim_disk *sim, const struct name *from)
 {
     struct inode *inode = NULL;
     if (!from->directory) {
@@ -650,7 +650,7 @@ void sim_disk_put_back(struct sim_disk *sim, const struct sim_disk *copy, const 
     }
     sim->changes.count = 0;
     for (size_t i = 0; i < copy->now.count; i++)
-        if (path == NULL || strcmp(copy->now.list[i].path, path) == 0) put_name(sim, &copy->now.list[i]);
+        if (path == NULL || strcmp(copy->now.list[i].path, path) == 0) disk_put_name(sim, &copy->now.list[i]);
 }
 
 struct sim_disk *sim_disk_copy(const struct sim_disk *sim)

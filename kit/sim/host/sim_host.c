@@ -217,7 +217,7 @@ uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread)
     return MAX(due_ns, MAX(host->blocked_ns[thread], host->busy_ns[thread]));
 }
 
-static void host_thread_run(struct sim_host *host, enum node_thread thread)
+static void sim_thread_run(struct sim_host *host, enum node_thread thread)
 {
     uint64_t done_ns = *host->site->now_ns + US; /* all work takes some time */
     host->due_ns[thread] = SIM_NEVER;
@@ -250,7 +250,7 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
 {
     struct sim_disk_usage *usage = sim_disk_usage(host->disk);
     *usage = (struct sim_disk_usage){0};
-    host_thread_run(host, thread);
+    sim_thread_run(host, thread);
 
     uint64_t cost_ns = host_work_cost_ns(&host->slow, usage);
     if (thread == NODE_JOURNAL) {

@@ -163,7 +163,7 @@ static void kv_close(struct kv_map *map)
     free(map);
 }
 
-static int begin(struct kv_map *map, bool write, struct kv_txn **ret)
+static int sim_kv_begin(struct kv_map *map, bool write, struct kv_txn **ret)
 {
     struct sim_kv *sim = map->sim;
     if (!sim_disk_powered(sim->disk)) return LOCKSTEP_EIO;
@@ -185,14 +185,14 @@ static int begin(struct kv_map *map, bool write, struct kv_txn **ret)
 
 static int kv_begin_write(struct kv_map *map, struct kv_txn **ret)
 {
-    return begin(map, true, ret);
+    return sim_kv_begin(map, true, ret);
 }
 
 static int kv_begin_read(struct kv_map *map, struct kv_txn **ret)
 {
     if (map->sim->readers_left == 0) return LOCKSTEP_ENOMEM;
     map->sim->readers_left--;
-    return begin(map, false, ret);
+    return sim_kv_begin(map, false, ret);
 }
 
 static void kv_reset(struct kv_txn *txn)
@@ -213,7 +213,7 @@ static int kv_renew(struct kv_txn *txn)
     return 0;
 }
 
-static int kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *bytes, size_t count)
+static int sim_kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *bytes, size_t count)
 {
     lk_assert(txn->write && table < txn->map->tables);
     struct version *version = txn->version;
@@ -244,7 +244,7 @@ static int kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *
     return 0;
 }
 
-static int kv_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void **ret, size_t *ret_bytes)
+static int sim_kv_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void **ret, size_t *ret_bytes)
 {
     lk_assert(table < txn->map->tables);
     struct pair *pair = pair_find(txn->version, table, key);
@@ -390,8 +390,8 @@ struct sim_kv *sim_kv_open(struct sim_disk *disk)
         .begin_read = kv_begin_read,
         .reset = kv_reset,
         .renew = kv_renew,
-        .put = kv_put,
-        .get = kv_get,
+        .put = sim_kv_put,
+        .get = sim_kv_get,
         .erase = kv_erase,
         .first = kv_first,
         .last = kv_last,

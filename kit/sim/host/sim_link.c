@@ -207,7 +207,7 @@ static void handshakes_lost(struct end *end)
     }
 }
 
-static struct lockstep_wire *lockstep_wire_of(struct side *side, unsigned *ret_which)
+static struct lockstep_wire *wire_of_side(struct side *side, unsigned *ret_which)
 {
     for (struct lockstep_wire *wire = side->end->links->wires; wire != NULL; wire = wire->next)
         for (unsigned which = DIALLED; which <= LISTENED; which++)
@@ -423,7 +423,7 @@ static bool op_doorbell(struct local_link *link, unsigned connection)
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
-    struct lockstep_wire *wire = lockstep_wire_of(side, &which);
+    struct lockstep_wire *wire = wire_of_side(side, &which);
     struct side *to = &wire->sides[1 - which];
     if (side->end->mute || !to->there || to->end_announced || to->doorbell)
         return true; /* one doorbell in flight is enough */
@@ -436,7 +436,7 @@ static int op_send(struct local_link *link, unsigned connection, const void *byt
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
-    struct lockstep_wire *wire = lockstep_wire_of(side, &which);
+    struct lockstep_wire *wire = wire_of_side(side, &which);
     struct side *to = &wire->sides[1 - which];
     lk_assert(count > 1 && count <= LOCAL_ANSWER_BYTES_MAX);
     if (side->end->mute || !to->there || to->end_announced) return LOCKSTEP_ECLOSED;
@@ -449,7 +449,7 @@ static int op_send(struct local_link *link, unsigned connection, const void *byt
 static void side_close(struct side *side)
 {
     unsigned which;
-    struct lockstep_wire *wire = lockstep_wire_of(side, &which);
+    struct lockstep_wire *wire = wire_of_side(side, &which);
     side_gone(side);
     side_deaf(side, wire);
     side_end(wire, 1 - which, "it closed the connection");

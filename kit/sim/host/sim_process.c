@@ -82,7 +82,7 @@ static void env_wake_node(void *context)
     sim_host_wake(((struct sim_process *)context)->host, NODE_LOOP);
 }
 
-static void env_wake(void *context, enum runner_thread thread)
+static void sim_env_wake(void *context, enum runner_thread thread)
 {
     sim_host_wake(((struct sim_process *)context)->host, thread == RUNNER_MACHINE ? NODE_MACHINE : NODE_SNAPSHOTS);
 }
@@ -110,7 +110,7 @@ static void process_load(struct sim_process *process)
 {
     const struct runner_env env = {.context = process,
                                    .wake_node = env_wake_node,
-                                   .wake = env_wake,
+                                   .wake = sim_env_wake,
                                    .wait = env_wait,
                                    .now_ns = env_spent_ns,
                                    .log_at = process->host->cannot_map_log ? NULL : env_log_at};
@@ -152,18 +152,18 @@ bool sim_processes_hang(const struct sim_host *host)
     return false;
 }
 
-static void process_wake(struct node_process *face, enum runner_thread thread)
+static void sim_process_on_wake(struct node_process *face, enum runner_thread thread)
 {
-    env_wake(face, thread);
+    sim_env_wake(face, thread);
 }
 
-static uint64_t process_resident_bytes(struct node_process *face)
+static uint64_t sim_process_resident_bytes(struct node_process *face)
 {
     (void)face;
     return 0;
 }
 
-static void process_close(struct node_process *face)
+static void sim_process_on_close(struct node_process *face)
 {
     struct sim_process *process = (struct sim_process *)face, **link = &process->host->processes;
     while (*link != process) link = &(*link)->next;
@@ -182,10 +182,10 @@ int sim_process_start(void *context, const char *directory, const struct runner_
     lk_assert(process != NULL && memory != MAP_FAILED);
     *process = (struct sim_process){
         .face = {.memory = memory,
-                 .wake = process_wake,
-                 .resident_bytes = process_resident_bytes,
-                 .allocated_bytes = process_resident_bytes,
-                 .close = process_close},
+                 .wake = sim_process_on_wake,
+                 .resident_bytes = sim_process_resident_bytes,
+                 .allocated_bytes = sim_process_resident_bytes,
+                 .close = sim_process_on_close},
         .host = host,
         .next = host->processes,
         .directory = directory,
