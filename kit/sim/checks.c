@@ -534,6 +534,7 @@ void checks_new_incarnation(struct member *m)
 {
     struct truth *truth = m->world->truth;
     raft_index kept = committed_here(m);
+    raft_index survivor_last = truth->chain_last[m->i];
     for (raft_index i = 1; i <= kept; i++) ITEM(truth->committed, i, struct entry_committed)->leader_term = 0;
     for (raft_index i = kept + 1; i < truth->heads.capacity; i++) *ITEM(truth->heads, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->observed_last; i++) *ITEM(truth->observed, i, uint32_t) = 0;
@@ -547,7 +548,7 @@ void checks_new_incarnation(struct member *m)
         if (applied->there && applied->index <= kept) break;
     }
     checks_forget_from(m->world, last + 1);
-    machine_changes_new_incarnation(m->world, kept);
+    machine_changes_new_incarnation(m->world, kept, survivor_last);
     struct array *forgotten[] = {&truth->leaders, &truth->votes[m->i]};
     for (unsigned i = 0; i < 2; i++) {
         free(forgotten[i]->items);

@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
@@ -103,6 +104,11 @@ static void machine_changes_add_copies(struct member *m, const struct machine_re
     }
 }
 
+static bool change_revokes(const struct known_change *change, struct log_point shown)
+{
+    return shown.position >= change->position || shown.index >= change->is.at.index;
+}
+
 void machine_changes_commit(struct member *m, const struct machine_record *record)
 {
     struct world *world = m->world;
@@ -118,12 +124,23 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
     if (skips && !world->plan.troubles_machine)
         world_violated(world, "the machine fails at position %" PRIu64 ": %s", d.position,
                        fault_text(record->skipped[0].fault).text);
-    if (d.reaches_back && (world->shown.position >= d.position || world->shown.index >= d.is.at.index))
+
+    /* A survivor cannot know whether its last entries were committed, so `recover` commits them all. If the lost
+     * majority had replaced a skip among them, its answers are lost with that majority. */
+    bool is_adopted = d.is.index <= world->recovered_last;
+    bool was_shown =
+        change_revokes(&d, world->shown) || (!is_adopted && change_revokes(&d, world->shown_before_recovery));
+    if (d.reaches_back && was_shown)
         world_violated(world,
                        "A15: entry %" PRIu64 " changes the log from position %" PRIu64
                        " on, and a client has seen a result",
                        d.is.index, d.position);
-    if (d.reaches_back) checks_forget_from(world, d.position);
+    if (d.reaches_back) {
+        struct log_point *earlier = &world->shown_before_recovery;
+        earlier->index = MIN(earlier->index, d.is.at.index - 1);
+        earlier->position = MIN(earlier->position, d.position - 1);
+        checks_forget_from(world, d.position);
+    }
     if (d.is.kind == MACHINE_CHANGE_VERSION) machine_changes_check_stored(world, d.version);
     world->counts[skips                                  ? COUNT_SKIPS
                   : d.is.kind == MACHINE_CHANGE_ROLLBACK ? COUNT_VERSION_ROLLBACKS
@@ -133,8 +150,11 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
     if (skips) machine_changes_add_copies(m, record, d);
 }
 
-void machine_changes_new_incarnation(struct world *world, raft_index kept)
+void machine_changes_new_incarnation(struct world *world, raft_index kept, raft_index survivor_last)
 {
+    world->shown.index = MAX(world->shown.index, world->shown_before_recovery.index);
+    world->shown.position = MAX(world->shown.position, world->shown_before_recovery.position);
+
     if (world->shown.index > kept) world->shown.index = kept;
     while (world->machine_change_count > 0 && world->machine_changes[world->machine_change_count - 1].is.index > kept) {
         const struct known_change *d = &world->machine_changes[--world->machine_change_count];
@@ -142,6 +162,10 @@ void machine_changes_new_incarnation(struct world *world, raft_index kept)
         if (world->shown.index >= d->is.at.index) world->shown.index = d->is.at.index - 1;
     }
     if (world->shown.position > checks_applied_last(world)) world->shown.position = checks_applied_last(world);
+
+    world->shown_before_recovery = world->shown;
+    world->shown = (struct log_point){0, 0};
+    world->recovered_last = survivor_last;
 }
 
 bool machine_changes_outdate(const struct member *m, log_position position)

@@ -410,6 +410,8 @@ struct world {
     struct known_change *machine_changes;
     unsigned machine_change_count;
     struct log_point shown; /* the furthest entry that a read has shown, and the furthest command that was answered */
+    struct log_point shown_before_recovery;
+    raft_index recovered_last; /* the last entry that the survivor had, committed or not */
     uint64_t counts[COUNTS];
 
     bool faults_on;
@@ -615,7 +617,7 @@ void admin_work(struct world *world);
 /* machine_changes.c */
 void machine_changes_commit(struct member *m,
                             const struct machine_record *record); /* the record's newest machine change */
-void machine_changes_new_incarnation(struct world *world, raft_index kept);
+void machine_changes_new_incarnation(struct world *world, raft_index kept, raft_index survivor_last);
 void machine_changes_check_level(struct world *world, const struct configuration *committed);
 bool machine_changes_skip_position(const struct world *world, log_position position);
 unsigned machine_changes_version(const struct world *world, log_position position);
