@@ -34,6 +34,12 @@ static void member_tell(const struct member_run *run, const char *text, uint64_t
         printf("%s: %s\n", run->change.name, text);
 }
 
+static bool member_word_is_id(const char *word)
+{
+    uint8_t id[sizeof(uint64_t)];
+    return strlen(word) == 2 * sizeof id && text_parse_hex(word, 2 * sizeof id, id);
+}
+
 static void member_change_ended(void *context, const struct lockstep_result *result)
 {
     static const char *const done[] = {[CHANGE(ADD)] = "is a voter now",
@@ -57,6 +63,15 @@ static void member_change_ended(void *context, const struct lockstep_result *res
             cli_fail(run->cli, EXIT_UNKNOWN, name,
                      "if its id in 'lockstep member list' is the old one, empty its data directory and try again",
                      "%s runs with a member's data, and may not have been replaced", run->change.name);
+        return;
+    }
+
+    /* The cluster does not remember the ids of removed members, so a mistyped id also looks like a repeated request. */
+    const bool names_id = run->change.change == CHANGE(REPLACE) && member_word_is_id(run->cli->words[0]);
+    if (text[0] != 0 && names_id) {
+        run->exit_code =
+            cli_fail(run->cli, EXIT_UNKNOWN, name, "check the id with 'lockstep member list'",
+                     "no member has the id %s, and %s is already a member", run->cli->words[0], run->change.name);
         return;
     }
 

@@ -170,6 +170,7 @@ class AfterBootstrap(Clusters):
         first.kill()
         first.start(["--raft.trusted_peers", "n2,n3"])
         cluster.change("replace", "n1")
+        self.assertEqual(cluster.member("replace", "0123456789abcdef", "n1")[0], 6, "a mistyped id replaces nothing")
         self.assert_one_cluster(cluster)
         self.assertEqual(first.read(b"get greeting").reply, b"hello")
 
