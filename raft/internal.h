@@ -66,6 +66,7 @@ struct commit_timing {
     raft_index index; /* the entry that is being timed; 0 = none */
     uint64_t proposed_ns;
     uint64_t latency_ns; /* of the entry that was timed last */
+    uint64_t lasting_ns; /* the shorter of the last two latencies, which a single stall does not raise */
 };
 
 struct transfer {
@@ -217,6 +218,7 @@ void raft_lead_add_member(struct raft *r, uint32_t i, raft_index index);
 bool raft_lead_is_silent(const struct raft *r, const struct progress *p);
 /* Whether this member has answered this leader within an election timeout. False if `id` is not a member. */
 bool raft_lead_hears(const struct raft *r, raft_member id);
+void raft_lead_contact(struct raft *r, raft_member from, raft_term term);
 /* Whether members[i] has stored all entries that our log had a heartbeat ago. */
 bool raft_lead_is_caught_up(const struct raft *r, uint32_t i);
 int raft_handle_append_entries_response(struct raft *r, const struct raft_message *m);

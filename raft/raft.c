@@ -171,7 +171,10 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
         break;
     case RAFT_EVENT_PERSISTED: step_persisted(r, event->as.persisted.seq); break;
     case RAFT_EVENT_LOADED: raft_lead_loaded(r, event); break;
-    case RAFT_EVENT_CONTACT: raft_follow_contact(r, event->as.contact.from, event->as.contact.term); break;
+    case RAFT_EVENT_CONTACT:
+        raft_follow_contact(r, event->as.contact.from, event->as.contact.term);
+        raft_lead_contact(r, event->as.contact.from, event->as.contact.term);
+        break;
     case RAFT_EVENT_COMMITTED:
         if (r->role == RAFT_FOLLOWER && event->as.committed.term == r->hard_state.term)
             raft_follow_commit(r, event->as.committed.index);

@@ -126,10 +126,9 @@ enum raft_event_type {
     RAFT_EVENT_MESSAGE,   /* a message from a peer; the caller has checked each entry of an AppendEntries */
     RAFT_EVENT_PROPOSE,   /* leader only: entry last_index + 1 was sealed in the current term */
     RAFT_EVENT_PERSISTED, /* the disk write with this seq, and all earlier ones, are durable */
-    RAFT_EVENT_LOADED, /* answers a load effect: the entries are in the peer's load buffer. The next raft_take() sends
+    RAFT_EVENT_LOADED,  /* answers a load effect: the entries are in the peer's load buffer. The next raft_take() sends
                            * or drops them */
-    RAFT_EVENT_CONTACT, /* the header of an AppendEntries from the leader of this term is here and valid; its entries are not
-                           * here yet */
+    RAFT_EVENT_CONTACT, /* more of a large message between leader and follower has arrived, but not all of it */
     RAFT_EVENT_COMMITTED, /* the leader of this term has answered this follower's request for the commit index */
     RAFT_EVENT_HANGUP,    /* the connection that brings a member's messages has ended; step all of its messages first */
     RAFT_EVENT_READ,      /* a client wants a linearizable read; sets result.read_ticket */
@@ -377,6 +376,8 @@ raft_term raft_term_at(const struct raft *r, raft_index index); /* 0 = not known
 raft_index raft_durable_index(const struct raft *r);
 /* Leader only: the newest committed entry that this member has acknowledged; 0 = none. */
 raft_index raft_acked_index(const struct raft *r, raft_member id);
+/* Leader only: how long commits take in this term, apart from single stalls; 0 = not known yet. */
+uint64_t raft_commit_latency_ns(const struct raft *r);
 /* Copies the configuration in force, or with committed = true the newest that is known to be committed. For tests and
  * the simulator; the server reads configurations from its entries. */
 void raft_configuration_read(const struct raft *r, bool committed, struct raft_configuration *ret);

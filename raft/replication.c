@@ -125,8 +125,26 @@ void raft_advance_commit_index(struct raft *r)
     r->commit_index = reached;
 
     struct commit_timing *timing = &r->commit_timing;
-    if (timing->index != 0 && timing->index <= reached)
-        *timing = (struct commit_timing){.latency_ns = r->now_ns - timing->proposed_ns};
+    if (timing->index != 0 && timing->index <= reached) {
+        uint64_t latency_ns = r->now_ns - timing->proposed_ns;
+        uint64_t lasting_ns = latency_ns < timing->latency_ns ? latency_ns : timing->latency_ns;
+        *timing = (struct commit_timing){.latency_ns = latency_ns, .lasting_ns = lasting_ns};
+    }
+}
+
+uint64_t raft_commit_latency_ns(const struct raft *r)
+{
+    return r->commit_timing.lasting_ns;
+}
+
+/* A follower's acks wait behind a large request that it forwards, so the bytes of that request count for CheckQuorum.
+ * They confirm no round, and therefore no read and no lease. Only an ack ends a silence. */
+void raft_lead_contact(struct raft *r, raft_member from, raft_term term)
+{
+    if (r->role != RAFT_LEADER || term != r->hard_state.term || !raft_lead_hears(r, from)) return;
+
+    uint32_t i = raft_configuration_find(&r->configuration, from);
+    r->members[i].progress.heard_ns = r->now_ns;
 }
 
 bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count)

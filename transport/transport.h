@@ -92,7 +92,7 @@ struct transport_known {
     char leader[TRANSPORT_NAME_BYTES_MAX]; /* I4: only in a refusal, the leader of the answering node; "" = not told */
 };
 
-/* A received message. Its pointers are valid until `consume`. A large Raft message is handed out with
+/* A received message. Its pointers are valid until `consume`. A large message is handed out with
  * `partial` set and without its body whenever more of it has arrived, and finally when it is complete. */
 struct transport_message {
     unsigned peer;         /* number of the peer */

@@ -30,6 +30,22 @@ static void receive_hangup(struct node *node, const struct transport_message *me
     node_forwards_hangup(&node->requests, message->peer);
 }
 
+/* On a thin link, heartbeats and acks wait behind a large forwarded request or its reply, so these count as contact.
+ * Both only travel between a follower and its leader, and therefore end soon after the leadership does. A snapshot
+ * does not count: any member may send one, and a deposed leader must not prevent an election meanwhile. */
+static void receive_partial(struct node *node, const struct transport_message *message)
+{
+    if (!node_is_operational(node)) return;
+
+    uint8_t expected = raft_is_leader(node->raft) ? MESSAGE_FORWARD : MESSAGE_FORWARD_REPLY;
+    if (message->type != expected) return;
+
+    node->traffic_ns[message->peer] = node->now_ns;
+    struct raft_event contact = {.type = RAFT_EVENT_CONTACT,
+                                 .as.contact = {.from = message->member_id, .term = raft_current_term(node->raft)}};
+    node_step(&node->replication, contact);
+}
+
 /* Who may send each message that the transport delivers. The transport itself handles the two handshakes. */
 static const struct message_rule {
     bool is_known;         /* receive_from_peer() has a case for the type */
@@ -60,7 +76,9 @@ static void receive_dispatch(struct node *node, const struct transport_message *
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
     if (is_member && may_speak && (message->type == MESSAGE_RAFT || message->type == MESSAGE_FETCH_REPLY))
         node->traffic_ns[message->peer] = node->now_ns;
-    if (!rule->is_known || !may_speak) {
+    if (message->partial && message->type != MESSAGE_RAFT) {
+        if (is_member && may_speak) receive_partial(node, message);
+    } else if (!rule->is_known || !may_speak) {
         node->counters.frames_refused++;
     } else if (is_member || rule->from_outsider ||
                (rule->from_provisional && node_peer_may_lead(&node->replication, message->peer))) {

@@ -89,7 +89,7 @@ int receive_next(struct receive *receive, struct transport_message *ret)
     }
     const struct peer_header *h = &receive->header;
     bool whole = receive->tail - receive->head >= h->bytes;
-    if (!whole && (h->type != MESSAGE_RAFT || receive->partial_given)) return 0;
+    if (!whole && receive->partial_given) return 0;
 
     const uint8_t *at = receive->bytes + receive->head;
     if (whole && h->type != MESSAGE_RAFT) {

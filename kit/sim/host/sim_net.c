@@ -156,7 +156,7 @@ static void deliver(struct sim_net *net, struct end *to, struct packet *packet)
     link->busy_until_ns = begin_ns + sending_ns;
 
     uint64_t first_byte_ns = begin_ns + shape.delay_ns;
-    if (packet->type == MESSAGE_RAFT) deliver_partials(to, packet, first_byte_ns, first_byte_ns + sending_ns);
+    deliver_partials(to, packet, first_byte_ns, first_byte_ns + sending_ns);
     inbox_insert(to, packet, first_byte_ns + sending_ns);
 }
 

@@ -33,7 +33,7 @@ struct sim_net_shape {
     uint64_t bytes_per_second; /* 0 = unlimited */
 };
 /* A shaped link behaves like a TCP connection: messages arrive in order, a small message waits behind a large one, and
- * a large AppendEntries is handed out as partial while it arrives. Messages in flight keep their times. */
+ * a large message is handed out as partial while it arrives. Messages in flight keep their times. */
 void sim_net_shape(struct sim_net *net, unsigned from, unsigned to, struct sim_net_shape shape);
 
 /* End the connection on which `to` receives from `from`. Unless the link is partitioned, `to` sees a hang-up after the

@@ -146,7 +146,6 @@ void node_report_message(struct health *health, const struct transport_message *
 {
     static const struct report empty;
     struct report_body body;
-    if (message->partial) return;
     if (!report_body_read(message->body, message->body_bytes, &body)) {
         health->counters.frames_refused++;
     } else if (node_is_operational(health) && body.health.state.role != ROLE_STARTING) {

@@ -218,7 +218,6 @@ void node_donor_request_message(struct replication *replication, const struct tr
     struct node_donor *donor = replication->donor;
     struct fetch_reply head;
     struct fetch_range range;
-    if (message->partial) return;
     if (node_fetch_head_read(message, sizeof head.request, &head, &range) == 0) {
         replication->counters.frames_refused++;
         return;

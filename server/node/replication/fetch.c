@@ -412,7 +412,6 @@ void node_fetch_reply_message(struct replication *replication, const struct tran
 {
     struct fetch_chunk chunk;
     struct fetch_range echo;
-    if (message->partial) return;
     if (!fetch_reply_read(message, &chunk, &echo)) {
         replication->counters.frames_refused++;
         return;

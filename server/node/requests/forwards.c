@@ -288,7 +288,6 @@ void node_forward_request_message(struct requests *requests, const struct transp
 {
     struct forward_request request;
     char client[COMMAND_CLIENT_BYTES_MAX];
-    if (message->partial) return;
     if (!forward_request_read(message, &request, client)) {
         requests->counters.frames_refused++;
         return;
@@ -340,7 +339,6 @@ void node_forward_request_message(struct requests *requests, const struct transp
 void node_forward_reply_message(struct requests *requests, const struct transport_message *message)
 {
     struct forward_reply head;
-    if (message->partial) return;
     if (message->body_bytes < sizeof head) {
         requests->counters.frames_refused++;
         return;

@@ -67,6 +67,13 @@ uint64_t node_proposals_log_at_ns(const struct requests *requests)
     return requests->proposals->log_at_ns;
 }
 
+/* The shortest pause that counts as a gap in log time (M8). On slow disks or links, every commit takes longer than an
+ * election timeout. If those waits were gaps, each entry would renew all leases, and none would ever expire. */
+static uint64_t log_time_gap_ns(const struct requests *requests)
+{
+    return MAX(requests->options.election_timeout_ns, 2 * raft_commit_latency_ns(requests->raft));
+}
+
 /* M8: whether commands enter the log, but get no answers. A machine that works through a queue does not count as stopped. */
 static bool log_time_is_stopped(struct requests *requests)
 {
@@ -75,7 +82,7 @@ static bool log_time_is_stopped(struct requests *requests)
     if (commit_index != p->commit_index || commit_index == raft_last_index(requests->raft))
         p->committed_ns = p->log_at_ns;
     p->commit_index = commit_index;
-    if (p->log_at_ns - p->committed_ns > 2 * requests->options.election_timeout_ns) return true;
+    if (p->log_at_ns - p->committed_ns > 2 * log_time_gap_ns(requests)) return true;
     const struct child *child = requests->machine->child;
     return node_machine_is_late(&requests->apply) &&
            (node_machine_is_starting(&requests->apply) || child->stuck_ns > requests->options.election_timeout_ns ||
@@ -90,8 +97,8 @@ static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct maj
     return log_ns + passed_ns + NODE_LOG_LATE_NS / 10 * 9 < time.reached_ns ? passed_ns + passed_ns / 10 : passed_ns;
 }
 
-/* M8: advance log time to now. Called whenever a command can be taken. A time in which no command could be taken for an
- * election timeout or longer is a gap, because no client could renew a lease. Log time leaps over every gap at once: a later
+/* M8: advance log time to now. Called whenever a command can be taken. A time in which no command could be taken for
+ * log_time_gap_ns() or longer is a gap, because no client could renew a lease. Log time leaps over every gap at once: a later
  * leap would shorten the timers that were set meanwhile. */
 static void log_time_pass(struct requests *requests)
 {
@@ -99,7 +106,7 @@ static void log_time_pass(struct requests *requests)
     struct majority_time time = node_majority_time(&requests->replication);
     uint64_t passed_ns = node_clock_ns(requests) - p->log_at_ns;
     p->log_at_ns += passed_ns;
-    const bool is_gap = log_time_is_stopped(requests) || passed_ns >= requests->options.election_timeout_ns;
+    const bool is_gap = log_time_is_stopped(requests) || passed_ns >= log_time_gap_ns(requests);
     /* Without the majority's time, this node's own measure of a gap is the best for an entry that is being sealed. */
     if (!is_gap || !time.is_known) p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
     if (is_gap) p->log_was_stopped = p->log_resumes = true;
@@ -114,8 +121,7 @@ static void log_time_pass(struct requests *requests)
 static bool log_time_is_in_doubt(const struct requests *requests)
 {
     const struct node_proposals *p = requests->proposals;
-    bool was_stopped =
-        p->log_was_stopped || node_clock_ns(requests) - p->log_at_ns >= requests->options.election_timeout_ns;
+    bool was_stopped = p->log_was_stopped || node_clock_ns(requests) - p->log_at_ns >= log_time_gap_ns(requests);
     return was_stopped && !node_majority_time(&requests->replication).is_known;
 }
 

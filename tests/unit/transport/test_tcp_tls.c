@@ -245,6 +245,14 @@ TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted) /*
     ck_assert_ptr_nonnull(strstr(n1->log, "n2 is disconnected: the certificate of node n2"));
 }
 
+static void forget_partial_messages(struct end *end)
+{
+    unsigned kept = 0;
+    for (unsigned i = 0; i < end->message_count; i++)
+        if (!end->messages[i].partial) end->messages[kept++] = end->messages[i];
+    end->message_count = kept;
+}
+
 TEST_LOOP(renewal_loses_no_message_and_the_node_notices_nothing, 0, 2) /* P5 */
 {
     static uint8_t body[100001];
@@ -263,7 +271,8 @@ TEST_LOOP(renewal_loses_no_message_and_the_node_notices_nothing, 0, 2) /* P5 */
     ends_run_ms(&ends, 10);
     ck_assert(ends_connected(&ends, NULL));
     tcp_connection_poll(other(n2)->in, UV_READABLE);
-    RUN_UNTIL(is_renewed(reloaded) && n2->message_count >= sent);
+    RUN_UNTIL(is_renewed(reloaded) && end_whole_messages(n2) >= sent);
+    forget_partial_messages(n2);
     for (unsigned i = 0; i < sent; i++) {
         ck_assert_uint_eq(n2->messages[i].body_bytes, sizeof body);
         ck_assert_uint_eq(n2->messages[i].body[0], i);
@@ -280,6 +289,8 @@ TEST(input_that_waits_inside_tls_is_read_without_new_bytes)
     for (unsigned i = 0; i < 8; i++) RUN_UNTIL(end_send_body(n1, 1, MESSAGE_FORWARD, body, sizeof body) == 0);
     RUN_UNTIL(other(n2)->receive.tail == RECEIVE_BYTES);
     n2->deaf = false;
-    RUN_UNTIL(n2->message_count == 8);
+    RUN_UNTIL(end_whole_messages(n2) == 8);
+    ck_assert_uint_gt(n2->message_count, 8); /* the last request was announced before it was complete */
+    forget_partial_messages(n2);
     ck_assert_uint_eq(n2->messages[7].body_bytes, sizeof body);
 }

@@ -89,6 +89,35 @@ TEST(restart_removal_and_transfer_wait_for_a_follower_on_a_slow_link)
     ck_assert_uint_eq(cluster_applied_count(cluster, follower), cluster_applied_count(cluster, leader));
 }
 
+TEST(large_forwarded_command_on_a_thin_link_deposes_no_leader)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG, .payload_bytes = 8000});
+    cluster_crash(cluster, other);
+    shape_links(follower, (struct sim_net_shape){.bytes_per_second = 8000});
+    raft_term before = term();
+
+    uint32_t proposal = cluster_propose(cluster, follower, true);
+    run_until(cluster_proposal(cluster, proposal)->state != PROPOSAL_WAITING, MINUTE);
+
+    ck_assert_int_eq(cluster_proposal(cluster, proposal)->state, PROPOSAL_APPLIED);
+    ck_assert_uint_eq(term(), before);
+}
+
+TEST(large_forwarded_reply_on_a_thin_link_deposes_no_leader)
+{
+    const struct node_query longest = {CLUSTER_LONGEST_QUERY, .timeout_ns = MINUTE};
+    begin();
+    cluster_crash(cluster, other);
+    shape_links(follower, (struct sim_net_shape){.bytes_per_second = 500000});
+    raft_term before = term();
+
+    uint32_t query = cluster_query_with(cluster, follower, &longest, true);
+    run_until(cluster_query_result(cluster, query)->done, MINUTE);
+
+    ck_assert_int_eq(cluster_query_result(cluster, query)->error, 0);
+    ck_assert_uint_eq(term(), before);
+}
+
 TEST(follower_on_a_slow_link_can_be_removed)
 {
     const char *why;

@@ -261,6 +261,26 @@ TEST(no_session_ends_while_all_nodes_are_paused) /* M8: also where the old leade
     }
 }
 
+TEST_LOOP(silent_session_ends_although_every_commit_is_slow, 0, 4)
+{
+    const uint64_t flush_ns = _i < 2 ? 400 * CLUSTER_MS : SECOND;
+    const unsigned rounds_per_keep_alive = _i % 2 == 0 ? 1 : 30;
+    struct cluster *cluster = start(3, 21, 8 * SECOND);
+    uint64_t silent = open_session(cluster), kept = open_session(cluster);
+    unsigned leader = leader_of(cluster);
+    for (unsigned i = 0; i < 3; i++) cluster_flush_time(cluster, i, flush_ns);
+
+    for (unsigned round = 0; round < 300; round++) {
+        if (round % rounds_per_keep_alive == 0) cluster_propose_kind(cluster, leader, COMMAND_SESSION_KEEP, kept);
+        cluster_run(cluster, SECOND / 10);
+    }
+
+    for (unsigned i = 0; i < 3; i++) cluster_flush_time(cluster, i, CLUSTER_MS);
+    ck_assert(!session_is_open(cluster, silent, 1));
+    ck_assert(session_is_open(cluster, kept, 1));
+    cluster_close(cluster);
+}
+
 TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refused */
 {
     struct cluster_options options = {.nodes = 1,
