@@ -16,11 +16,14 @@ import tempfile
 import unittest
 
 DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
+MODULES = DEV.parent / "tools/dev"
 TIMED = DEV.parent / "tests/timed"
 REAL_TOOLS = (
     "awk",
     "bash",
     "cat",
+    "cmp",
+    "cp",
     "cut",
     "dirname",
     "echo",
@@ -53,10 +56,13 @@ class FakeHost(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.tree)
         self.environment = {"PATH": os.fspath(self.tree / "bin"), "TMPDIR": os.fspath(self.tree)}
 
-        # ./dev has two absolute paths, which must not lead to the real host.
-        script = DEV.read_text().replace("/usr/share/llhttp/", "").replace("/usr/bin/python3", "system-python")
-        (self.tree / "dev").write_text(script)
-        (self.tree / "dev").chmod(0o755)
+        shutil.copy(DEV, self.tree)
+        shutil.copytree(DEV.parent / "tools", self.tree / "tools")
+
+        # These two absolute paths must not lead to the real host.
+        for script in self.tree.glob("tools/dev/*.sh"):
+            text = script.read_text()
+            script.write_text(text.replace("/usr/share/llhttp/", "").replace("/usr/bin/python3", "system-python"))
 
         for folder in ("bin", "tests"):
             (self.tree / folder).mkdir()
@@ -64,10 +70,11 @@ class FakeHost(unittest.TestCase):
             (self.tree / "tests" / lint).touch()
         for helper in ("times.py", "results.py"):
             shutil.copy(DEV.parent / "tests" / helper, self.tree / "tests")
+        (self.tree / "tests/one.c").touch()
         (self.tree / "tests/times.json").write_text("{}")
         for tool in REAL_TOOLS:
             (self.tree / "bin" / tool).symlink_to(shutil.which(tool))
-        for tool in re.findall(r"(?m) command ([\w.+-]+)$", DEV.read_text()):
+        for tool in re.findall(r"(?m) command +([\w.+-]+)$", (MODULES / "dependencies.txt").read_text()):
             self.fake_tool(tool, "")
         self.fake_tool("python3", f'exec {sys.executable} "$@"')
         self.fake_tool("system-python", "")
@@ -135,7 +142,7 @@ class Dev(FakeHost):
         workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
         self.assertEqual(
             re.search(r"part: \[(.*)\]", workflow)[1].split(", "),
-            re.search(r"long_parts=\((.*)\)", DEV.read_text())[1].split(),
+            re.search(r"long_parts=\(([^)]*)\)", (MODULES / "test_long.sh").read_text())[1].split(),
         )
 
     def test_a_skipped_test_is_reported_with_its_reason(self):
@@ -192,6 +199,42 @@ class Dev(FakeHost):
         for version, expected_code in ((18, 1), (22, 0)):
             self.fake_tool("clang-format", f"echo clang-format version {version}.1.8; exit 1")
             self.assertEqual(self.dev("test", results=[PASSED])[0], expected_code)
+
+
+class Formatters(FakeHost):
+    def setUp(self):
+        super().setUp()
+        (self.tree / "meson.build").touch()
+
+    def fake_micromamba(self):
+        self.fake_tool(
+            "micromamba", "echo micromamba >>calls; mkdir -p build/lint/conda/bin; cp bin/meson build/lint/conda/bin"
+        )
+
+    def test_pinned_tools_are_installed_once_and_again_when_their_versions_change(self):
+        self.fake_micromamba()
+        self.assertEqual(self.dev("fmt", "meson")[0], 0)
+        self.assertRegex(self.calls(), r"micromamba\nmeson format .* --inplace")
+
+        self.dev("fmt", "--check", "meson")
+        self.assertRegex(self.calls(), r"\Ameson format .* --check-diff")
+
+        (self.tree / "tools/lint/environment.yml").write_text("other versions")
+        self.dev("fmt", "meson")
+        self.assertIn("micromamba", self.calls())
+
+    def test_a_language_without_its_tools_is_skipped_for_users_and_fails_in_ci(self):
+        code, output = self.dev("fmt", "meson")
+        self.assertEqual(code, 0, output)
+        self.assertIn("install micromamba", output)
+        self.assertEqual(self.dev("fmt", "meson", CI="true")[0], 1)
+
+    def test_the_quick_tests_need_only_distribution_packages(self):
+        self.fake_micromamba()
+        self.fake_tool("npm", "echo npm >>calls")
+
+        self.assertEqual(self.dev("test", results=[PASSED], CI="true")[0], 0)
+        self.assertNotRegex(self.calls(), "micromamba|npm")
 
 
 class Output(FakeHost):

@@ -70,6 +70,11 @@ jobs:
     steps:
       - *git
       - *checkout
+      - run: apt-get install -y -q --no-install-recommends bzip2 curl
+      - uses: mamba-org/setup-micromamba@v2 # for the pinned formatters and linters
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
 
   long:

@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+# The build directories and their compiler options.
+
+# configure DIRECTORY CC OPTIONS...: runs meson setup, and again if the options or the optional packages have changed
+configure() {
+    local directory=$1 compiler=$2
+    shift 2
+    # Only a changed option makes meson look for libraries again.
+    if has_apt && [ -z "$(missing typescript)" ]; then set -- "$@" -Dtypescript=enabled; fi
+    if [ ! -f "$directory/build.ninja" ]; then
+        # After an interrupted setup, meson would consider the directory configured, and write no build.ninja.
+        rm -f "$directory/meson-private/coredata.dat"
+        CC=$compiler CXX=${compiler/gcc/g}++ meson setup "$@" "$directory" || return
+    elif [ "$(cat "$directory/dev-options" 2>/dev/null)" != "$* $omitted" ]; then
+        meson setup --reconfigure "$@" "$directory" || return # `meson configure` would not know a new option
+    fi
+    printf '%s\n' "$* $omitted" >"$directory/dev-options"
+}
+
+# make DIRECTORY CC OPTIONS...: the main build is in build/; each other build has a subdirectory there
+make() {
+    configure "$@" && ninja -C "$1" -j "$processors"
+}
+
+processors=$(nproc)
+
+# A warning of a newer compiler must not break a user's build, so only CI turns warnings into errors.
+common=(-Dwerror=false -Ddebug=false -Db_lto=false)
+if [ "${CI:-}" = true ]; then common[0]=-Dwerror=true; fi
+
+# The demo and the tests share build/, whose flags are chosen for a short wait. -g1 gives backtraces their lines.
+quick=("${common[@]}" -Doptimization=1 -Dc_args=-g1)
+optimised=("${common[@]}" -Doptimization=2 -Dc_args=-g1)
+
+# compile_quick enabled|disabled [TARGET...]: the first argument says whether the tests are built, too
+compile_quick() {
+    configure build gcc "${quick[@]}" "-Dtests=$1" && ninja -C build -j "$processors" "${@:2}"
+}
+
+# compile_optimised TARGET...: for benchmarks, and for searches that run much longer than they compile
+compile_optimised() {
+    configure build/O2 gcc "${optimised[@]}" -Dtests=enabled && ninja -C build/O2 -j "$processors" "$@"
+}
+
+# The published figures are measured with the optimisation settings of the released packages.
+compile_as_released() {
+    configure build/lto gcc -Dtests=disabled -Ddebug=false -Db_lto=true &&
+        ninja -C build/lto -j "$processors" lockstep kv.so
+}
+
+# build [TARGET...]
+build() {
+    ensure build
+    prefer "checksums are slower" crc
+    step "build" compile_quick disabled "$@"
+}
+
+# build_for_tests [TARGET...]
+build_for_tests() {
+    ensure build test
+    step "build" compile_quick enabled "$@"
+}
+
+# build_optimised TARGET...
+build_optimised() {
+    ensure build test
+    step "build with -O2" compile_optimised "$@"
+}
+
+# With more than 28 bits of address randomisation, the sanitizers of older clangs fail with "unexpected memory mapping".
+# Only root may read that number, so the randomisation is turned off wherever that is allowed.
+no_aslr=()
+if setarch -R true 2>/dev/null; then no_aslr=(setarch -R); fi

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+# Runs checks and meson tests, and counts their results for the summary.
+
+# The settings of `suites`. A caller overrides them with local variables.
+timeout_multiplier=3 # meson's timeouts must catch hangs, but tolerate a slow host
+before_tests=()
+setup=all                       # a test setup of tests/meson.build
+title=tests                     # names the step of `suites`, and so its log
+minutes=''                      # the time budget of an extended suite; empty means its full length
+jobs=$((processors + 1))        # most tests compute, and a few wait
+system_jobs=$((processors * 3)) # system tests wait for two thirds of their time
+
+passed=0 failures=() skips=()
+parts=() # rows for tests/times.py: NAME=MILLISECONDS of CPU time
+
+# Sets children_ms to the CPU time of all children that have ended.
+read_children_ms() {
+    local stat
+    read -ra stat <"/proc/$$/stat"
+    children_ms=$(((stat[15] + stat[16]) * 10))
+}
+
+# check NAME COMMAND...: runs the command as a step, counts one pass or failure, and returns false after a failure
+check() {
+    local status=0 before_ms
+    read_children_ms && before_ms=$children_ms
+    step "$@" || status=1
+    read_children_ms && parts+=("$1=$((children_ms - before_ms))")
+    if [ "$status" = 0 ]; then passed=$((passed + 1)); else failures+=("$1"); fi
+    return "$status"
+}
+
+# skip NAME REASON. CI must run every test, so there a skip is a failure.
+skip() {
+    if [ "${CI:-}" = true ]; then failures+=("$1: skipped: $2"); else skips+=("$1: $2"); fi
+}
+
+# check_with TOOL NAME COMMAND...: a check that is skipped on a host without the tool
+check_with() {
+    if type -P "$1" >/dev/null; then check "${@:2}"; else skip "$2" "$1 is not installed"; fi
+}
+
+# suites DIRECTORY JOBS [OPTION...]: runs and counts meson's tests in DIRECTORY, and prints the end of each failed test's output
+suites() {
+    local directory=$1 jobs=$2 results=$1/meson-logs/testlog-timed.json
+    local status=0 failed_before=${#failures[@]} result name ms reason
+    local -x LOCKSTEP_TIMEOUT_MULTIPLIER=$timeout_multiplier
+    shift 2
+
+    : >"$results"
+    logged "$directory: $title" "${before_tests[@]}" meson test -C "$directory" --setup "$setup" --no-rebuild \
+        --print-errorlogs --num-processes "$jobs" --wrapper "$PWD/tests/timed" \
+        --timeout-multiplier "$timeout_multiplier" "$@" || status=$?
+
+    while IFS=$'\t' read -r result name ms reason; do
+        parts+=("$directory: $name=$ms")
+        case $result in
+        OK | EXPECTEDFAIL) passed=$((passed + 1)) ;;
+        SKIP) skip "$directory: $name" "$reason" ;;
+        *) failures+=("$directory: $name${reason:+: $reason}") ;;
+        esac
+    done < <(python3 tests/results.py "$results")
+
+    if [ ! -s "$results" ] || { [ "$status" -ne 0 ] && [ ${#failures[@]} -eq "$failed_before" ]; }; then
+        failures+=("$directory: meson test $*")
+        show_log
+    elif [ ${#failures[@]} -gt "$failed_before" ]; then
+        python3 tests/results.py --failures "$failure_lines" "$results"
+        say "more output is in $log"
+    fi
+}
+
+# sample_suites [OPTION...]: runs these tests of build/ in random order, and starts no batch after the time budget
+sample_suites() {
+    local end=$((SECONDS + 60 * minutes)) started=0 tests batch
+    mapfile -t tests < <(meson test -C build --setup all --no-rebuild --list "$@" | sed 's/.*[ :]//' | shuf)
+    [ ${#tests[@]} -gt 0 ] || failures+=("build: meson test --list $*")
+
+    while [ "$started" -lt ${#tests[@]} ] && [ "$SECONDS" -lt "$end" ]; do
+        batch=("${tests[@]:started:system_jobs*5}")
+        title="$title $((started + 1)) to $((started + ${#batch[@]})) of ${#tests[@]}" \
+            suites build "$system_jobs" "${batch[@]}"
+        started=$((started + ${#batch[@]}))
+    done
+    say "$started of ${#tests[@]} tests ran within the time budget"
+}
+
+# summary [--record] LEVEL
+summary() {
+    echo
+    read_children_ms && python3 tests/times.py "$@" "total=$children_ms" "${parts[@]}"
+    report_counts
+}
+
+# Prints the skips, the failures and the totals, and returns false if anything has failed.
+report_counts() {
+    local line
+    for line in "${skips[@]}"; do say "skipped: $line"; done
+    for line in "${failures[@]}"; do say "failed: $line"; done
+    printf '%d passed, %d failed%s\n' "$passed" ${#failures[@]} "${skips[0]:+, ${#skips[@]} skipped}"
+    [ ${#failures[@]} -eq 0 ]
+}
+
+# has_micromamba NAME: counts the check as skipped unless micromamba is installed
+has_micromamba() {
+    type -P micromamba >/dev/null && return
+    skip "$1" "install micromamba: https://mamba.readthedocs.io"
+    return 1
+}

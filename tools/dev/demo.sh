@@ -1,0 +1,34 @@
+# SPDX-License-Identifier: Apache-2.0
+# ./dev demo: the failover demo, and the examples that have a web page.
+
+# The shop runs from a copy, so that npm writes nothing into the sources.
+demo_tickets() {
+    build
+    ensure node
+    mkdir -p build/tickets
+    cp -r --parents examples/tickets clients/node/{lib,package.json} build/tickets
+    mkdir -p build/tickets/node_modules
+    ln -sfn ../clients/node build/tickets/node_modules/lockstep-client
+    PATH=$PWD/build:$PATH exec node build/tickets/examples/tickets/demo.js "$@"
+}
+
+demo_rooms() {
+    ensure build typescript node
+    build lockstep
+    mkdir -p build/rooms
+    cp -r --parents examples/rooms clients/node/{lib,package.json} sdk/typescript/lockstep-machine build/rooms
+    PATH=$PWD/build:$PATH
+    cd build/rooms/examples/rooms
+    npm install --no-audit --no-fund --ignore-scripts --loglevel=error
+    exec node --import tsx demo.ts "$@"
+}
+
+demo() {
+    case ${1:-} in
+    tickets | rooms) "demo_$1" "${@:2}" ;;
+    *)
+        build lockstep kv.so lockstep-demo
+        exec build/lockstep-demo "$@"
+        ;;
+    esac
+}

@@ -1,0 +1,28 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# clippy.sh DIRECTORY - lints the Rust sources, and keeps compiler output in the directory.
+# Most of these crates are single files without a Cargo.toml, so this script calls Clippy directly.
+set -eu
+out=$1
+mkdir -p "$out"
+
+# The style lints change with every Rust release, so only the groups that find bugs are enabled.
+clippy() {
+    CARGO_MANIFEST_DIR=. clippy-driver --sysroot "$(rustc --print sysroot)" --edition 2021 \
+        --emit metadata --out-dir "$out" -L "$out" \
+        -A clippy::all -D clippy::correctness -D clippy::suspicious -D unused "$@"
+}
+
+clippy --crate-type lib --crate-name lockstep_state sdk/rust/lib.rs
+clippy --crate-type lib --target wasm32-unknown-unknown sdk/sandbox/lockstep.rs
+clippy sdk/rust/build.rs
+
+find examples tests -name target -prune -o -name '*.rs' -print | while read -r source; do
+    if [ "${source##*/}" = build.rs ]; then
+        clippy "$source"
+    elif grep -q 'lockstep::' "$source"; then
+        clippy --crate-type lib --target wasm32-unknown-unknown --extern lockstep "$source"
+    else
+        clippy --crate-type lib --extern lockstep_state "$source"
+    fi
+done
