@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # lockstep: every external dependency is found here, once; each folder below makes one library and one dep_<folder>.
-project('lockstep', 'c', 'cpp',
+project(
+  'lockstep',
+  'c',
+  'cpp',
   version: '0.4.0-dev',
   license: 'Apache-2.0',
   meson_version: '>=1.0.0',
@@ -11,44 +14,71 @@ project('lockstep', 'c', 'cpp',
     'buildtype=debugoptimized',
     'b_ndebug=false',
     'default_library=static',
-  ])
+  ],
+)
 
 cc = meson.get_compiler('c')
 fs = import('fs')
 
 add_project_arguments('-D_GNU_SOURCE', '-fno-omit-frame-pointer', language: 'c')
-add_project_arguments(cc.get_supported_arguments(
-    '-Wconversion', '-Wshadow', '-Wstrict-prototypes', '-Wmissing-prototypes', '-Wold-style-definition',
-    '-Wpointer-arith', '-Wwrite-strings', '-Wundef', '-Wvla', '-Wformat=2', '-Wimplicit-fallthrough',
-    '-Wno-gnu-zero-variadic-macro-arguments'),   # check's macros expand to ", ##__VA_ARGS__"
-  language: 'c')
-add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c')   # else x86 prefetches only to read
+add_project_arguments(
+  cc.get_supported_arguments(
+    '-Wconversion',
+    '-Wshadow',
+    '-Wstrict-prototypes',
+    '-Wmissing-prototypes',
+    '-Wold-style-definition',
+    '-Wpointer-arith',
+    '-Wwrite-strings',
+    '-Wundef',
+    '-Wvla',
+    '-Wformat=2',
+    '-Wimplicit-fallthrough',
+    '-Wno-gnu-zero-variadic-macro-arguments',
+  ), # check's macros expand to ", ##__VA_ARGS__"
+  language: 'c',
+)
+add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c') # else x86 prefetches only to read
 add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp')
 
 inc = include_directories('.', 'sdk/include')
 
 dep_threads = dependency('threads')
-dep_dl = cc.find_library('dl', required: false)      # part of libc since glibc 2.34
+dep_dl = cc.find_library('dl', required: false) # part of libc since glibc 2.34
 dep_uv = dependency('libuv', version: '>=1.44', include_type: 'system')
 if get_option('b_sanitize') == 'thread'
-  dep_uv = declare_dependency(dependencies: dep_uv, link_whole: static_library('tsan_close', 'tests/support/tsan_close.c'))
+  dep_uv = declare_dependency(
+    dependencies: dep_uv,
+    link_whole: static_library('tsan_close', 'tests/support/tsan_close.c'),
+  )
 endif
 dep_lmdb = dependency('lmdb', method: 'pkg-config', include_type: 'system', required: false)
-if not dep_lmdb.found()       # upstream has no lmdb.pc; only some distributions add one
+if not dep_lmdb.found() # upstream has no lmdb.pc; only some distributions add one
   dep_lmdb = cc.find_library('lmdb', has_headers: 'lmdb.h')
 endif
 dep_nghttp2 = dependency('libnghttp2', version: '>=1.52', include_type: 'system')
 dep_llhttp = dependency('libllhttp', version: '>=9.1', include_type: 'system', required: false)
-if not dep_llhttp.found()     # some distributions have only the generated sources, in the package node-llhttp
-  assert(fs.exists('/usr/share/llhttp/llhttp.c'), 'llhttp is missing; install libllhttp-dev, llhttp-devel or node-llhttp')
+if not dep_llhttp.found() # some distributions have only the generated sources, in the package node-llhttp
+  assert(
+    fs.exists('/usr/share/llhttp/llhttp.c'),
+    'llhttp is missing; install libllhttp-dev, llhttp-devel or node-llhttp',
+  )
   llhttp_include = include_directories('/usr/share/include/llhttp', is_system: true)
-  dep_llhttp = declare_dependency(include_directories: llhttp_include,
-    link_with: static_library('llhttp', '/usr/share/llhttp/api.c', '/usr/share/llhttp/http.c', '/usr/share/llhttp/llhttp.c',
-      include_directories: llhttp_include, c_args: ['-w', '-DLLHTTP_STRICT_MODE=1']))
+  dep_llhttp = declare_dependency(
+    include_directories: llhttp_include,
+    link_with: static_library(
+      'llhttp',
+      '/usr/share/llhttp/api.c',
+      '/usr/share/llhttp/http.c',
+      '/usr/share/llhttp/llhttp.c',
+      include_directories: llhttp_include,
+      c_args: ['-w', '-DLLHTTP_STRICT_MODE=1'],
+    ),
+  )
 endif
 dep_protobuf_c = dependency('libprotobuf-c', version: '>=1.4', include_type: 'system')
 dep_protobuf = dependency('protobuf', version: '>=3.21', include_type: 'system')
-dep_isal = dependency('libisal', include_type: 'system', required: false)     # not on every machine; else a table
+dep_isal = dependency('libisal', include_type: 'system', required: false) # not on every machine; else a table
 dep_xxhash = dependency('libxxhash', include_type: 'system')
 dep_zstd = dependency('libzstd', version: '>=1.5', include_type: 'system')
 dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
@@ -59,9 +89,12 @@ quickjs_archive = run_command(cc.cmd_array(), '-print-file-name=quickjs/libquick
 musl_name = host_machine.cpu_family() + '-linux-musl/libc.a'
 musl_archive = run_command(cc.cmd_array(), '-print-file-name=' + musl_name, check: false).stdout().strip()
 has_typescript = get_option('typescript').require(
-  fs.is_absolute(quickjs_archive) and fs.is_absolute(musl_archive) and
-  cc.has_header_symbol('quickjs/quickjs.h', 'JS_SetStripInfo'),
-  error_message: 'install musl-dev, and libquickjs 2025.04.26 or later').allowed()
+  fs.is_absolute(quickjs_archive) and fs.is_absolute(musl_archive) and cc.has_header_symbol(
+    'quickjs/quickjs.h',
+    'JS_SetStripInfo',
+  ),
+  error_message: 'install musl-dev, and libquickjs 2025.04.26 or later',
+).allowed()
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
 protoc = find_program('protoc')
@@ -85,29 +118,51 @@ subdir('cli')
 # The machines that are shipped, beside the program: build/kv.so. Their files are listed in statemachine/machines. They
 # see the public headers and their own folder alone, and are compiled as a user's machine is.
 foreach name, sources : machine_sources
-  machine = shared_module(name, sources, name_prefix: '', dependencies: dep_machine, gnu_symbol_visibility: 'hidden',
-    install: true, install_dir: machines_directory)
+  machine = shared_module(
+    name,
+    sources,
+    name_prefix: '',
+    dependencies: dep_machine,
+    gnu_symbol_visibility: 'hidden',
+    install: true,
+    install_dir: machines_directory,
+  )
   set_variable('machine_' + name.underscorify(), machine)
 endforeach
 
 # The program loads this module at the first call with JSON (proto/transcode.h), from its own folder or the installed one.
-transcode_module = shared_module('lockstep-transcode', name_prefix: '', link_whole: lib_transcode, dependencies: dep_protobuf,
-  install: true, install_dir: transcode_directory)
+transcode_module = shared_module(
+  'lockstep-transcode',
+  name_prefix: '',
+  link_whole: lib_transcode,
+  dependencies: dep_protobuf,
+  install: true,
+  install_dir: transcode_directory,
+)
 
 # The program is at the top of the build folder: build/lockstep. Its files are listed in cli/meson.build.
 if cli_sources.length() > 0
-  lockstep_exe = executable('lockstep', cli_sources,
-    dependencies: dep_cli, install: true, export_dynamic: false)
+  lockstep_exe = executable('lockstep', cli_sources, dependencies: dep_cli, install: true, export_dynamic: false)
 endif
 
 # `./dev demo` runs this program, which starts the lockstep and the kv.so beside it. It is not installed.
-lockstep_demo = executable('lockstep-demo', 'tests/system/demo/demo.c', 'tests/system/demo/demo_record.c', dependencies: dep_cli)
+lockstep_demo = executable(
+  'lockstep-demo',
+  'tests/system/demo/demo.c',
+  'tests/system/demo/demo_record.c',
+  dependencies: dep_cli,
+)
 
 # The program writes its own manual.
 if writes_manuals
   foreach page, section : {'lockstep': '1', 'lockstep.toml': '5'}
-    custom_target(output: page + '.' + section, command: [lockstep_exe, 'help', '--man', page], capture: true,
-      install: true, install_dir: get_option('mandir') / 'man' + section)
+    custom_target(
+      output: page + '.' + section,
+      command: [lockstep_exe, 'help', '--man', page],
+      capture: true,
+      install: true,
+      install_dir: get_option('mandir') / 'man' + section,
+    )
   endforeach
 endif
 

@@ -1,8 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
 base_args = dep_isal.found() ? ['-DLOCKSTEP_HAVE_ISAL'] : []
-lib_base = static_library('base',
-  'arena.c', 'assert.c', 'buffer.c', 'config.c', 'crc32c.c', 'dial.c', 'fds.c', 'formats.c', 'histogram.c',
-  'json.c', 'park.c', 'queue.c', 'random.c', 'text.c', 'tsan.c', 'volume.c',
-  implicit_include_directories: false,     # -Ibase would put base/assert.h before <assert.h>
-  gnu_symbol_visibility: 'hidden', c_args: base_args, dependencies: dep_isal, include_directories: inc)
+lib_base = static_library(
+  'base',
+  'arena.c',
+  'assert.c',
+  'buffer.c',
+  'config.c',
+  'crc32c.c',
+  'dial.c',
+  'fds.c',
+  'formats.c',
+  'histogram.c',
+  'json.c',
+  'park.c',
+  'queue.c',
+  'random.c',
+  'text.c',
+  'tsan.c',
+  'volume.c',
+  implicit_include_directories: false, # -Ibase would put base/assert.h before <assert.h>
+  gnu_symbol_visibility: 'hidden',
+  c_args: base_args,
+  dependencies: dep_isal,
+  include_directories: inc,
+)
 dep_base = declare_dependency(include_directories: inc, link_with: lib_base, dependencies: [dep_isal, dep_threads])

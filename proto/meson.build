@@ -3,35 +3,67 @@
 # made in the build folder and never committed. protoc is given each file's own folder, so that its output has no path.
 python = find_program('python3')
 
-api_protos = files('lockstep/v1/lockstep.proto', 'lockstep/v1/entities.proto', 'lockstep/v1/jobs.proto', 'lockstep/v1/shards.proto')
+api_protos = files(
+  'lockstep/v1/lockstep.proto',
+  'lockstep/v1/entities.proto',
+  'lockstep/v1/jobs.proto',
+  'lockstep/v1/shards.proto',
+)
 subdir('api')
 
 # The generated headers share one directory, so protoc-c gets a copy of admin.proto whose import has no path.
 admin_proto = files('lockstep/v1/admin.proto')
-admin_flat = custom_target(input: admin_proto, output: 'admin.proto',
-  command: ['sed', 's|^import "lockstep/v1/|import "|', '@INPUT@'], capture: true)
-lockstep_pb = custom_target('lockstep_pb',
+admin_flat = custom_target(
+  input: admin_proto,
+  output: 'admin.proto',
+  command: ['sed', 's|^import "lockstep/v1/|import "|', '@INPUT@'],
+  capture: true,
+)
+lockstep_pb = custom_target(
+  'lockstep_pb',
   input: ['lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto', admin_flat],
   output: ['lockstep.pb-c.h', 'lockstep.pb-c.c', 'health.pb-c.h', 'health.pb-c.c', 'admin.pb-c.h', 'admin.pb-c.c'],
-  command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=admin.proto=@INPUT2@',
+  command: [
+    protoc,
+    '--plugin=' + protoc_gen_c.full_path(),
+    '--proto_path=admin.proto=@INPUT2@',
     '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1',
-    '--proto_path=@CURRENT_SOURCE_DIR@/grpc/health/v1', '--c_out=@OUTDIR@', '@INPUT@'])
+    '--proto_path=@CURRENT_SOURCE_DIR@/grpc/health/v1',
+    '--c_out=@OUTDIR@', '@INPUT@',
+  ],
+)
 lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_protobuf_c, c_args: '-w')
 
-reflection_v1alpha = custom_target(input: 'grpc/reflection/v1/reflection.proto', output: 'reflection_v1alpha.proto',
-  command: ['sed', 's/^package grpc.reflection.v1;/package grpc.reflection.v1alpha;/', '@INPUT@'], capture: true)
-served_protos = [reflection_v1alpha, admin_proto, api_protos,
-  files('grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto')]
-descriptor_set = custom_target('descriptor_set',
+reflection_v1alpha = custom_target(
+  input: 'grpc/reflection/v1/reflection.proto',
+  output: 'reflection_v1alpha.proto',
+  command: ['sed', 's/^package grpc.reflection.v1;/package grpc.reflection.v1alpha;/', '@INPUT@'],
+  capture: true,
+)
+served_protos = [
+  reflection_v1alpha,
+  admin_proto,
+  api_protos,
+  files('grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto'),
+]
+descriptor_set = custom_target(
+  'descriptor_set',
   input: served_protos,
   output: 'descriptors.pb',
-  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--proto_path=grpc/reflection/v1alpha/reflection.proto=@INPUT0@',
-    '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
-descriptor_source = custom_target('descriptor_source',
+  command: [
+    protoc,
+    '--proto_path=@CURRENT_SOURCE_DIR@',
+    '--proto_path=grpc/reflection/v1alpha/reflection.proto=@INPUT0@',
+    '--descriptor_set_out=@OUTPUT@', '@INPUT@',
+  ],
+)
+descriptor_source = custom_target(
+  'descriptor_source',
   input: ['embed.py', descriptor_set],
   output: 'descriptors.c',
   capture: true,
-  command: [python, '@INPUT0@', '@INPUT1@', 'proto_descriptors'])
+  command: [python, '@INPUT0@', '@INPUT1@', 'proto_descriptors'],
+)
 
 proto_sources = files(
   'descriptors.c',
@@ -61,18 +93,36 @@ proto_sources = files(
   'validator.c',
 )
 transcode_directory = get_option('prefix') / get_option('libdir') / 'lockstep'
-lib_proto = static_library('proto', proto_sources, descriptor_source,
+lib_proto = static_library(
+  'proto',
+  proto_sources,
+  descriptor_source,
   c_args: '-DTRANSCODE_DIRECTORY="' + transcode_directory + '"',
-  dependencies: [dep_base, dep_dl, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
-dep_proto = declare_dependency(include_directories: inc, sources: [lockstep_pb[0], lockstep_pb[2], lockstep_pb[4]],
-  link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_pb, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])
+  dependencies: [dep_base, dep_dl, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto],
+  include_directories: inc,
+)
+dep_proto = declare_dependency(
+  include_directories: inc,
+  sources: [lockstep_pb[0], lockstep_pb[2], lockstep_pb[4]],
+  link_with: [lib_proto, lib_lockstep_pb],
+  dependencies: [dep_pb, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto],
+)
 
 # This is a library of its own, so that the client library does not need llhttp.
-dep_http = declare_dependency(dependencies: dep_proto,
-  link_with: static_library('http', 'http/http1.c', dependencies: [dep_base, dep_llhttp], include_directories: inc))
+dep_http = declare_dependency(
+  dependencies: dep_proto,
+  link_with: static_library('http', 'http/http1.c', dependencies: [dep_base, dep_llhttp], include_directories: inc),
+)
 
 # A program in C lacks the sanitizers' checks for C++, and ASan needs libstdc++ from the start to follow exceptions.
-lib_transcode = static_library('transcode', 'transcode.cc', dependencies: dep_protobuf, include_directories: inc,
-  cpp_args: meson.get_compiler('cpp').get_supported_arguments('-fno-sanitize=vptr', '-fno-sanitize=function'))
-dep_transcode_load = declare_dependency(dependencies: dep_dl,
-  link_args: get_option('b_sanitize') != 'none' ? ['-Wl,--push-state,--no-as-needed,-lstdc++,--pop-state'] : [])
+lib_transcode = static_library(
+  'transcode',
+  'transcode.cc',
+  dependencies: dep_protobuf,
+  include_directories: inc,
+  cpp_args: meson.get_compiler('cpp').get_supported_arguments('-fno-sanitize=vptr', '-fno-sanitize=function'),
+)
+dep_transcode_load = declare_dependency(
+  dependencies: dep_dl,
+  link_args: get_option('b_sanitize') != 'none' ? ['-Wl,--push-state,--no-as-needed,-lstdc++,--pop-state'] : [],
+)

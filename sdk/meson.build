@@ -5,16 +5,30 @@ subdir('include')
 runtime_objects = []
 prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
 foreach name : ['managed', 'entities']
-  runtime_objects += custom_target(input: [lib_runtime, lib_pb, lib_base], output: name + '.o',
-    command: [find_program('prelink.sh'), '@OUTPUT@', 'lockstep_' + name + '_load', cc.cmd_array(), prelink_args, '@INPUT@'])
+  runtime_objects += custom_target(
+    input: [lib_runtime, lib_pb, lib_base],
+    output: name + '.o',
+    command: [
+      find_program('prelink.sh'),
+      '@OUTPUT@',
+      'lockstep_' + name + '_load',
+      cc.cmd_array(),
+      prelink_args,
+      '@INPUT@',
+    ],
+  )
 endforeach
 lib_machine = static_library('lockstep-machine', runtime_objects, include_directories: 'include', install: true)
 
 # The dynamic linker searches the server's libraries before the plugin, so a plugin must bind its own symbols at link
 # time (docs/toolchain.md). build.sh uses the same flags.
 machine_link_args = ['-Wl,-Bsymbolic', '-Wl,--exclude-libs,ALL']
-dep_machine = declare_dependency(include_directories: inc, link_with: lib_machine,
-  compile_args: '-ffp-contract=off', link_args: machine_link_args)
+dep_machine = declare_dependency(
+  include_directories: inc,
+  link_with: lib_machine,
+  compile_args: '-ffp-contract=off',
+  link_args: machine_link_args,
+)
 
 # A forgotten library must fail the link, or the plugin would borrow the server's copy. An instrumented runtime is the
 # exception: it takes the sanitizer's functions from the server.
@@ -23,14 +37,16 @@ if get_option('b_sanitize') == 'none'
 endif
 
 # With -Dpkgconfig.relocatable=true, the installed .pc files find the prefix from their own location.
-import('pkgconfig').generate(lib_machine,
+import('pkgconfig').generate(
+  lib_machine,
   name: 'lockstep-machine',
   filebase: 'lockstep-machine',
   description: 'The plugin ABI of lockstep: replicated state machines in C',
   extra_cflags: ['-ffp-contract=off'],
   libraries: machine_link_args,
   variables: ['machinesdir=${libdir}/lockstep/machines'],
-  uninstalled_variables: ['machinesdir=${prefix}'])
+  uninstalled_variables: ['machinesdir=${prefix}'],
+)
 
 subdir('rust')
 subdir('sandbox')

@@ -9,20 +9,51 @@ subdir('runtime/background')
 subdir('runtime/entities')
 subdir('runtime/managed')
 # sdk/ makes the runtimes of machines from this library. The server uses only records/.
-lib_runtime = static_library('runtime', 'runtime/hash.c', 'runtime/hash_avx2.c', 'runtime/tree.c',
-  background_sources, records_sources, entities_sources, managed_sources,
-  c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'] +
-    embedding_args,
-  gnu_symbol_visibility: 'hidden', include_directories: inc,
-  dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)])
+lib_runtime = static_library(
+  'runtime',
+  'runtime/hash.c',
+  'runtime/hash_avx2.c',
+  'runtime/tree.c',
+  background_sources,
+  records_sources,
+  entities_sources,
+  managed_sources,
+  c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'] + embedding_args,
+  gnu_symbol_visibility: 'hidden',
+  include_directories: inc,
+  dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)],
+)
 
-lib_statemachine = static_library('statemachine', 'runner/backtrace.c', 'runner/calls.c', 'runner/channel.c', 'runner/confinement.c',
-  'runner/crash.c', 'runner/elf_file.c', 'runner/events.c', 'runner/linkage.c',
-  'runner/keys.c', 'runner/mailbox.c', 'runner/metrics.c', 'runner/plugin.c', 'runner/runner.c', 'runner/service_table.c',
-  'runner/prefix_filter.c', 'runner/sessions.c', 'runner/snapshot.c', 'runner/spool.c', 'runner/step.c',
+lib_statemachine = static_library(
+  'statemachine',
+  'runner/backtrace.c',
+  'runner/calls.c',
+  'runner/channel.c',
+  'runner/confinement.c',
+  'runner/crash.c',
+  'runner/elf_file.c',
+  'runner/events.c',
+  'runner/linkage.c',
+  'runner/keys.c',
+  'runner/mailbox.c',
+  'runner/metrics.c',
+  'runner/plugin.c',
+  'runner/runner.c',
+  'runner/service_table.c',
+  'runner/prefix_filter.c',
+  'runner/sessions.c',
+  'runner/snapshot.c',
+  'runner/spool.c',
+  'runner/step.c',
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
-  dependencies: [dep_pb, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
-dep_statemachine = declare_dependency(include_directories: inc, link_with: [lib_statemachine, lib_runtime], compile_args: embedding_args,
-  dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp])
+  dependencies: [dep_pb, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp],
+  include_directories: inc,
+)
+dep_statemachine = declare_dependency(
+  include_directories: inc,
+  link_with: [lib_statemachine, lib_runtime],
+  compile_args: embedding_args,
+  dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp],
+)
 
 subdir('machines')

@@ -5,8 +5,13 @@
 # `./dev test` and CI's sanitizers leave out that suite.
 
 # A plain `meson test` runs the same quick set as `./dev test`; `--setup all` reaches every test, at its normal length.
-add_test_setup('quick', is_default: true, exclude_suites: ['system', 'slow'], env: {'LOCKSTEP_SHORT': '1'},
-  timeout_multiplier: 3)
+add_test_setup(
+  'quick',
+  is_default: true,
+  exclude_suites: ['system', 'slow'],
+  env: {'LOCKSTEP_SHORT': '1'},
+  timeout_multiplier: 3,
+)
 add_test_setup('all', timeout_multiplier: 3)
 
 # A test whose tools are missing is replaced by this program, so that it is reported as skipped.
@@ -35,8 +40,10 @@ endforeach
 blocked_timeout = 1500
 
 grpc_python_plugin = find_program('grpc_python_plugin', required: false)
-has_grpc = (grpc_python_plugin.found()
-  and run_command(python3, '-c', 'import grpc, google.protobuf', check: false).returncode() == 0)
+has_grpc = (
+  grpc_python_plugin.found()
+  and run_command(python3, '-c', 'import grpc, google.protobuf', check: false).returncode() == 0
+)
 without_grpc = 'this test needs grpc_python_plugin, and the Python modules grpcio and protobuf'
 
 subdir('unit')
@@ -50,7 +57,13 @@ subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
   test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'], timeout: 120)
-  test('surface', python3, args: [files('releases/surface.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
+  test(
+    'surface',
+    python3,
+    args: [files('releases/surface.py'), meson.project_build_root()],
+    depends: lockstep_exe,
+    suite: 'unit',
+  )
   test('version', python3, args: files('../dist/version.py'), suite: 'unit')
   test('calls', python3, args: [files('calls.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
 endif

@@ -1,16 +1,47 @@
 # SPDX-License-Identifier: Apache-2.0
-lib_client = static_library('lockstep-client',
-  'client.c', 'endpoint.c', 'heap.c', 'identity.c', 'message.c', 'open.c', 'operation.c', 'resolve.c', 'search.c', 'session.c', 'shards.c', 'status.c', 'stream.c',
-  'stream_shards.c', 'tail.c', 'tail_reader.c', 'wait.c', 'watch.c',
-  dependencies: [dep_base, dep_proto, dep_threads], include_directories: inc)
-dep_client = declare_dependency(include_directories: inc, link_with: lib_client, dependencies: [dep_base, dep_proto, dep_threads])
+lib_client = static_library(
+  'lockstep-client',
+  'client.c',
+  'endpoint.c',
+  'heap.c',
+  'identity.c',
+  'message.c',
+  'open.c',
+  'operation.c',
+  'resolve.c',
+  'search.c',
+  'session.c',
+  'shards.c',
+  'status.c',
+  'stream.c',
+  'stream_shards.c',
+  'tail.c',
+  'tail_reader.c',
+  'wait.c',
+  'watch.c',
+  dependencies: [dep_base, dep_proto, dep_threads],
+  include_directories: inc,
+)
+dep_client = declare_dependency(
+  include_directories: inc,
+  link_with: lib_client,
+  dependencies: [dep_base, dep_proto, dep_threads],
+)
 
 # For users: one shared library with base/ and proto/ inside. It exports the functions of client.h alone.
-lib_client_shared = shared_library('lockstep-client', link_whole: lib_client, dependencies: [dep_base, dep_proto, dep_threads],
-  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'client.map', link_depends: 'client.map',
-  soversion: '1', install: true)
+lib_client_shared = shared_library(
+  'lockstep-client',
+  link_whole: lib_client,
+  dependencies: [dep_base, dep_proto, dep_threads],
+  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'client.map',
+  link_depends: 'client.map',
+  soversion: '1',
+  install: true,
+)
 install_headers('../../sdk/include/lockstep/client.h', subdir: 'lockstep')
-import('pkgconfig').generate(lib_client_shared,
+import('pkgconfig').generate(
+  lib_client_shared,
   name: 'lockstep-client',
   filebase: 'lockstep-client',
-  description: 'The C client of lockstep')
+  description: 'The C client of lockstep',
+)

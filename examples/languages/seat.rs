@@ -19,7 +19,10 @@ records! {
 }
 
 fn hold(_: &Turn, seat: &mut Seat, hold: &Hold) -> Outcome {
-    *seat = Seat { cents: hold.cents, guest: hold.guest };
+    *seat = Seat {
+        cents: hold.cents,
+        guest: hold.guest,
+    };
     Ok(())
 }
 
@@ -27,21 +30,36 @@ fn buy(turn: &Turn, seat: &mut Seat, buy: &Buy) -> Outcome {
     if buy.guest != seat.guest {
         return turn.refuse(1, format_args!("it is held for {}", seat.guest));
     }
-    turn.job("printer", Ticket { text: Text::new(format_args!("seat {} for {}", turn.this.key(), seat.guest)) });
-    turn.answer(Receipt { cents_each: seat.cents / buy.instalments }); // a bug to try: 0 instalments
+    turn.job(
+        "printer",
+        Ticket {
+            text: Text::new(format_args!("seat {} for {}", turn.this.key(), seat.guest)),
+        },
+    );
+    turn.answer(Receipt {
+        cents_each: seat.cents / buy.instalments,
+    }); // a bug to try: 0 instalments
     Ok(())
 }
 
 // Nobody could buy during an outage of the cluster, so the guest has the whole time again after one.
 fn release(turn: &Turn, _: &mut Seat, _: &()) -> Outcome {
     let end_ns = turn.resumed_ns + HOLD.as_nanos() as u64;
-    if turn.time_ns >= end_ns { turn.end() } else { turn.timer_at(end_ns) }
+    if turn.time_ns >= end_ns {
+        turn.end()
+    } else {
+        turn.timer_at(end_ns)
+    }
     Ok(())
 }
 
-const SEAT: Behaviour = behaviour!(Seat, ["free", "held", "sold"], [
-    on(FREE, &hold, HELD),
-    on(HELD, &buy, SOLD),
-    after(HOLD, HELD, &release, HELD),
-]);
+const SEAT: Behaviour = behaviour!(
+    Seat,
+    ["free", "held", "sold"],
+    [
+        on(FREE, &hold, HELD),
+        on(HELD, &buy, SOLD),
+        after(HOLD, HELD, &release, HELD),
+    ]
+);
 entities!("theatre", "1", SEAT);

@@ -4,7 +4,10 @@
 use std::{env, path::PathBuf, process::Command};
 
 fn installed() -> Option<PathBuf> {
-    let output = Command::new("pkg-config").args(["--variable=libdir", "lockstep-machine"]).output().ok()?;
+    let output = Command::new("pkg-config")
+        .args(["--variable=libdir", "lockstep-machine"])
+        .output()
+        .ok()?;
     Some(String::from_utf8(output.stdout).ok()?.trim().into())
 }
 

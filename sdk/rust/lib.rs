@@ -59,7 +59,10 @@ impl Refusal {
     /// A refusal with a code of your choice, or in a service with a [`status`]. Panics unless the code is 1 to 999.
     #[track_caller]
     pub fn new(code: u16, why: impl Into<Cow<'static, str>>) -> Self {
-        assert!((1..=999).contains(&code), "the code of a refusal must be 1 to 999, but is {code}");
+        assert!(
+            (1..=999).contains(&code),
+            "the code of a refusal must be 1 to 999, but is {code}"
+        );
         Self { code, why: why.into() }
     }
 }
@@ -102,9 +105,19 @@ impl View {
 
     /// All keys with their values, in the order of the keys. The methods of [`Pairs`] narrow the range.
     pub fn pairs<'bounds>(&self) -> Pairs<'_, 'bounds> {
-        let range =
-            lockstep_range { prefix: NO_BYTES, from: NO_BYTES, to: NO_BYTES, reverse: false, key: NO_BYTES, value: NO_BYTES };
-        Pairs { view: self, range, bounds: PhantomData }
+        let range = lockstep_range {
+            prefix: NO_BYTES,
+            from: NO_BYTES,
+            to: NO_BYTES,
+            reverse: false,
+            key: NO_BYTES,
+            value: NO_BYTES,
+        };
+        Pairs {
+            view: self,
+            range,
+            bounds: PhantomData,
+        }
     }
 
     /// Add to the reply. Always returns `Ok`, so that a call can end with it.
@@ -210,7 +223,13 @@ impl State {
     /// Ask a worker outside the cluster for work, which is done at least once, and return the job's id. [`Machine::on_answer`] or
     /// [`Machine::on_failure`] gets the request back. A queue has 1 to 31 of `a-z A-Z 0-9 _`, and a request up to 64 KiB.
     pub fn job(&self, queue: &str, request: impl AsRef<[u8]>) -> &str {
-        unsafe { borrow_text((self.calls().job)(self.raw, c_text(queue).as_ptr(), lend(request.as_ref()))) }
+        unsafe {
+            borrow_text((self.calls().job)(
+                self.raw,
+                c_text(queue).as_ptr(),
+                lend(request.as_ref()),
+            ))
+        }
     }
 
     /// The log time at which the cluster last began to take commands. Nobody may have been able to renew a lease before then.
@@ -282,7 +301,11 @@ impl<'call> Iterator for Pairs<'call, '_> {
 
 impl DoubleEndedIterator for Pairs<'_, '_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        let (key, value) = self.first_of(lockstep_range { reverse: true, key: NO_BYTES, ..self.range })?;
+        let (key, value) = self.first_of(lockstep_range {
+            reverse: true,
+            key: NO_BYTES,
+            ..self.range
+        })?;
         self.range.to = lend(key);
         (key > unsafe { borrow(self.range.key) }).then_some((key, value))
     }
@@ -340,7 +363,10 @@ macro_rules! machine {
 const NO_BYTES: lockstep_bytes = lend(&[]);
 
 const fn lend(bytes: &[u8]) -> lockstep_bytes {
-    lockstep_bytes { at: bytes.as_ptr(), count: bytes.len() }
+    lockstep_bytes {
+        at: bytes.as_ptr(),
+        count: bytes.len(),
+    }
 }
 
 /// The caller chooses a lifetime for which the bytes stay valid.

@@ -1,3 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # The crate is installed as source; the author's cargo builds it.
-install_data('Cargo.toml', 'build.rs', 'ffi.rs', 'lib.rs', 'service.rs', 'table.rs', install_dir: get_option('datadir') / 'lockstep' / 'rust', install_tag: 'devel')
+install_data(
+  'Cargo.toml',
+  'build.rs',
+  'ffi.rs',
+  'lib.rs',
+  'service.rs',
+  'table.rs',
+  install_dir: get_option('datadir') / 'lockstep' / 'rust',
+  install_tag: 'devel',
+)

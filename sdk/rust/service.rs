@@ -73,7 +73,12 @@ impl Method {
     }
 
     const fn new(path: &'static str, kind: u32, handler: Handler) -> Self {
-        Self { path, kind, http_paths: &[], handler }
+        Self {
+            path,
+            kind,
+            http_paths: &[],
+            handler,
+        }
     }
 
     /// `state` must belong to a call of this method, because only a query of a service has a `lockstep_call`.
@@ -83,7 +88,13 @@ impl Method {
             Handler::Command(handler) => handler(state, request),
             Handler::Query(handler) => handler(state, request),
             Handler::NodeQuery(handler) => handler(state, request, borrow((*call).node)),
-            Handler::Stream(handler) => handler(&Step { view: View { raw }, call }, (*call).has_request.then_some(request)),
+            Handler::Stream(handler) => handler(
+                &Step {
+                    view: View { raw },
+                    call,
+                },
+                (*call).has_request.then_some(request),
+            ),
         }
     }
 }

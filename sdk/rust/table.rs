@@ -40,17 +40,32 @@ pub struct Export {
 
 impl Export {
     pub const fn of<D: Definition>() -> Self {
-        Self { size: size_of::<Self>() as u32, abi: ffi::LOCKSTEP_MACHINE_ABI, definition: None, load: load::<D> }
+        Self {
+            size: size_of::<Self>() as u32,
+            abi: ffi::LOCKSTEP_MACHINE_ABI,
+            definition: None,
+            load: load::<D>,
+        }
     }
 }
 
 #[link(name = "lockstep-machine", kind = "static")]
 extern "C" {
-    fn lockstep_managed_load(definition: &ffi::lockstep_managed, ret: *mut c_void, why: *mut c_char, why_capacity: usize) -> c_int;
+    fn lockstep_managed_load(
+        definition: &ffi::lockstep_managed,
+        ret: *mut c_void,
+        why: *mut c_char,
+        why_capacity: usize,
+    ) -> c_int;
 }
 
 /// lockstep calls this function once, and uses the table until the process ends. So nothing is freed.
-unsafe extern "C" fn load<D: Definition>(_: *const c_void, ret: *mut c_void, why: *mut c_char, why_capacity: usize) -> c_int {
+unsafe extern "C" fn load<D: Definition>(
+    _: *const c_void,
+    ret: *mut c_void,
+    why: *mut c_char,
+    why_capacity: usize,
+) -> c_int {
     let machine = D::MACHINE;
     let managed = ffi::lockstep_managed {
         size: size_of::<ffi::lockstep_managed>() as u32,
@@ -96,16 +111,34 @@ unsafe extern "C" fn query<D: Definition>(raw: *mut lockstep_state, query: locks
     call(raw, |state| D::MACHINE.query.unwrap()(state, borrow(query)))
 }
 
-unsafe extern "C" fn on_timer<D: Definition>(raw: *mut lockstep_state, name: lockstep_bytes, bytes: lockstep_bytes) -> c_int {
-    call(raw, |state| D::MACHINE.on_timer.unwrap()(state, borrow(name), borrow(bytes)))
+unsafe extern "C" fn on_timer<D: Definition>(
+    raw: *mut lockstep_state,
+    name: lockstep_bytes,
+    bytes: lockstep_bytes,
+) -> c_int {
+    call(raw, |state| {
+        D::MACHINE.on_timer.unwrap()(state, borrow(name), borrow(bytes))
+    })
 }
 
-unsafe extern "C" fn on_answer<D: Definition>(raw: *mut lockstep_state, job: &lockstep_job, answer: lockstep_bytes) -> c_int {
-    call(raw, |state| D::MACHINE.on_answer.unwrap()(state, &borrow_job(job), borrow(answer)))
+unsafe extern "C" fn on_answer<D: Definition>(
+    raw: *mut lockstep_state,
+    job: &lockstep_job,
+    answer: lockstep_bytes,
+) -> c_int {
+    call(raw, |state| {
+        D::MACHINE.on_answer.unwrap()(state, &borrow_job(job), borrow(answer))
+    })
 }
 
-unsafe extern "C" fn on_failure<D: Definition>(raw: *mut lockstep_state, job: &lockstep_job, why: lockstep_bytes) -> c_int {
-    call(raw, |state| D::MACHINE.on_failure.unwrap()(state, &borrow_job(job), &String::from_utf8_lossy(borrow(why))))
+unsafe extern "C" fn on_failure<D: Definition>(
+    raw: *mut lockstep_state,
+    job: &lockstep_job,
+    why: lockstep_bytes,
+) -> c_int {
+    call(raw, |state| {
+        D::MACHINE.on_failure.unwrap()(state, &borrow_job(job), &String::from_utf8_lossy(borrow(why)))
+    })
 }
 
 unsafe extern "C" fn init<D: Definition>(raw: *mut lockstep_state) -> c_int {
@@ -113,7 +146,9 @@ unsafe extern "C" fn init<D: Definition>(raw: *mut lockstep_state) -> c_int {
 }
 
 unsafe extern "C" fn convert<D: Definition>(raw: *mut lockstep_state, from_version: *const c_char) -> c_int {
-    call(raw, |state| D::MACHINE.convert.unwrap()(state, borrow_text(from_version)))
+    call(raw, |state| {
+        D::MACHINE.convert.unwrap()(state, borrow_text(from_version))
+    })
 }
 
 unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int {
@@ -125,11 +160,17 @@ unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
 }
 
 unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {
-    call(raw, |state| D::MACHINE.service.unwrap().methods[state.command().method as usize].run(state, borrow(request)))
+    call(raw, |state| {
+        D::MACHINE.service.unwrap().methods[state.command().method as usize].run(state, borrow(request))
+    })
 }
 
 unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {
-    Job { id: borrow_text(job.id), queue: borrow_text(job.queue), request: borrow(job.request) }
+    Job {
+        id: borrow_text(job.id),
+        queue: borrow_text(job.queue),
+        request: borrow(job.request),
+    }
 }
 
 /// A negative code is a fault, and lockstep shows the reason.
@@ -147,7 +188,11 @@ unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result
 /// The message is truncated, because lockstep would refuse a reply that is too long, and see no fault.
 fn catch_panic<T>(function: impl FnOnce() -> T) -> std::result::Result<T, String> {
     catch_unwind(AssertUnwindSafe(function)).map_err(|payload| {
-        match payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied()) {
+        match payload
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(payload.downcast_ref::<&str>().copied())
+        {
             Some(message) => format!("panic: {message:.1000}"),
             None => {
                 std::mem::forget(payload); // its drop() could panic again

@@ -35,7 +35,9 @@ impl<const N: usize> Text<N> {
 impl<const N: usize> Write for Text<N> {
     fn write_str(&mut self, more: &str) -> fmt::Result {
         let used = self.as_str().len();
-        let count = (0..=more.len().min(N - 1 - used)).rfind(|&at| more.is_char_boundary(at)).unwrap_or(0);
+        let count = (0..=more.len().min(N - 1 - used))
+            .rfind(|&at| more.is_char_boundary(at))
+            .unwrap_or(0);
         self.0[used..used + count].copy_from_slice(&more.as_bytes()[..count]);
         (count == more.len()).then_some(()).ok_or(fmt::Error)
     }
@@ -48,14 +50,21 @@ impl<const N: usize> Display for Text<N> {
 }
 
 unsafe fn text_at<'a>(at: *const u8) -> &'a str {
-    let bytes = if at.is_null() { &[] } else { core::slice::from_raw_parts(at, strlen(at)) };
+    let bytes = if at.is_null() {
+        &[]
+    } else {
+        core::slice::from_raw_parts(at, strlen(at))
+    };
     core::str::from_utf8(bytes).unwrap_or("")
 }
 
 /// A list of up to N items. It is used like a slice.
 #[derive(Clone, Copy)]
 #[repr(C)]
-pub struct List<T, const N: usize> { count: usize, items: [T; N] }
+pub struct List<T, const N: usize> {
+    count: usize,
+    items: [T; N],
+}
 
 impl<T: Item, const N: usize> List<T, N> {
     /// Panics if there are more than N items.
@@ -65,8 +74,12 @@ impl<T: Item, const N: usize> List<T, N> {
         list
     }
 
-    pub fn is_full(&self) -> bool { self.count == N }
-    pub fn truncate(&mut self, count: usize) { self.count = self.count.min(count) }
+    pub fn is_full(&self) -> bool {
+        self.count == N
+    }
+    pub fn truncate(&mut self, count: usize) {
+        self.count = self.count.min(count)
+    }
 
     /// Panics if the list is full.
     pub fn push(&mut self, item: T) {
@@ -86,11 +99,15 @@ impl<T: Item, const N: usize> List<T, N> {
 
 impl<T, const N: usize> Deref for List<T, N> {
     type Target = [T];
-    fn deref(&self) -> &[T] { &self.items[..self.count] }
+    fn deref(&self) -> &[T] {
+        &self.items[..self.count]
+    }
 }
 
 impl<T, const N: usize> DerefMut for List<T, N> {
-    fn deref_mut(&mut self) -> &mut [T] { &mut self.items[..self.count] }
+    fn deref_mut(&mut self) -> &mut [T] {
+        &mut self.items[..self.count]
+    }
 }
 
 /// The types of fields: integers, `bool`, `f64`, `Text`, the structs of `records!`, and a `List` of any of these.
@@ -126,7 +143,10 @@ impl<const N: usize> Value for Text<N> {
 }
 
 impl<T: Item, const N: usize> Value for List<T, N> {
-    const ZERO: Self = Self { count: 0, items: [T::ZERO; N] };
+    const ZERO: Self = Self {
+        count: 0,
+        items: [T::ZERO; N],
+    };
     const KIND: u32 = T::KIND;
     const ITEMS: (usize, usize) = (size_of::<T>(), N);
     const NESTED: Option<&'static Layout> = T::NESTED;
@@ -147,7 +167,12 @@ struct Field {
 
 #[doc(hidden)]
 #[repr(C)]
-pub struct Layout { name: [u8; 32], bytes: usize, field_count: usize, fields: [Field; 24] }
+pub struct Layout {
+    name: [u8; 32],
+    bytes: usize,
+    field_count: usize,
+    fields: [Field; 24],
+}
 
 const fn word(text: &str) -> [u8; 32] {
     assert!(text.len() < 32, "a name has at most 31 characters");
@@ -162,18 +187,35 @@ const fn word(text: &str) -> [u8; 32] {
 impl Field {
     const fn of<V: Value>(name: &str, offset: usize) -> Self {
         let (bytes, (item_bytes, items_max)) = (size_of::<V>(), V::ITEMS);
-        Self { name: word(name), kind: V::KIND, offset, bytes, item_bytes, items_max, is_required: 0, layout: V::NESTED }
+        Self {
+            name: word(name),
+            kind: V::KIND,
+            offset,
+            bytes,
+            item_bytes,
+            items_max,
+            is_required: 0,
+            layout: V::NESTED,
+        }
     }
 }
 
 impl Layout {
     pub const fn of<R>(name: &str) -> Self {
-        Self { name: word(name), bytes: size_of::<R>(), field_count: 0, fields: [Field::of::<Text<0>>("", 0); 24] }
+        Self {
+            name: word(name),
+            bytes: size_of::<R>(),
+            field_count: 0,
+            fields: [Field::of::<Text<0>>("", 0); 24],
+        }
     }
 
     /// Add a field after the last field, where `#[repr(C)]` puts it.
     pub const fn with<V: Value>(mut self, name: &str) -> Self {
-        assert!(self.field_count < 24, "a struct has at most 24 fields; move some into a nested struct");
+        assert!(
+            self.field_count < 24,
+            "a struct has at most 24 fields; move some into a nested struct"
+        );
         let (last, align) = (self.fields[self.field_count.saturating_sub(1)], align_of::<V>());
         self.fields[self.field_count] = Field::of::<V>(name, (last.offset + last.bytes + align - 1) / align * align);
         self.field_count += 1;
@@ -217,11 +259,19 @@ records! { Fault = "fault" { message: Text<32>, why: Text<256> } }
 // --- turns ---
 
 #[repr(C)]
-pub struct Address { type_name: *const u8, key: *const u8, pub number: u64 }
+pub struct Address {
+    type_name: *const u8,
+    key: *const u8,
+    pub number: u64,
+}
 
 impl Address {
-    pub fn type_name(&self) -> &str { unsafe { text_at(self.type_name) } }
-    pub fn key(&self) -> &str { unsafe { text_at(self.key) } }
+    pub fn type_name(&self) -> &str {
+        unsafe { text_at(self.type_name) }
+    }
+    pub fn key(&self) -> &str {
+        unsafe { text_at(self.key) }
+    }
 }
 
 #[repr(C)]
@@ -241,7 +291,12 @@ pub struct Turn {
 }
 
 #[repr(u32)]
-pub enum Strategy { Resume, Restart, Stop, Escalate }
+pub enum Strategy {
+    Resume,
+    Restart,
+    Stop,
+    Escalate,
+}
 
 /// A handler's result. `Turn::refuse` makes the error.
 pub type Outcome = Result<(), i32>;
@@ -273,7 +328,10 @@ extern "C" {
 
 /// These are longer than any valid name or key, so that truncation never makes a wrong one valid.
 type Name = Text<40>;
-struct Key { text: Text<208>, has_zero: bool }
+struct Key {
+    text: Text<208>,
+    has_zero: bool,
+}
 
 impl Write for Key {
     fn write_str(&mut self, more: &str) -> fmt::Result {
@@ -290,10 +348,20 @@ impl Turn {
 
     #[track_caller]
     pub fn tell<M: Record>(&self, type_name: &str, key: impl Display, message: M) {
-        let (type_name, mut written) = (Name::new(type_name), Key { text: Text([0; 208]), has_zero: false });
+        let (type_name, mut written) = (
+            Name::new(type_name),
+            Key {
+                text: Text([0; 208]),
+                has_zero: false,
+            },
+        );
         let _ = write!(written, "{key}");
         assert!(!written.has_zero, "the key has the character U+0000"); // C would end the key there
-        let to = Address { type_name: type_name.0.as_ptr(), key: written.text.0.as_ptr(), number: 0 };
+        let to = Address {
+            type_name: type_name.0.as_ptr(),
+            key: written.text.0.as_ptr(),
+            number: 0,
+        };
         unsafe { tell(self, &to, M::LAYOUT, &message as *const M as _) }
     }
 
@@ -322,18 +390,31 @@ impl Turn {
         unsafe { refuse_deferred(self, number, code, &Text::new(why)) }
     }
 
-    pub fn become_phase(&self, phase: u32) { unsafe { r#become(self, phase) } }
-    pub fn timer_at(&self, time_ns: u64) { unsafe { timer_at(self, time_ns) } }
-    pub fn log(&self, line: impl Display) { unsafe { log_line(self, &Text::new(line)) } }
-    pub fn end(&self) { unsafe { end(self) } }
-    pub fn decide(&self, type_name: &str, next: Strategy) { unsafe { decide(self, &Name::new(type_name), next) } }
+    pub fn become_phase(&self, phase: u32) {
+        unsafe { r#become(self, phase) }
+    }
+    pub fn timer_at(&self, time_ns: u64) {
+        unsafe { timer_at(self, time_ns) }
+    }
+    pub fn log(&self, line: impl Display) {
+        unsafe { log_line(self, &Text::new(line)) }
+    }
+    pub fn end(&self) {
+        unsafe { end(self) }
+    }
+    pub fn decide(&self, type_name: &str, next: Strategy) {
+        unsafe { decide(self, &Name::new(type_name), next) }
+    }
 }
 
 #[panic_handler]
 fn panic(info: &core::panic::PanicInfo) -> ! {
     // Newer compilers put the place first, in a line of its own. A fault has a single line, the same with every compiler.
     let text = Text::<512>::new(info);
-    let two_lines = text.as_str().strip_prefix("panicked at ").filter(|rest| !rest.starts_with('\''));
+    let two_lines = text
+        .as_str()
+        .strip_prefix("panicked at ")
+        .filter(|rest| !rest.starts_with('\''));
     let why = match two_lines.and_then(|rest| rest.split_once('\n')) {
         Some((place, message)) => Text::new(format_args!("panicked at '{message}', {}", place.trim_end_matches(':'))),
         None => Text::new(text),
@@ -357,17 +438,41 @@ pub struct View {
 /// A struct lockstep_entity.
 #[derive(Clone, Copy)]
 #[repr(C)]
-pub struct Head { cursor: u64, pub number: u64, pub phase: u32, pub is_stopped: bool, pub key: Text<201> }
+pub struct Head {
+    cursor: u64,
+    pub number: u64,
+    pub phase: u32,
+    pub is_stopped: bool,
+    pub key: Text<201>,
+}
 
-const NO_HEAD: Head = Head { cursor: 0, number: 0, phase: 0, is_stopped: false, key: Text::ZERO };
+const NO_HEAD: Head = Head {
+    cursor: 0,
+    number: 0,
+    phase: 0,
+    is_stopped: false,
+    key: Text::ZERO,
+};
 
 /// The record names the type: `view.find::<Order>(42)`, and `for (head, order) in view.all::<Order>()`.
 impl View {
     pub fn find<R: Record + Value>(&self, key: impl Display) -> Option<(Head, R)> {
-        let (mut head, mut record, mut written) = (NO_HEAD, R::ZERO, Key { text: Text::ZERO, has_zero: false });
+        let (mut head, mut record, mut written) = (
+            NO_HEAD,
+            R::ZERO,
+            Key {
+                text: Text::ZERO,
+                has_zero: false,
+            },
+        );
         let _ = write!(written, "{key}");
-        let address = Address { type_name: R::LAYOUT.name.as_ptr(), key: written.text.0.as_ptr(), number: 0 };
-        let exists = !written.has_zero && unsafe { find(self, &address, &mut head, &mut record as *mut R as _, size_of::<R>()) };
+        let address = Address {
+            type_name: R::LAYOUT.name.as_ptr(),
+            key: written.text.0.as_ptr(),
+            number: 0,
+        };
+        let exists =
+            !written.has_zero && unsafe { find(self, &address, &mut head, &mut record as *mut R as _, size_of::<R>()) };
         exists.then_some((head, record))
     }
 
@@ -375,7 +480,15 @@ impl View {
         let mut head = NO_HEAD;
         core::iter::from_fn(move || {
             let mut record = R::ZERO;
-            let exists = unsafe { next(self, R::LAYOUT.name.as_ptr(), &mut head, &mut record as *mut R as _, size_of::<R>()) };
+            let exists = unsafe {
+                next(
+                    self,
+                    R::LAYOUT.name.as_ptr(),
+                    &mut head,
+                    &mut record as *mut R as _,
+                    size_of::<R>(),
+                )
+            };
             exists.then_some((head, record))
         })
     }
@@ -427,15 +540,35 @@ impl<R> Rule<R> {
 
     const fn new<M, H: Handler<R, M>>(kind: u32, phase: u32, message: *const Layout, handler: &H, next: u32) -> Self {
         let (adapter, handler) = (adapter::<R, M, H> as *const (), handler as *const H as *const ());
-        Self { kind, phase, next, message, adapter, handler, after_ns: 0, answer: null(), access: 0, record: PhantomData }
+        Self {
+            kind,
+            phase,
+            next,
+            message,
+            adapter,
+            handler,
+            after_ns: 0,
+            answer: null(),
+            access: 0,
+            record: PhantomData,
+        }
     }
 
     /// As LOCKSTEP_ON_REQUEST: `on(NEW, &place, PLACED).answers::<Receipt>()`
-    pub const fn answers<A: Record>(self) -> Self { Self { answer: A::LAYOUT, ..self } }
+    pub const fn answers<A: Record>(self) -> Self {
+        Self {
+            answer: A::LAYOUT,
+            ..self
+        }
+    }
     /// As LOCKSTEP_ON_INTERNAL.
-    pub const fn internal(self) -> Self { Self { access: 2, ..self } }
+    pub const fn internal(self) -> Self {
+        Self { access: 2, ..self }
+    }
     /// As LOCKSTEP_ON_WORKER.
-    pub const fn from_worker(self) -> Self { Self { access: 1, ..self } }
+    pub const fn from_worker(self) -> Self {
+        Self { access: 1, ..self }
+    }
 }
 
 /// The handler of a rule that only changes the phase: `on(PAID, &nothing::<_, Ship>, SHIPPED)`
@@ -448,7 +581,10 @@ pub const fn on<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>, 
 }
 
 pub const fn after<R>(duration: Duration, phase: u32, handler: &'static impl Handler<R, ()>, next: u32) -> Rule<R> {
-    Rule { after_ns: duration.as_nanos() as u64, ..Rule::new(2, phase, null(), handler, next) }
+    Rule {
+        after_ns: duration.as_nanos() as u64,
+        ..Rule::new(2, phase, null(), handler, next)
+    }
 }
 
 pub const fn on_return<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>, next: u32) -> Rule<R> {
@@ -502,15 +638,38 @@ impl Behaviour {
         }
     }
 
-    pub const fn on_fault(self, on_fault: Strategy) -> Self { Self { on_fault, ..self } }
-    pub const fn count_max(self, count_max: u64) -> Self { Self { count_max, ..self } }
+    pub const fn on_fault(self, on_fault: Strategy) -> Self {
+        Self { on_fault, ..self }
+    }
+    pub const fn count_max(self, count_max: u64) -> Self {
+        Self { count_max, ..self }
+    }
     /// For upgrades, as in entity.h: `.renamed("fine->fee\0").dropped("note\0")`.
-    pub const fn renamed(self, list: &'static str) -> Self { Self { renamed: Self::c_list(list), ..self } }
-    pub const fn dropped(self, list: &'static str) -> Self { Self { dropped: Self::c_list(list), ..self } }
-    pub const fn indexes(self, list: &'static str) -> Self { Self { indexes: Self::c_list(list), ..self } }
+    pub const fn renamed(self, list: &'static str) -> Self {
+        Self {
+            renamed: Self::c_list(list),
+            ..self
+        }
+    }
+    pub const fn dropped(self, list: &'static str) -> Self {
+        Self {
+            dropped: Self::c_list(list),
+            ..self
+        }
+    }
+    pub const fn indexes(self, list: &'static str) -> Self {
+        Self {
+            indexes: Self::c_list(list),
+            ..self
+        }
+    }
 
     pub const fn invariant(self, check: fn(&View) -> Outcome) -> Self {
-        Self { adapter: Some(invariant_adapter), invariant: Some(check), ..self }
+        Self {
+            adapter: Some(invariant_adapter),
+            invariant: Some(check),
+            ..self
+        }
     }
 
     const fn c_list(list: &'static str) -> *const u8 {
@@ -519,7 +678,11 @@ impl Behaviour {
     }
 
     pub const fn supervisor<R: Record>(self) -> Self {
-        Self { on_fault: Strategy::Escalate, supervisor: R::LAYOUT.name.as_ptr(), ..self }
+        Self {
+            on_fault: Strategy::Escalate,
+            supervisor: R::LAYOUT.name.as_ptr(),
+            ..self
+        }
     }
 }
 
@@ -535,13 +698,23 @@ macro_rules! behaviour {
 
 #[doc(hidden)]
 #[repr(C)]
-pub struct Entities { size: usize, name: *const u8, version: *const u8, all: *const Option<&'static Behaviour> }
+pub struct Entities {
+    size: usize,
+    name: *const u8,
+    version: *const u8,
+    all: *const Option<&'static Behaviour>,
+}
 
 unsafe impl Sync for Entities {}
 
 impl Entities {
     pub const fn new(name: &'static str, version: &'static str, all: &'static [Option<&'static Behaviour>]) -> Self {
-        Self { size: size_of::<Self>(), name: name.as_ptr(), version: version.as_ptr(), all: all.as_ptr() }
+        Self {
+            size: size_of::<Self>(),
+            name: name.as_ptr(),
+            version: version.as_ptr(),
+            all: all.as_ptr(),
+        }
     }
 }
 

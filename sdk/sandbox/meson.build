@@ -1,3 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # These files are embedded in the program, and compiled by `lockstep machine build`.
-sandbox_files = files('bridge.c', '../build.sh', 'checks.awk', 'guest.c', 'lockstep.rs', 'runtime.c', 'runtime.h', 'wasm2c.h')
+sandbox_files = files(
+  'bridge.c',
+  '../build.sh',
+  'checks.awk',
+  'guest.c',
+  'lockstep.rs',
+  'runtime.c',
+  'runtime.h',
+  'wasm2c.h',
+)

@@ -1,10 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 # The client port, against node.h alone.
-page_source = custom_target('page_source', input: ['../../proto/embed.py', 'monitoring/page.html'], output: 'page.c',
-  capture: true, command: [python, '@INPUT@', 'api_page'])
-page_policy = custom_target('page_policy', input: ['monitoring/page_policy.py', 'monitoring/page.html'], output: 'page_policy.h',
-  capture: true, command: [python, '@INPUT@'])
-lib_api = static_library('api',
+page_source = custom_target(
+  'page_source',
+  input: ['../../proto/embed.py', 'monitoring/page.html'],
+  output: 'page.c',
+  capture: true,
+  command: [python, '@INPUT@', 'api_page'],
+)
+page_policy = custom_target(
+  'page_policy',
+  input: ['monitoring/page_policy.py', 'monitoring/page.html'],
+  output: 'page_policy.h',
+  capture: true,
+  command: [python, '@INPUT@'],
+)
+lib_api = static_library(
+  'api',
   'api.c',
   'calls/call.c',
   'calls/errors.c',
@@ -48,6 +59,10 @@ lib_api = static_library('api',
   page_source,
   page_policy,
   include_directories: inc,
-  dependencies: [dep_base, dep_client, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv])
-dep_api = declare_dependency(include_directories: inc, link_with: lib_api,
-  dependencies: [dep_base, dep_client, dep_http, dep_watch, dep_transcode_load, dep_transport, dep_uv])
+  dependencies: [dep_base, dep_client, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv],
+)
+dep_api = declare_dependency(
+  include_directories: inc,
+  link_with: lib_api,
+  dependencies: [dep_base, dep_client, dep_http, dep_watch, dep_transcode_load, dep_transport, dep_uv],
+)

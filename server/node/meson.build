@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 
 # The node alone, without loop, threads or sockets: what the simulator runs too.
-lib_node = static_library('node',
+lib_node = static_library(
+  'node',
   'common/common.c',
   'common/problems.c',
   'common/telemetry.c',
@@ -63,6 +64,11 @@ lib_node = static_library('node',
   'receive.c',
   c_args: embedding_args,
   include_directories: inc,
-  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_watch])
-dep_node = declare_dependency(include_directories: inc, link_with: lib_node, compile_args: embedding_args,
-  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_transport, dep_watch])
+  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_watch],
+)
+dep_node = declare_dependency(
+  include_directories: inc,
+  link_with: lib_node,
+  compile_args: embedding_args,
+  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_transport, dep_watch],
+)

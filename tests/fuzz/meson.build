@@ -52,10 +52,21 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'entity_methods': '80', 'entity_state': '2', 'entity_text': '4', 'etcd_api': '4', 'tail': '4', 'http_calls': '10', 'managed': '40'}
+fuzz_thinning = {
+  'entity_methods': '80',
+  'entity_state': '2',
+  'entity_text': '4',
+  'etcd_api': '4',
+  'tail': '4',
+  'http_calls': '10',
+  'managed': '40',
+}
 
-dep_driver = declare_dependency(dependencies: dep_base, link_args: quick_link,
-  link_whole: static_library('driver', 'driver.c', dependencies: dep_base))
+dep_driver = declare_dependency(
+  dependencies: dep_base,
+  link_args: quick_link,
+  link_whole: static_library('driver', 'driver.c', dependencies: dep_base),
+)
 foreach name, deps : fuzz_targets
   source = 'fuzz_' + name + '.c'
   if not fs.exists(source)
@@ -66,9 +77,13 @@ foreach name, deps : fuzz_targets
     executable('fuzz_' + name, source, dependencies: deps, link_args: link_args + ['-fsanitize=fuzzer'])
   else
     one_thread = name == 'http_calls' ? [] : dep_one_thread
-    test('fuzz_' + name, executable('fuzz_' + name, source, dependencies: [dep_driver, one_thread] + deps,
-        link_args: link_args),
+    test(
+      'fuzz_' + name,
+      executable('fuzz_' + name, source, dependencies: [dep_driver, one_thread] + deps, link_args: link_args),
       args: [meson.current_source_dir() / 'corpus' / name, fuzz_thinning.get(name, '1')],
-      suite: 'fuzz', env: fuzz_env.get(name, test_env) + cpu_limit['120s'], timeout: blocked_timeout)
+      suite: 'fuzz',
+      env: fuzz_env.get(name, test_env) + cpu_limit['120s'],
+      timeout: blocked_timeout,
+    )
   endif
 endforeach

@@ -1,63 +1,160 @@
 # SPDX-License-Identifier: Apache-2.0
 # In a program with this dependency, a second thread is a failure. TSan finds no race there, so its build omits the program.
-dep_one_thread = threads_alone ? disabler() : declare_dependency(link_whole: static_library('one_thread', 'one_thread.c'))
+dep_one_thread = threads_alone ? disabler() : declare_dependency(
+  link_whole: static_library('one_thread', 'one_thread.c'),
+)
 # lld links a large test much faster, but cannot do gcc's link-time optimisation.
 quick_link = get_option('b_lto') ? [] : cc.get_supported_link_arguments('-fuse-ld=lld')
 # A test spends its time in the product, so its own source is not worth the optimiser's time. check puts an assertion into a
 # string after its macros are expanded, and those of pb.h are long.
-dep_unit_threads = declare_dependency(include_directories: inc, dependencies: [dep_check, dep_threads],
+dep_unit_threads = declare_dependency(
+  include_directories: inc,
+  dependencies: [dep_check, dep_threads],
   compile_args: ['-O0', '-Wno-overlength-strings'],
-  link_args: quick_link, link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc))
+  link_args: quick_link,
+  link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc),
+)
 dep_unit = declare_dependency(dependencies: [dep_unit_threads, dep_one_thread])
 # Replaces the monotonic clock of the whole program with a clock that the test moves.
 dep_clock = declare_dependency(link_whole: static_library('clock', 'clock.c', include_directories: inc))
-dep_fault_filter = declare_dependency(include_directories: inc, dependencies: dep_transport,
-  link_with: static_library('fault_filter', 'fault_filter.c', dependencies: dep_transport, include_directories: inc))
+dep_fault_filter = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_transport,
+  link_with: static_library('fault_filter', 'fault_filter.c', dependencies: dep_transport, include_directories: inc),
+)
 # The program with a fault filter before its peer port. Only the link differs.
-lockstep_faults = executable('lockstep-faults', 'fault_program.c', objects: lockstep_exe.extract_all_objects(recursive: false),
-  dependencies: [dep_fault_filter, dep_cli], link_args: '-Wl,--wrap=tcp_open')
-dep_entries = declare_dependency(include_directories: inc, dependencies: dep_proto,
-  link_with: static_library('entries', 'entries.c', dependencies: dep_proto, include_directories: inc))
-dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,
-  link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc))
+lockstep_faults = executable(
+  'lockstep-faults',
+  'fault_program.c',
+  objects: lockstep_exe.extract_all_objects(recursive: false),
+  dependencies: [dep_fault_filter, dep_cli],
+  link_args: '-Wl,--wrap=tcp_open',
+)
+dep_entries = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_proto,
+  link_with: static_library('entries', 'entries.c', dependencies: dep_proto, include_directories: inc),
+)
+dep_certificates = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_proto,
+  link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc),
+)
 # A machine without a runner around it, and kv not as a plugin but linked in.
-dep_kv_inside = declare_dependency(include_directories: inc, dependencies: dep_statemachine,
-  link_with: static_library('kv_inside', machine_sources['kv'], c_args: '-Dlockstep_machine=kv_exported', include_directories: inc))
-dep_direct = declare_dependency(include_directories: inc, dependencies: dep_statemachine,
-  link_with: static_library('direct', 'direct.c', dependencies: dep_statemachine, include_directories: inc))
-dep_etcd_inside = declare_dependency(include_directories: inc, dependencies: [dep_statemachine, dep_direct],
-  link_with: static_library('etcd_inside', 'etcd_inside.c', machine_sources['etcd-api'], dependencies: dep_pb,
-    include_directories: inc))
-dep_heap = declare_dependency(include_directories: inc, link_args: '-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free',
-  link_whole: static_library('heap', 'heap.c', include_directories: inc))
-dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit_threads],
-  link_with: static_library('store', 'store.c', 'archive.c', dependencies: [dep_storage, dep_entries, dep_check],
-    include_directories: inc))
+dep_kv_inside = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_statemachine,
+  link_with: static_library(
+    'kv_inside',
+    machine_sources['kv'],
+    c_args: '-Dlockstep_machine=kv_exported',
+    include_directories: inc,
+  ),
+)
+dep_direct = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_statemachine,
+  link_with: static_library('direct', 'direct.c', dependencies: dep_statemachine, include_directories: inc),
+)
+dep_etcd_inside = declare_dependency(
+  include_directories: inc,
+  dependencies: [dep_statemachine, dep_direct],
+  link_with: static_library(
+    'etcd_inside',
+    'etcd_inside.c',
+    machine_sources['etcd-api'],
+    dependencies: dep_pb,
+    include_directories: inc,
+  ),
+)
+dep_heap = declare_dependency(
+  include_directories: inc,
+  link_args: '-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free',
+  link_whole: static_library('heap', 'heap.c', include_directories: inc),
+)
+dep_store = declare_dependency(
+  include_directories: inc,
+  dependencies: [dep_storage, dep_entries, dep_unit_threads],
+  link_with: static_library(
+    'store',
+    'store.c',
+    'archive.c',
+    dependencies: [dep_storage, dep_entries, dep_check],
+    include_directories: inc,
+  ),
+)
 # The real threads of a storage.
-dep_workers = declare_dependency(include_directories: inc, dependencies: dep_storage,
-  link_with: static_library('workers', 'workers.c', dependencies: dep_storage, include_directories: inc))
-dep_exerciser = declare_dependency(include_directories: inc, dependencies: dep_store,
-  link_with: static_library('exerciser', 'exerciser.c', dependencies: dep_store, include_directories: inc))
-dep_cluster = declare_dependency(include_directories: inc, dependencies: [dep_sim_host, dep_threads],
-  link_with: static_library('cluster', 'cluster.c', 'cluster_machine.c', dependencies: dep_sim_host, include_directories: inc))
+dep_workers = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_storage,
+  link_with: static_library('workers', 'workers.c', dependencies: dep_storage, include_directories: inc),
+)
+dep_exerciser = declare_dependency(
+  include_directories: inc,
+  dependencies: dep_store,
+  link_with: static_library('exerciser', 'exerciser.c', dependencies: dep_store, include_directories: inc),
+)
+dep_cluster = declare_dependency(
+  include_directories: inc,
+  dependencies: [dep_sim_host, dep_threads],
+  link_with: static_library(
+    'cluster',
+    'cluster.c',
+    'cluster_machine.c',
+    dependencies: dep_sim_host,
+    include_directories: inc,
+  ),
+)
 # The transcoder, linked in, and the descriptors of shapes.proto.
-shapes_descriptors = custom_target(input: 'shapes.proto', output: 'shapes.pb',
-  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--include_imports', '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
-dep_shapes = declare_dependency(include_directories: inc, link_with: lib_transcode, dependencies: dep_protobuf,
-  sources: custom_target(input: ['../../proto/embed.py', shapes_descriptors], output: 'shapes.c', capture: true,
-    command: [python, '@INPUT@', 'shapes_descriptors']))
+shapes_descriptors = custom_target(
+  input: 'shapes.proto',
+  output: 'shapes.pb',
+  command: [
+    protoc,
+    '--proto_path=@CURRENT_SOURCE_DIR@',
+    '--include_imports',
+    '--descriptor_set_out=@OUTPUT@', '@INPUT@',
+  ],
+)
+dep_shapes = declare_dependency(
+  include_directories: inc,
+  link_with: lib_transcode,
+  dependencies: dep_protobuf,
+  sources: custom_target(
+    input: ['../../proto/embed.py', shapes_descriptors],
+    output: 'shapes.c',
+    capture: true,
+    command: [python, '@INPUT@', 'shapes_descriptors'],
+  ),
+)
 
 
 # A machine with every kind of method, in two versions, and linked in.
-service_machine_set = custom_target(input: 'service_machine.proto', output: 'service_machine.pb',
-  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
-service_machine_sources = [files('service_machine.c'),
-  custom_target(input: ['../../proto/embed.py', service_machine_set], output: 'service_machine_descriptors.h', capture: true,
-    command: [python, '@INPUT@', 'service_machine_descriptors'])]
+service_machine_set = custom_target(
+  input: 'service_machine.proto',
+  output: 'service_machine.pb',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--descriptor_set_out=@OUTPUT@', '@INPUT@'],
+)
+service_machine_sources = [
+  files('service_machine.c'),
+  custom_target(
+    input: ['../../proto/embed.py', service_machine_set],
+    output: 'service_machine_descriptors.h',
+    capture: true,
+    command: [python, '@INPUT@', 'service_machine_descriptors'],
+  ),
+]
 service_machines = []
 foreach version : ['1', '2']
-  service_machines += shared_module('service_machine_' + version, service_machine_sources, name_prefix: '', include_directories: inc,
-    c_args: '-DVERSION="' + version + '"')
+  service_machines += shared_module(
+    'service_machine_' + version,
+    service_machine_sources,
+    name_prefix: '',
+    include_directories: inc,
+    c_args: '-DVERSION="' + version + '"',
+  )
 endforeach
-dep_service_machine = declare_dependency(include_directories: inc,
-  link_with: static_library('service_machine', service_machine_sources, include_directories: inc))
+dep_service_machine = declare_dependency(
+  include_directories: inc,
+  link_with: static_library('service_machine', service_machine_sources, include_directories: inc),
+)

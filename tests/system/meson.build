@@ -12,10 +12,13 @@ if not has_grpc
   test('system', skip_test, args: without_grpc, suite: 'smoke')
   subdir_done()
 endif
-system_stubs = custom_target('system_stubs', output: 'stubs.stamp',
+system_stubs = custom_target(
+  'system_stubs',
+  output: 'stubs.stamp',
   input: served_protos,
   command: [python3, files('make_stubs.py'), protoc, grpc_python_plugin, '@OUTPUT@', '@INPUT@'],
-  build_by_default: true)
+  build_by_default: true,
+)
 
 # name: the file test_FILE.py, and its classes; none = all
 system_tests = {
@@ -150,13 +153,50 @@ system_tests = {
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
 smoke_tests = ['kill_3', 'entities_commands']
 # These start first, so that no long test runs alone at the end.
-longest_tests = ['builds_kv', 'builds_shop', 'clients', 'clients_faults', 'entities_guide', 'kit_entities', 'kit_mistakes', 'machine_faults', 'page', 'peer_tls',
-  'shard_clients', 'shards', 'shards_tickets']
+longest_tests = [
+  'builds_kv',
+  'builds_shop',
+  'clients',
+  'clients_faults',
+  'entities_guide',
+  'kit_entities',
+  'kit_mistakes',
+  'machine_faults',
+  'page',
+  'peer_tls',
+  'shard_clients',
+  'shards',
+  'shards_tickets',
+]
 sanitized_tests = {
   # Each parser of the program gets input, and each kind of machine runs until its node ends in order.
-  'address,undefined': ['backups', 'calls', 'confinement', 'entities_commands', 'entities_http', 'entities_replies', 'entities_status',
-    'etcd_compare', 'etcd_export', 'grpc', 'hostile', 'json', 'kit', 'machine_crash', 'managed', 'replay', 'restart', 'shards', 'shared_memory', 'status_output',
-    'support', 'tail_hostile', 'tls_library', 'typescript_engine', 'watch'],
+  'address,undefined': [
+    'backups',
+    'calls',
+    'confinement',
+    'entities_commands',
+    'entities_http',
+    'entities_replies',
+    'entities_status',
+    'etcd_compare',
+    'etcd_export',
+    'grpc',
+    'hostile',
+    'json',
+    'kit',
+    'machine_crash',
+    'managed',
+    'replay',
+    'restart',
+    'shards',
+    'shared_memory',
+    'status_output',
+    'support',
+    'tail_hostile',
+    'tls_library',
+    'typescript_engine',
+    'watch',
+  ],
   # Each thread of a node and of its machine has work, also while the node starts and ends.
   'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],
 }
@@ -170,15 +210,41 @@ system_variables = {
   # so only the smoke tests do that.
   'MALLOC_PERTURB_': '0',
 }
-system_depends = [system_stubs, in_flight, dump_log, bad_disk, wrong_clock, recorder, cut, lockstep_exe, lockstep_demo, lockstep_faults,
+system_depends = [
+  system_stubs,
+  in_flight,
+  dump_log,
+  bad_disk,
+  wrong_clock,
+  recorder,
+  cut,
+  lockstep_exe,
+  lockstep_demo,
+  lockstep_faults,
   large_pages,
-  lib_client_shared, transcode_module, machine_counter, machine_etcd_api, machine_kv, service_machines, threads_alone ? [] : lockstep_sim]
+  lib_client_shared,
+  transcode_module,
+  machine_counter,
+  machine_etcd_api,
+  machine_kv,
+  service_machines,
+  threads_alone ? [] : lockstep_sim,
+]
 foreach name : sanitized_tests.get(get_option('b_sanitize'), system_tests.keys())
   arguments = []
   foreach word : system_tests[name]
     arguments += arguments.length() == 0 ? files('test_' + word + '.py') : word
   endforeach
-  test('system_' + name, python3, args: arguments, suite: name in smoke_tests ? 'smoke' : 'system',
-    env: system_variables + (name in smoke_tests ? {'MALLOC_PERTURB_': '165'} : {}), depends: system_depends,
-    timeout: 600, priority: name in longest_tests ? 2 : 1)
+  test(
+    'system_' + name,
+    python3,
+    args: arguments,
+    suite: name in smoke_tests ? 'smoke' : 'system',
+    env: system_variables + (
+      name in smoke_tests ? {'MALLOC_PERTURB_': '165'} : {}
+    ),
+    depends: system_depends,
+    timeout: 600,
+    priority: name in longest_tests ? 2 : 1,
+  )
 endforeach

@@ -45,7 +45,11 @@ fn convert(state: &State, from_version: &str) -> Result {
     if from_version != "2" {
         return Err(Refusal::new(BAD_REQUEST, "its format is unknown"));
     }
-    if state.pairs().prefix("account/").any(|(_, balance)| balance.starts_with(b"-")) {
+    if state
+        .pairs()
+        .prefix("account/")
+        .any(|(_, balance)| balance.starts_with(b"-"))
+    {
         return Err(Refusal::new(LACK_OF_FUNDS, "an account is overdrawn"));
     }
     Ok(())
@@ -76,7 +80,9 @@ fn show_balance(view: &View, account: &[u8]) -> Result {
 }
 
 fn balance(view: &View, account: &[u8]) -> Result<i64> {
-    let value = view.get(key(account)).ok_or(Refusal::new(NO_SUCH_ACCOUNT, "no such account"))?;
+    let value = view
+        .get(key(account))
+        .ok_or(Refusal::new(NO_SUCH_ACCOUNT, "no such account"))?;
     Ok(number(value).expect("a balance is a number"))
 }
 
@@ -88,11 +94,16 @@ fn words(line: &[u8]) -> Result<Vec<&[u8]>> {
     if line.len() > LINE_BYTES_MAX || line.contains(&0) {
         return Err(usage());
     }
-    Ok(line.split(|byte| b" \t\n\x0b\x0c\r".contains(byte)).filter(|word| !word.is_empty()).collect())
+    Ok(line
+        .split(|byte| b" \t\n\x0b\x0c\r".contains(byte))
+        .filter(|word| !word.is_empty())
+        .collect())
 }
 
 fn amount(word: &[u8]) -> Result<i64> {
-    number(word).filter(|n| word[0] != b'+' && (1..=AMOUNT_MAX).contains(n)).ok_or_else(usage)
+    number(word)
+        .filter(|n| word[0] != b'+' && (1..=AMOUNT_MAX).contains(n))
+        .ok_or_else(usage)
 }
 
 fn number(text: &[u8]) -> Option<i64> {
@@ -100,5 +111,8 @@ fn number(text: &[u8]) -> Option<i64> {
 }
 
 fn usage() -> Refusal {
-    Refusal::new(BAD_REQUEST, "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT")
+    Refusal::new(
+        BAD_REQUEST,
+        "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT",
+    )
 }

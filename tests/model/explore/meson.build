@@ -3,35 +3,78 @@ explore_exe = executable('explore', 'explore.c', 'local.c', 'intern.c', dependen
 test('explore_short', explore_exe, args: '--short', suite: 'explore', env: cpu_limit['120s'], timeout: blocked_timeout)
 # The search must find planted bugs: a disk that loses votes, and a disk that loses flushed entries.
 foreach plant : ['vote', 'flush']
-  test('explore_finds_a_lost_' + plant, explore_exe, args: ['--short', '--plant', plant], suite: 'explore',
-    env: cpu_limit['120s'], timeout: blocked_timeout)
+  test(
+    'explore_finds_a_lost_' + plant,
+    explore_exe,
+    args: ['--short', '--plant', plant],
+    suite: 'explore',
+    env: cpu_limit['120s'],
+    timeout: blocked_timeout,
+  )
 endforeach
 # An incomplete exploration must fail.
-test('explore_not_to_its_end', explore_exe, args: ['--run', 'two-terms', '--states-max', '1000'], suite: 'explore', should_fail: true,
-  env: cpu_limit['30s'], timeout: blocked_timeout)
+test(
+  'explore_not_to_its_end',
+  explore_exe,
+  args: ['--run', 'two-terms', '--states-max', '1000'],
+  suite: 'explore',
+  should_fail: true,
+  env: cpu_limit['30s'],
+  timeout: blocked_timeout,
+)
 
 # The ring's writer and readers: the real code, built so that its accesses to shared words are steps of the search.
-ring_exe = executable('ring', 'ring.c', 'steps.c', files('../../../storage/log/ring.c', '../../../proto/log/ring_reader.c', '../../../proto/log/ring_segment.c'),
-  c_args: '-DRING_STEPPED', dependencies: [dep_proto, dep_entries, dep_one_thread])
+ring_exe = executable(
+  'ring',
+  'ring.c',
+  'steps.c',
+  files('../../../storage/log/ring.c', '../../../proto/log/ring_reader.c', '../../../proto/log/ring_segment.c'),
+  c_args: '-DRING_STEPPED',
+  dependencies: [dep_proto, dep_entries, dep_one_thread],
+)
 test('ring_short', ring_exe, args: '--short', suite: 'explore', env: cpu_limit['120s'], timeout: blocked_timeout)
 # The search must find planted bugs: sleeping without a second look, and checking for sleepers too early.
 foreach plant : ['doorbell-before-publish', 'flag-after-look']
-  test('ring_finds_' + plant, ring_exe, args: ['--short', '--run', 'sleep', '--plant', plant], suite: 'explore', should_fail: true,
-    env: cpu_limit['60s'], timeout: blocked_timeout)
+  test(
+    'ring_finds_' + plant,
+    ring_exe,
+    args: ['--short', '--run', 'sleep', '--plant', plant],
+    suite: 'explore',
+    should_fail: true,
+    env: cpu_limit['60s'],
+    timeout: blocked_timeout,
+  )
 endforeach
 
 # A model of X5. The same run shows that each weaker form of the rule is broken.
 skip_exe = executable('skip', 'skip.c', 'intern.c', dependencies: dep_base)
 if get_option('b_sanitize') == 'none' # the model runs no code of the product
-  test('skip_short', skip_exe, args: '--short', suite: ['explore', 'slow'],
-    env: cpu_limit['120s'], timeout: blocked_timeout)
+  test(
+    'skip_short',
+    skip_exe,
+    args: '--short',
+    suite: ['explore', 'slow'],
+    env: cpu_limit['120s'],
+    timeout: blocked_timeout,
+  )
 endif
 
 # A model of the shards' messages and moves. The same run shows that each planted bug is found.
 shards_model_exe = executable('shards', 'shards.c', 'intern.c', dependencies: dep_base)
 if get_option('b_sanitize') == 'none'
-  test('shards_model_short', shards_model_exe, args: '--short', suite: ['explore', 'slow'],
-    env: cpu_limit['120s'], timeout: blocked_timeout)
-  test('marks_model', executable('marks', 'marks.c', 'intern.c', dependencies: dep_base), suite: ['explore', 'slow'],
-    env: cpu_limit['120s'], timeout: blocked_timeout)
+  test(
+    'shards_model_short',
+    shards_model_exe,
+    args: '--short',
+    suite: ['explore', 'slow'],
+    env: cpu_limit['120s'],
+    timeout: blocked_timeout,
+  )
+  test(
+    'marks_model',
+    executable('marks', 'marks.c', 'intern.c', dependencies: dep_base),
+    suite: ['explore', 'slow'],
+    env: cpu_limit['120s'],
+    timeout: blocked_timeout,
+  )
 endif

@@ -1,7 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-dep_rig = declare_dependency(dependencies: [dep_statemachine, dep_direct, dep_shards],
-  link_with: static_library('shards_rig', 'purses.c', 'rig.c', dependencies: [dep_statemachine, dep_direct, dep_shards]))
+dep_rig = declare_dependency(
+  dependencies: [dep_statemachine, dep_direct, dep_shards],
+  link_with: static_library('shards_rig', 'purses.c', 'rig.c', dependencies: [dep_statemachine, dep_direct, dep_shards]),
+)
 foreach name : ['rules', 'simulation']
-  test('shards_' + name, executable('test_shards_' + name, 'test_' + name + '.c', dependencies: [dep_rig, dep_unit]),
-    suite: 'unit', env: test_env + cpu_limit['300s'], timeout: blocked_timeout)
+  test(
+    'shards_' + name,
+    executable('test_shards_' + name, 'test_' + name + '.c', dependencies: [dep_rig, dep_unit]),
+    suite: 'unit',
+    env: test_env + cpu_limit['300s'],
+    timeout: blocked_timeout,
+  )
 endforeach

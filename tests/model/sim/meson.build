@@ -1,32 +1,85 @@
 # SPDX-License-Identifier: Apache-2.0
-test('sim', find_program('short.sh'), args: ['48', lockstep_sim, '--machine', machine_kv], suite: 'sim',
-  env: cpu_limit['300s'], timeout: blocked_timeout)
-test('sim_slow', find_program('short.sh'), args: ['24', lockstep_sim, '--machine', machine_kv, '--slow'],
-  suite: ['sim', 'slow'], env: cpu_limit['300s'], timeout: blocked_timeout)
+test(
+  'sim',
+  find_program('short.sh'),
+  args: ['48', lockstep_sim, '--machine', machine_kv],
+  suite: 'sim',
+  env: cpu_limit['300s'],
+  timeout: blocked_timeout,
+)
+test(
+  'sim_slow',
+  find_program('short.sh'),
+  args: ['24', lockstep_sim, '--machine', machine_kv, '--slow'],
+  suite: ['sim', 'slow'],
+  env: cpu_limit['300s'],
+  timeout: blocked_timeout,
+)
 # A plain machine; kv is a managed one.
-test('sim_counter', find_program('short.sh'), args: ['10', lockstep_sim, '--machine', machine_counter], suite: ['sim', 'slow'],
-  env: cpu_limit['300s'], timeout: blocked_timeout)
+test(
+  'sim_counter',
+  find_program('short.sh'),
+  args: ['10', lockstep_sim, '--machine', machine_counter],
+  suite: ['sim', 'slow'],
+  env: cpu_limit['300s'],
+  timeout: blocked_timeout,
+)
 # Machines in two versions, with the number of their seeds.
 foreach name, seeds : {'accounts': '16', 'locks': '8'}
   builds = []
   foreach version : ['1', '2']
-    builds += shared_module(name + version, 'machines/' + name + '.c', c_args: '-DVERSION=' + version, name_prefix: '',
-      dependencies: dep_machine, gnu_symbol_visibility: 'hidden')
+    builds += shared_module(
+      name + version,
+      'machines/' + name + '.c',
+      c_args: '-DVERSION=' + version,
+      name_prefix: '',
+      dependencies: dep_machine,
+      gnu_symbol_visibility: 'hidden',
+    )
   endforeach
-  test('sim_' + name, find_program('short.sh'),
+  test(
+    'sim_' + name,
+    find_program('short.sh'),
     args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],
-    suite: name == 'locks' ? ['sim', 'slow'] : 'sim', env: cpu_limit['300s'], timeout: blocked_timeout)
+    suite: name == 'locks' ? ['sim', 'slow'] : 'sim',
+    env: cpu_limit['300s'],
+    timeout: blocked_timeout,
+  )
 endforeach
-test('sim_linearizable',
+test(
+  'sim_linearizable',
   executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_unit]),
-  suite: 'sim', env: test_env + cpu_limit['60s'], timeout: blocked_timeout)
+  suite: 'sim',
+  env: test_env + cpu_limit['60s'],
+  timeout: blocked_timeout,
+)
 # Clocks beyond what leases bear, which has to be found.
-test('sim_lease', executable('test_sim_lease', 'test_lease.c', dependencies: [dep_simulator, dep_one_thread]), args: machine_kv,
-  suite: ['sim', 'slow'], env: cpu_limit['120s'], timeout: blocked_timeout)
+test(
+  'sim_lease',
+  executable('test_sim_lease', 'test_lease.c', dependencies: [dep_simulator, dep_one_thread]),
+  args: machine_kv,
+  suite: ['sim', 'slow'],
+  env: cpu_limit['120s'],
+  timeout: blocked_timeout,
+)
 # Machines with a mistake, which has to be found.
 foreach name : ['borders', 'forgets']
-  test('sim_finds_' + name, find_program('finds.sh'),
-    args: [lockstep_sim, shared_module(name, 'machines/' + name + '.c', name_prefix: '', include_directories: inc,
-      gnu_symbol_visibility: 'hidden'), 'machine replies otherwise at position'],
-    suite: ['sim', 'slow'], env: cpu_limit['120s'], timeout: blocked_timeout)
+  test(
+    'sim_finds_' + name,
+    find_program('finds.sh'),
+    args: [
+      lockstep_sim,
+      shared_module(
+        name,
+        'machines/' + name + '.c',
+        name_prefix: '',
+        include_directories: inc,
+        gnu_symbol_visibility: 'hidden',
+      ),
+      'machine replies otherwise at position',
+    ],
+    suite: ['sim', 'slow'],
+    env: cpu_limit['120s'],
+    timeout: blocked_timeout,
+  )
 endforeach

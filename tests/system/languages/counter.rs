@@ -44,7 +44,10 @@ fn add(state: &State, request: &[u8]) -> Result {
 
 fn get(view: &View, request: &[u8]) -> Result {
     assert!(request.is_empty(), "on purpose");
-    view.reply(note(view.get("text").ok_or(Refusal::new(status::NOT_FOUND, "there is no text"))?))
+    view.reply(note(
+        view.get("text")
+            .ok_or(Refusal::new(status::NOT_FOUND, "there is no text"))?,
+    ))
 }
 
 /// Send an empty note, and then the whole text whenever the text has changed.

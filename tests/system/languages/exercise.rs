@@ -43,9 +43,13 @@ fn apply(state: &State, command: &[u8]) -> Result {
             write!(state, "replaced")?;
             return Err(Refusal::new(code.parse().unwrap_or(1), format!("with {code}")));
         }
-        ["stamp"] => {
-            write!(state, "{} {} {}", state.client(), state.time_ns(), state.resumed_ns() <= state.time_ns())?
-        }
+        ["stamp"] => write!(
+            state,
+            "{} {} {}",
+            state.client(),
+            state.time_ns(),
+            state.resumed_ns() <= state.time_ns()
+        )?,
         ["alarm", name, bytes] => state.set_timer(name, state.time_ns() + 1_000_000_000, bytes),
         ["cancel", name] => write!(state, "{}", state.cancel_timer(name))?,
         ["job", queue, request] => state.reply(state.job(queue, request))?,
@@ -55,15 +59,29 @@ fn apply(state: &State, command: &[u8]) -> Result {
         }
         ["hold", mebibytes] => {
             let mut memory = Vec::<u8>::new();
-            memory.try_reserve(mebibytes.parse::<usize>().unwrap_or(0) << 20).map_err(|_| Refusal::new(2, "no memory"))?;
+            memory
+                .try_reserve(mebibytes.parse::<usize>().unwrap_or(0) << 20)
+                .map_err(|_| Refusal::new(2, "no memory"))?;
             state.put("held", (memory.as_ptr() as usize > 4096).to_string());
         }
-        ["year"] => write!(state, "{}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / (365 * 86400))?,
+        ["year"] => write!(
+            state,
+            "{}",
+            SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / (365 * 86400)
+        )?,
         #[cfg(careless)]
         ["shuffle"] => {
             static CALLS: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-            state.metric("calls", "", CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed).into());
-            write!(state, "{:?}", (0..20).zip(0..).collect::<std::collections::HashMap<u8, u8>>())?
+            state.metric(
+                "calls",
+                "",
+                CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed).into(),
+            );
+            write!(
+                state,
+                "{:?}",
+                (0..20).zip(0..).collect::<std::collections::HashMap<u8, u8>>()
+            )?
         }
         _ => query(state, command)?,
     }
@@ -105,7 +123,10 @@ fn on_timer(state: &State, name: &[u8], bytes: &[u8]) -> Result {
 }
 
 fn job_ends(state: &State, job: &Job, result: &[u8]) -> Result {
-    state.emit(format!("{}/{}", job.queue, job.id), [job.request, b" ", result].concat());
+    state.emit(
+        format!("{}/{}", job.queue, job.id),
+        [job.request, b" ", result].concat(),
+    );
     Ok(())
 }
 

@@ -1,8 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 foreach name : ['entity_text', 'output']
-  test('cli_' + name, executable('test_cli_' + name, 'test_' + name + '.c', dependencies: [dep_cli, dep_unit]), suite: 'unit', env: test_env)
+  test(
+    'cli_' + name,
+    executable('test_cli_' + name, 'test_' + name + '.c', dependencies: [dep_cli, dep_unit]),
+    suite: 'unit',
+    env: test_env,
+  )
 endforeach
 # Under TSan the default map of 1 TiB finds no place wherever the kernel puts the libraries low.
 program_env = test_env + {'LOCKSTEP_TESTING_MAP': '16GiB', 'LOCKSTEP_BUILD': meson.project_build_root()}
-test('cli_program', python3, args: [files('test_program.py'), lockstep_exe, lockstep_faults],
-  suite: 'unit', env: program_env, timeout: 120)
+test(
+  'cli_program',
+  python3,
+  args: [files('test_program.py'), lockstep_exe, lockstep_faults],
+  suite: 'unit',
+  env: program_env,
+  timeout: 120,
+)

@@ -27,7 +27,13 @@ fn supervise(turn: &Turn, parent: &mut Parent, fault: &Fault) -> Outcome {
 fn poke(turn: &Turn, child: &mut Child, poke: &Poke) -> Outcome {
     child.list = List::new(&[0, 0]);
     child.list[poke.at as usize] -= 1;
-    child.toys = List::new(&[Toy::ZERO, Toy { name: Text::new("ball"), weight: 0.25 }]);
+    child.toys = List::new(&[
+        Toy::ZERO,
+        Toy {
+            name: Text::new("ball"),
+            weight: 0.25,
+        },
+    ]);
     child.is_poked = child.toys.remove(0).weight == 0.0;
     turn.become_phase(1);
     Ok(turn.timer_at(turn.time_ns + 5))
@@ -40,7 +46,11 @@ fn greet(turn: &Turn, parent: &mut Parent, _: &Wake) -> Outcome {
 records! { Baptize = "baptize" { cats: u8, last: u8 } }
 
 fn baptize(turn: &Turn, _: &mut Parent, name: &Baptize) -> Outcome {
-    Ok(turn.tell("child", format_args!("{:猫<1$}{2}", "", name.cats as usize, name.last as char), Poke { at: 0 }))
+    Ok(turn.tell(
+        "child",
+        format_args!("{:猫<1$}{2}", "", name.cats as usize, name.last as char),
+        Poke { at: 0 },
+    ))
 }
 
 // The invariant never holds, and tells what it sees.
@@ -48,19 +58,33 @@ fn census(view: &View) -> Outcome {
     let poked = view.all::<Child>().filter(|(_, child)| child.is_poked).count();
     let (head, _) = view.all::<Parent>().next().ok_or(1)?;
     let phase = view.find::<Child>(head.key).map(|(child, _)| child.phase);
-    view.broken(format_args!("{poked} poked, {phase:?}, {}, {}", view.find::<Child>("none").is_some(), view.is_quiet))
+    view.broken(format_args!(
+        "{poked} poked, {phase:?}, {}, {}",
+        view.find::<Child>("none").is_some(),
+        view.is_quiet
+    ))
 }
 
-const PARENT: Behaviour = behaviour!(Parent, ["calm"], [
-    on(0, &pass, 0),
-    on(0, &greet, 0),
-    on(0, &baptize, 0),
-    on_return(0, &returned, 0),
-    on_fault(0, &supervise, 0),
-]).count_max(1).invariant(census);
-const CHILD: Behaviour = behaviour!(Child, ["awake", "asleep"], [
-    on(ANY, &poke, SAME),
-    on(1, &nothing::<_, Wake>, 0),
-    after(core::time::Duration::ZERO, 1, &nothing, 0),
-]);
+const PARENT: Behaviour = behaviour!(
+    Parent,
+    ["calm"],
+    [
+        on(0, &pass, 0),
+        on(0, &greet, 0),
+        on(0, &baptize, 0),
+        on_return(0, &returned, 0),
+        on_fault(0, &supervise, 0),
+    ]
+)
+.count_max(1)
+.invariant(census);
+const CHILD: Behaviour = behaviour!(
+    Child,
+    ["awake", "asleep"],
+    [
+        on(ANY, &poke, SAME),
+        on(1, &nothing::<_, Wake>, 0),
+        after(core::time::Duration::ZERO, 1, &nothing, 0),
+    ]
+);
 entities!("family", "1", PARENT, CHILD.supervisor::<Parent>());

@@ -1,39 +1,84 @@
 # SPDX-License-Identifier: Apache-2.0
 foreach name, dependencies : {
-    'confinement': dep_unit,
-    'etcd_api': [dep_etcd_inside, dep_unit],
-    'keys': dep_unit,
-    'mailbox': dep_unit_threads,
-    'managed': [dep_direct, dep_heap, dep_unit],
-    'managed_operator': [dep_direct, dep_unit],
-    'session_buckets': dep_unit,
-    'sessions': dep_unit,
-    'tree': [dep_kv_inside, dep_unit]}
-  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
-      dependencies: [dep_statemachine, dependencies]),
-    suite: 'unit', env: test_env, timeout: 120)
+  'confinement': dep_unit,
+  'etcd_api': [dep_etcd_inside, dep_unit],
+  'keys': dep_unit,
+  'mailbox': dep_unit_threads,
+  'managed': [dep_direct, dep_heap, dep_unit],
+  'managed_operator': [dep_direct, dep_unit],
+  'session_buckets': dep_unit,
+  'sessions': dep_unit,
+  'tree': [dep_kv_inside, dep_unit],
+}
+  test(
+    'statemachine_' + name,
+    executable('test_statemachine_' + name, 'test_' + name + '.c', dependencies: [dep_statemachine, dependencies]),
+    suite: 'unit',
+    env: test_env,
+    timeout: 120,
+  )
 endforeach
 
 subdir('plugins')
-test('statemachine_plugin', executable('test_statemachine_plugin', 'test_plugin.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  args: [meson.current_build_dir() / 'plugins'], depends: fixture_modules,
-  suite: 'unit', env: test_env, timeout: 60)
+test(
+  'statemachine_plugin',
+  executable('test_statemachine_plugin', 'test_plugin.c', dependencies: [dep_statemachine, dep_unit]),
+  args: [meson.current_build_dir() / 'plugins'],
+  depends: fixture_modules,
+  suite: 'unit',
+  env: test_env,
+  timeout: 60,
+)
 
-test('statemachine_machines', executable('test_statemachine_machines', 'test_machines.c',
-    dependencies: [dep_statemachine, dep_direct, dep_unit_threads]),
-  args: [machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
+test(
+  'statemachine_machines',
+  executable(
+    'test_statemachine_machines',
+    'test_machines.c',
+    dependencies: [dep_statemachine, dep_direct, dep_unit_threads],
+  ),
+  args: [machine_counter, machine_kv],
+  suite: 'unit',
+  env: test_env,
+  timeout: 120,
+)
 
 lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
 foreach name : ['runner', 'runner_calls', 'runner_sessions', 'runner_snapshot', 'runner_threads']
-  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
+  test(
+    'statemachine_' + name,
+    executable(
+      'test_statemachine_' + name,
+      'test_' + name + '.c',
       link_with: lib_runner_rig,
-      dependencies: [dep_statemachine, dep_kv_inside, dep_service_machine, name == 'runner_threads' ? dep_unit_threads : dep_unit]),
-    suite: 'unit', env: test_env, timeout: 120)
+      dependencies: [
+        dep_statemachine,
+        dep_kv_inside,
+        dep_service_machine,
+        name == 'runner_threads' ? dep_unit_threads : dep_unit,
+      ],
+    ),
+    suite: 'unit',
+    env: test_env,
+    timeout: 120,
+  )
 endforeach
 
-test('statemachine_bank', python3,
-  args: [files('test_bank.py'), meson.project_source_root(), meson.project_build_root(),
-    executable('run_machine', '../../support/run_machine.c', dependencies: [dep_statemachine, dep_direct, dep_one_thread]),
-    find_program('meson').full_path()],
-  suite: ['unit', 'slow'], env: {'PYTHONDONTWRITEBYTECODE': '1'}, timeout: 120)
+test(
+  'statemachine_bank',
+  python3,
+  args: [
+    files('test_bank.py'),
+    meson.project_source_root(),
+    meson.project_build_root(),
+    executable(
+      'run_machine',
+      '../../support/run_machine.c',
+      dependencies: [dep_statemachine, dep_direct, dep_one_thread],
+    ),
+    find_program('meson').full_path(),
+  ],
+  suite: ['unit', 'slow'],
+  env: {'PYTHONDONTWRITEBYTECODE': '1'},
+  timeout: 120,
+)

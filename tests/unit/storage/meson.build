@@ -2,12 +2,48 @@
 # These tests open a storage thousands of times. Filling its large buffers with a pattern, and returning them to the
 # kernel after each close, would be most of the time.
 reopeners = ['crash', 'corruption', 'kv_lmdb_check', 'incarnation', 'rot']
-reopen_env = {'MALLOC_PERTURB_': '0',
-  'GLIBC_TUNABLES': 'glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432'}
-foreach name : ['compress', 'configuration', 'crash', 'corruption', 'machine_change', 'restore', 'full', 'identity', 'inspect', 'kv_lmdb_check', 'levels', 'incarnation', 'ring', 'rot', 'snapshot', 'storage', 'threads', 'times', 'version_file']
-  test('storage_' + name, executable('test_storage_' + name, 'test_' + name + '.c',
-      dependencies: [dep_storage, dep_entries, dep_store, dep_exerciser, dep_sim, dep_workers,
-        name in ['ring', 'threads'] ? dep_unit_threads : dep_unit]),
-    suite: 'unit', env: name in reopeners ? reopen_env + cpu_limit['240s'] : test_env,
-    timeout: name in reopeners ? blocked_timeout : 240)
+reopen_env = {
+  'MALLOC_PERTURB_': '0',
+  'GLIBC_TUNABLES': 'glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432',
+}
+foreach name : [
+  'compress',
+  'configuration',
+  'crash',
+  'corruption',
+  'machine_change',
+  'restore',
+  'full',
+  'identity',
+  'inspect',
+  'kv_lmdb_check',
+  'levels',
+  'incarnation',
+  'ring',
+  'rot',
+  'snapshot',
+  'storage',
+  'threads',
+  'times',
+  'version_file',
+]
+  test(
+    'storage_' + name,
+    executable(
+      'test_storage_' + name,
+      'test_' + name + '.c',
+      dependencies: [
+        dep_storage,
+        dep_entries,
+        dep_store,
+        dep_exerciser,
+        dep_sim,
+        dep_workers,
+        name in ['ring', 'threads'] ? dep_unit_threads : dep_unit,
+      ],
+    ),
+    suite: 'unit',
+    env: name in reopeners ? reopen_env + cpu_limit['240s'] : test_env,
+    timeout: name in reopeners ? blocked_timeout : 240,
+  )
 endforeach

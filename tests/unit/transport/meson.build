@@ -1,16 +1,37 @@
 # SPDX-License-Identifier: Apache-2.0
-test('transport_peer_message', executable('test_transport_peer_message', 'test_peer_message.c', dependencies: [dep_transport, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 60)
+test(
+  'transport_peer_message',
+  executable('test_transport_peer_message', 'test_peer_message.c', dependencies: [dep_transport, dep_unit]),
+  suite: 'unit',
+  env: test_env,
+  timeout: 60,
+)
 foreach name : ['tcp', 'tcp_tls', 'fault']
-  test('transport_' + name,
-    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c',
+  test(
+    'transport_' + name,
+    executable(
+      'test_transport_' + name,
+      'test_' + name + '.c',
+      'ends.c',
       dependencies: [dep_fault_filter, dep_certificates, dep_clock, name == 'tcp' ? dep_unit_threads : dep_unit],
-      link_args: '-Wl,--wrap=setsockopt'),
-    suite: 'unit', env: test_env, timeout: 120)
+      link_args: '-Wl,--wrap=setsockopt',
+    ),
+    suite: 'unit',
+    env: test_env,
+    timeout: 120,
+  )
 endforeach
-test('transport_local_unix',
+test(
+  'transport_local_unix',
   executable('test_transport_local_unix', 'test_local_unix.c', dependencies: [dep_transport, dep_clock, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
-test('transport_local',
+  suite: 'unit',
+  env: test_env,
+  timeout: 120,
+)
+test(
+  'transport_local',
   executable('test_transport_local', 'test_local.c', 'local_rig.c', dependencies: [dep_transport, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
+  suite: 'unit',
+  env: test_env,
+  timeout: 120,
+)

@@ -26,7 +26,7 @@ fixtures = {
   'no_restore': ['-DFIXTURE_HAS=HASH+WRITE'],
   'no_hash': ['-DFIXTURE_HAS=WRITE+RESTORE'],
   'unresolved': ['-DFIXTURE_UNRESOLVED'],
-  'crashes': ['-DFIXTURE_CONSTRUCTOR=raise(SIGKILL)'],   # leaves neither a core file nor a sanitizer's report
+  'crashes': ['-DFIXTURE_CONSTRUCTOR=raise(SIGKILL)'], # leaves neither a core file nor a sanitizer's report
   'exits': ['-DFIXTURE_CONSTRUCTOR=_exit(0)'],
   'foreign': [],
   'managed_no_apply': ['-DFIXTURE_MANAGED=.query=fixture_apply'],
@@ -34,8 +34,14 @@ fixtures = {
 }
 fixture_modules = []
 foreach name, arguments : fixtures
-  fixture_modules += shared_module('fixture_' + name, 'fixture.c', name_prefix: '', dependencies: dep_machine,
-    gnu_symbol_visibility: 'hidden', c_args: arguments,
+  fixture_modules += shared_module(
+    'fixture_' + name,
+    'fixture.c',
+    name_prefix: '',
+    dependencies: dep_machine,
+    gnu_symbol_visibility: 'hidden',
+    c_args: arguments,
     link_args: name == 'foreign' ? ['-Wl,--no-as-needed,-lm,-lprotobuf-c,-lresolv'] : [],
-    override_options: ['b_lundef=false', 'b_sanitize=none'])
+    override_options: ['b_lundef=false', 'b_sanitize=none'],
+  )
 endforeach
