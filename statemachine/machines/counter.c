@@ -24,6 +24,7 @@ static int counter_open(const struct lockstep_host *host, void **ret_machine)
     (void)host;
     struct counter *counter = calloc(1, sizeof *counter);
     if (counter == NULL) return -1;
+
     *ret_machine = counter;
     return 0;
 }
@@ -51,22 +52,26 @@ static int32_t counter_parse_number(const uint8_t *text, size_t count, int64_t *
     bool negative = count > 0 && text[0] == '-';
     size_t at = negative ? 1 : 0;
     if (at == count) return REJECT_NOT_A_NUMBER;
+
     int64_t value = 0; /* parsed as a negative number, because the negative range is larger by 1 */
     bool in_range = true;
     for (; at < count; at++) {
         if (text[at] < '0' || text[at] > '9') return REJECT_NOT_A_NUMBER;
+
+        /* Keep scanning after an overflow, because a later non-digit makes the error "not a number". */
         int digit = text[at] - '0';
         if (in_range && value >= (INT64_MIN + digit) / 10)
             value = value * 10 - digit;
         else
             in_range = false;
     }
+
     if (!in_range || (!negative && value == INT64_MIN)) return REJECT_RANGE;
     *ret = negative ? value : -value;
     return 0;
 }
 
-static bool is(const uint8_t *text, size_t count, const char *word)
+static bool counter_text_is(const uint8_t *text, size_t count, const char *word)
 {
     return count == strlen(word) && memcmp(text, word, count) == 0;
 }
@@ -76,11 +81,12 @@ static size_t without_newline(const uint8_t *text, size_t count)
     return count > 0 && text[count - 1] == '\n' ? count - 1 : count;
 }
 
-static void add(struct counter *counter, const uint8_t *text, size_t count, struct lockstep_replies *replies)
+static void counter_add(struct counter *counter, const uint8_t *text, size_t count, struct lockstep_replies *replies)
 {
     int64_t amount = 0, sum = 0;
     int32_t code = counter_parse_number(text, count, &amount);
     if (code == 0 && __builtin_add_overflow(counter->value, amount, &sum)) code = REJECT_RANGE;
+
     if (code == REJECT_NOT_A_NUMBER) {
         counter_reject(replies, code, "not a number");
     } else if (code == REJECT_RANGE) {
@@ -95,38 +101,44 @@ static int counter_apply(void *machine, struct lockstep_batch *batch, struct loc
 {
     struct counter *counter = machine;
     const struct lockstep_command *command;
+
     while ((command = batch->next(batch)) != NULL) {
         const uint8_t *text = command->payload;
         size_t count = without_newline(text, command->payload_bytes);
-        if (is(text, count, "get"))
+
+        if (counter_text_is(text, count, "get"))
             answer_value(counter, replies);
         else if (count >= 4 && memcmp(text, "add ", 4) == 0)
-            add(counter, text + 4, count - 4, replies);
+            counter_add(counter, text + 4, count - 4, replies);
         else
             counter_reject(replies, REJECT_SYNTAX, "syntax: add N | get");
     }
+
     return 0;
 }
 
 static int counter_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
-    if (is(query, without_newline(query, query_bytes), "get"))
+    if (counter_text_is(query, without_newline(query, query_bytes), "get"))
         answer_value(machine, replies);
     else
         counter_reject(replies, REJECT_SYNTAX, "syntax: get");
     return 0;
 }
 
+/* The whole state fits into the hash, so no hash function is needed. */
 static struct lockstep_hash counter_hash(void *machine)
 {
     const struct counter *counter = machine;
     return (struct lockstep_hash){.low = (uint64_t)counter->value};
 }
 
+/* There is no snapshot_begin(), so lockstep calls this between two commands, and `snapshot` is NULL. */
 static int counter_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     (void)snapshot;
     const struct counter *counter = machine;
+
     uint8_t bytes[8];
     for (unsigned i = 0; i < sizeof bytes; i++) bytes[i] = (uint8_t)((uint64_t)counter->value >> (8 * i));
     return writer->write(writer, bytes, sizeof bytes);
@@ -137,12 +149,15 @@ static int counter_restore(void *machine, struct lockstep_reader *reader)
     struct counter *counter = machine;
     uint8_t bytes[9]; /* one byte more than allowed, to notice a longer snapshot */
     size_t held = 0, count = 0;
+
+    /* A read may return fewer bytes than requested. */
     do {
         int rc = reader->read(reader, bytes + held, sizeof bytes - held, &count);
         if (rc != 0) return rc;
         held += count;
     } while (count > 0 && held < sizeof bytes);
     if (held != 8) return -1;
+
     uint64_t value = 0;
     for (unsigned i = 0; i < 8; i++) value |= (uint64_t)bytes[i] << (8 * i);
     counter->value = (int64_t)value;

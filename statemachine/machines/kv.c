@@ -41,6 +41,7 @@ static struct lockstep_bytes kv_join(struct lockstep_state *state, struct lockst
 {
     uint8_t *both = lockstep_scratch(state, a.count + b.count);
     if (both == NULL) return lockstep_text("");
+
     memcpy(both, a.at, a.count);
     memcpy(both + a.count, b.at, b.count);
     return (struct lockstep_bytes){both, a.count + b.count};
@@ -60,6 +61,7 @@ static int kv_hex_digit(uint8_t c)
 static bool read_escape(struct text *text, uint8_t *ret)
 {
     if (text->at == text->end) return false;
+
     uint8_t c = *text->at++;
     switch (c) {
     case '"':
@@ -84,6 +86,7 @@ static int read_quoted(struct text *text, size_t bytes_max, struct lockstep_byte
     uint8_t *to = lockstep_scratch(text->state, (size_t)(text->end - text->at));
     size_t count = 0;
     if (to == NULL) return LOCKSTEP_ENOMEM;
+
     for (;;) {
         if (text->at == text->end) return REJECT_SYNTAX;
         uint8_t c = *text->at++;
@@ -92,6 +95,7 @@ static int read_quoted(struct text *text, size_t bytes_max, struct lockstep_byte
         if (count == bytes_max) return REJECT_TOO_LONG;
         to[count++] = c;
     }
+
     if (text->at < text->end && *text->at != ' ') return REJECT_SYNTAX;
     *ret = (struct lockstep_bytes){to, count};
     return 0;
@@ -105,7 +109,8 @@ static void skip_spaces(struct text *text)
 /* Read up to the next space or the end. Empty at the end. */
 static struct lockstep_bytes read_bare(struct text *text)
 {
-    const uint8_t *begin = text->at, *space = memchr(begin, ' ', (size_t)(text->end - begin));
+    const uint8_t *begin = text->at;
+    const uint8_t *space = memchr(begin, ' ', (size_t)(text->end - begin));
     text->at = space != NULL ? space : text->end;
     return (struct lockstep_bytes){begin, (size_t)(text->at - begin)};
 }
@@ -114,10 +119,12 @@ static int read_word(struct text *text, size_t bytes_max, struct lockstep_bytes 
 {
     skip_spaces(text);
     if (text->at == text->end) return REJECT_SYNTAX;
+
     if (*text->at == '"') {
         text->at++;
         return read_quoted(text, bytes_max, ret);
     }
+
     *ret = read_bare(text);
     return ret->count <= bytes_max ? 0 : REJECT_TOO_LONG;
 }
@@ -138,12 +145,14 @@ static int read_end(struct text *text)
 static int read_rest(struct text *text, struct lockstep_bytes *ret)
 {
     if (text->at == text->end) return REJECT_SYNTAX;
+
     text->at++; /* skip the space after K */
     if (text->at < text->end && *text->at == '"') {
         text->at++;
         int code = read_quoted(text, VALUE_BYTES_MAX, ret);
         return code != 0 ? code : read_end(text);
     }
+
     *ret = (struct lockstep_bytes){text->at, (size_t)(text->end - text->at)};
     text->at = text->end;
     return ret->count <= VALUE_BYTES_MAX ? 0 : REJECT_TOO_LONG;
@@ -156,14 +165,18 @@ static int kv_parse_number(struct lockstep_bytes word, int64_t *ret)
     bool negative = word.count > 0 && digits[0] == '-';
     size_t i = negative ? 1 : 0;
     if (i == word.count || word.count > NUMBER_BYTES_MAX) return REJECT_NOT_A_NUMBER;
+
     int64_t value = 0; /* parsed as a negative number, because the negative range is larger by 1 */
     bool in_range = true;
     for (; i < word.count; i++) {
         if (digits[i] < '0' || digits[i] > '9') return REJECT_NOT_A_NUMBER;
+
+        /* Keep scanning after an overflow, because a later non-digit makes the error "not a number". */
         int64_t lower = 0;
         in_range = in_range && !__builtin_mul_overflow(value, 10, &lower) &&
                    !__builtin_sub_overflow(lower, digits[i] - '0', &value);
     }
+
     if (!in_range || (!negative && value == INT64_MIN)) return REJECT_OUT_OF_RANGE;
     *ret = negative ? value : -value;
     return 0;
@@ -175,8 +188,13 @@ static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct locks
     const uint8_t *bytes = word.at;
     bool is_bare = word.count > 0 && bytes[0] != '"' && !kv_equal(word, lockstep_text("..."));
     for (size_t i = 0; is_bare && i < word.count; i++) is_bare = bytes[i] > ' ' && bytes[i] != 0x7f;
-    uint8_t *quoted = is_bare ? NULL : lockstep_scratch(state, 4 * word.count + 2), *to = quoted;
+    if (is_bare) return word;
+
+    /* In the worst case, each byte becomes \xNN. */
+    uint8_t *quoted = lockstep_scratch(state, 4 * word.count + 2);
+    uint8_t *to = quoted;
     if (quoted == NULL) return word;
+
     *to++ = '"';
     for (size_t i = 0; i < word.count; i++) {
         uint8_t c = bytes[i];
@@ -190,6 +208,7 @@ static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct locks
         }
         *to++ = c;
     }
+
     *to++ = '"';
     return (struct lockstep_bytes){quoted, (size_t)(to - quoted)};
 }
@@ -206,33 +225,42 @@ static int kv_set(struct lockstep_state *state, struct lockstep_bytes key, struc
 static int kv_put(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key, value;
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &value)) != 0) return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_rest(text, &value);
+    if (code != 0) return code;
+
     return kv_set(state, key, value);
 }
 
 static int kv_create(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key, value;
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &value)) != 0) return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_rest(text, &value);
+    if (code != 0) return code;
+
     return lockstep_get(state, key, NULL) ? REJECT_KEY_EXISTS : kv_set(state, key, value);
 }
 
 static int kv_get(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key, value;
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_end(text)) != 0) return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_end(text);
+    if (code != 0) return code;
+
     return lockstep_get(state, key, &value) ? lockstep_reply(state, value) : REJECT_NO_SUCH_KEY;
 }
 
 static int kv_del(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key;
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_end(text)) != 0) return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_end(text);
+    if (code != 0) return code;
+
     if (!lockstep_delete(state, key)) return REJECT_NO_SUCH_KEY;
+
     lockstep_emit(state, key, lockstep_text("del"));
     return 0;
 }
@@ -240,10 +268,12 @@ static int kv_del(struct lockstep_state *state, struct text *text)
 static int kv_cas(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key, expected, value, present;
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_word(text, VALUE_BYTES_MAX, &expected)) != 0 ||
-        (code = read_word(text, VALUE_BYTES_MAX, &value)) != 0 || (code = read_end(text)) != 0)
-        return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_word(text, VALUE_BYTES_MAX, &expected);
+    if (code == 0) code = read_word(text, VALUE_BYTES_MAX, &value);
+    if (code == 0) code = read_end(text);
+    if (code != 0) return code;
+
     if (!lockstep_get(state, key, &present)) return REJECT_NO_SUCH_KEY;
     return kv_equal(present, expected) ? kv_set(state, key, value) : REJECT_COMPARE_FAILED;
 }
@@ -252,12 +282,17 @@ static int kv_incr(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key, digits, present;
     int64_t number = 0, amount = 0;
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_word(text, VALUE_BYTES_MAX, &digits)) != 0 ||
-        (code = read_end(text)) != 0 || (code = kv_parse_number(digits, &amount)) != 0)
-        return code;
-    if (lockstep_get(state, key, &present) && (code = kv_parse_number(present, &number)) != 0) return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_word(text, VALUE_BYTES_MAX, &digits);
+    if (code == 0) code = read_end(text);
+    if (code == 0) code = kv_parse_number(digits, &amount);
+    if (code != 0) return code;
+
+    /* An absent key counts as 0. */
+    if (lockstep_get(state, key, &present)) code = kv_parse_number(present, &number);
+    if (code != 0) return code;
     if (__builtin_add_overflow(number, amount, &number)) return REJECT_OUT_OF_RANGE;
+
     struct lockstep_bytes sum = lockstep_format(state, "%" PRId64, number);
     (void)lockstep_reply(state, sum);
     return kv_set(state, key, sum);
@@ -266,10 +301,13 @@ static int kv_incr(struct lockstep_state *state, struct text *text)
 static int kv_append(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_bytes key, bytes, present = lockstep_text(""); /* an absent key counts as empty */
-    int code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &bytes)) != 0) return code;
+    int code = read_key(text, &key);
+    if (code == 0) code = read_rest(text, &bytes);
+    if (code != 0) return code;
+
     (void)lockstep_get(state, key, &present);
     if (bytes.count > VALUE_BYTES_MAX - present.count) return REJECT_TOO_LONG;
+
     lockstep_put(state, key, kv_join(state, present, bytes));
     lockstep_emit_parts(state, key, (struct lockstep_bytes[]){lockstep_text("append "), bytes}, 2);
     return lockstep_printf(state, "%zu", present.count + bytes.count);
@@ -285,8 +323,10 @@ static int read_prefix(struct text *text, struct lockstep_bytes *ret)
 static int kv_count(struct lockstep_state *state, struct text *text)
 {
     struct lockstep_range range = {0};
-    int code;
-    if ((code = read_prefix(text, &range.prefix)) != 0 || (code = read_end(text)) != 0) return code;
+    int code = read_prefix(text, &range.prefix);
+    if (code == 0) code = read_end(text);
+    if (code != 0) return code;
+
     return lockstep_printf(state, "%" PRIu64, lockstep_count(state, &range));
 }
 
@@ -302,25 +342,34 @@ static bool kv_is_option(struct lockstep_bytes word)
            kv_equal(word, lockstep_text("limit"));
 }
 
-/* There are three options. The limit on their number also limits the scratch memory for quoted words. */
+/* Parse the arguments of `list`. Accepting at most three options also bounds the scratch memory used for quoted
+ * words. */
 static int read_page(struct text *text, struct kv_page *ret)
 {
     *ret = (struct kv_page){.range.prefix = lockstep_text(""), .limit = PAGE_KEYS_DEFAULT};
+
+    /* The prefix is optional, so a prefix that looks like an option must be quoted. */
     skip_spaces(text);
     struct text ahead = *text;
     int code = kv_is_option(read_bare(&ahead)) ? 0 : read_prefix(text, &ret->range.prefix);
+
     for (int options = 0; code == 0 && read_end(text) != 0; options++) {
         if (options == 3) return REJECT_SYNTAX;
-        struct lockstep_bytes option = read_bare(text), digits;
-        if (kv_equal(option, lockstep_text("values")))
+
+        struct lockstep_bytes option = read_bare(text);
+        if (kv_equal(option, lockstep_text("values"))) {
             ret->has_values = true;
-        else if (kv_equal(option, lockstep_text("after")))
+        } else if (kv_equal(option, lockstep_text("after"))) {
             code = read_key(text, &ret->range.key);
-        else if (!kv_equal(option, lockstep_text("limit")))
+        } else if (kv_equal(option, lockstep_text("limit"))) {
+            struct lockstep_bytes digits;
+            code = read_word(text, KEY_BYTES_MAX, &digits);
+            if (code == 0) code = kv_parse_number(digits, &ret->limit);
+        } else {
             code = REJECT_SYNTAX;
-        else if ((code = read_word(text, KEY_BYTES_MAX, &digits)) == 0)
-            code = kv_parse_number(digits, &ret->limit);
+        }
     }
+
     return code == 0 && (ret->limit < 1 || ret->limit > PAGE_KEYS_MAX) ? REJECT_OUT_OF_RANGE : code;
 }
 
@@ -329,6 +378,7 @@ static int kv_end_page(struct lockstep_state *state, const struct kv_page *page)
 {
     uint64_t left = lockstep_count(state, &page->range);
     if (left == 0) return 0;
+
     (void)lockstep_printf(state, "\n... %" PRIu64 " more: list ", left);
     struct lockstep_bytes prefix = page->range.prefix;
     (void)lockstep_reply(state, kv_is_option(prefix) ? lockstep_format(state, "\"%s\"", lockstep_string(state, prefix))
@@ -345,6 +395,7 @@ static int kv_list(struct lockstep_state *state, struct text *text)
     struct kv_page page;
     int code = read_page(text, &page);
     if (code != 0) return code;
+
     size_t page_bytes = 0;
     struct lockstep_range next = page.range;
     for (int64_t lines = 0; lines < page.limit && lockstep_next(state, &next); lines++) {
@@ -352,12 +403,14 @@ static int kv_list(struct lockstep_state *state, struct text *text)
         struct lockstep_bytes value = page.has_values ? kv_quote(state, next.value) : lockstep_text("");
         page_bytes += key.count + value.count + 2;
         if (page_bytes > PAGE_BYTES_MAX && lines > 0) break;
+
         if (lines > 0) (void)lockstep_reply(state, lockstep_text("\n"));
         (void)lockstep_reply(state, key);
         if (page.has_values && page_bytes <= PAGE_BYTES_MAX)
             (void)lockstep_reply(state, kv_join(state, lockstep_text(" "), value));
         page.range = next;
     }
+
     return kv_end_page(state, &page);
 }
 
@@ -397,22 +450,29 @@ static int kv_run(struct lockstep_state *state, struct lockstep_bytes request, b
         [REJECT_COMPARE_FAILED] = "compare failed", [REJECT_TOO_LONG] = "too long",
         [REJECT_OUT_OF_RANGE] = "out of range",     [REJECT_KEY_EXISTS] = "the key exists",
     };
+
     const uint8_t *bytes = request.count > 0 ? request.at : "";
     if (request.count > 0 && bytes[request.count - 1] == '\n') request.count--;
     struct text text = {bytes, bytes + request.count, state};
+
     const struct verb *verb = read_verb(&text);
     if (is_query && (verb == NULL || !verb->is_query))
         return lockstep_reject(state, REJECT_SYNTAX,
                                "syntax: get K | list [PREFIX] | count [PREFIX] (only these are queries)");
-    /* A page can take milliseconds. Commands get their turn between queries, but would wait for all pages in the log. */
+
+    /* Listing a page can take milliseconds. Commands are interleaved with queries, but would have to wait for every
+     * `list` that precedes them in the log. */
     if (!is_query && verb != NULL && verb->run == kv_list)
         return lockstep_reject(state, REJECT_SYNTAX, "syntax: list is a query; use `lockstep query`");
     if (verb == NULL)
         return lockstep_reject(state, REJECT_SYNTAX,
                                "syntax: put K V | get K | del K | create K V | cas K OLD NEW | incr K N | append K V | "
                                "count [PREFIX]; see `lockstep help kv`");
+
     int code = verb->run(state, &text);
-    return code <= 0 ? code : lockstep_reject(state, code, code == REJECT_SYNTAX ? verb->usage : reasons[code]);
+    if (code <= 0) return code;
+
+    return lockstep_reject(state, code, code == REJECT_SYNTAX ? verb->usage : reasons[code]);
 }
 
 static int kv_apply(struct lockstep_state *state, struct lockstep_bytes command)

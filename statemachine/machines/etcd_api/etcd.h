@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* etcd.h - what the files of the machine etcd-api share. README.md has the rules and the layout of the map.
- * Thread: the machine's. Nothing outlives a call but the map. */
+/* etcd.h - declarations shared by the files of the etcd-api state machine. README.md has the rules and the layout of
+ * the map.
+ * Thread: the state machine thread. Only the map persists between calls. */
 #ifndef LOCKSTEP_MACHINES_ETCD_API_ETCD_H
 #define LOCKSTEP_MACHINES_ETCD_API_ETCD_H
 
@@ -36,13 +37,13 @@ enum etcd_import_phase { ETCD_IMPORT_NONE, ETCD_IMPORT_CLEARING, ETCD_IMPORT_COP
 /* The value of ETCD_HEAD. */
 struct etcd_head {
     uint64_t cluster_id, term, time_ns; /* of the last command or tick */
-    uint64_t clock_ns;                  /* ET7 */
+    uint64_t clock_ns;                  /* the lease clock, which stops during outages (ET7) */
     int64_t revision;
     int64_t compacted; /* reads before this revision are refused; -1 = there was no compaction */
     int64_t freed;     /* changes up to this revision may be missing */
     int64_t thinned;   /* the old versions of the changes up to this revision may be missing */
     int64_t thinning_revision, thinning_index; /* the position of the change whose old version is freed next */
-    int64_t aged;                              /* ET5: the changes up to this revision have had their grace */
+    int64_t aged;                              /* changes up to this revision are past their grace period (ET5) */
     int64_t in_grace;                          /* becomes `aged` at grace_end_ns */
     uint64_t grace_end_ns;                     /* by clock_ns */
     int64_t lead;                      /* ET9: how far jumps are ahead of the time, after an import or a rewind */
@@ -112,7 +113,8 @@ enum etcd_error {
     ETCD_ERROR_COUNT
 };
 
-/* Refuse the call, unless it is refused already. Returns false. Every bool below is false after a refusal of its own. */
+/* Reject the call, unless an earlier error already has. Always returns false, so that callers can return the result.
+ * The functions below also return false when they reject the call. */
 bool etcd_refuse(struct etcd *etcd, enum etcd_error error);
 /* lockstep_scratch(); NULL = the call is refused. */
 void *etcd_allocate(struct etcd *etcd, size_t bytes);
@@ -134,7 +136,7 @@ bool etcd_read_next(struct lockstep_wire *wire, uint32_t number, struct lockstep
 /* Add a field to the response. The number 0 is left out; empty bytes are not. These do nothing after a refusal. */
 void etcd_write_number(struct etcd *etcd, uint32_t field, int64_t number);
 void etcd_write_bytes(struct etcd *etcd, uint32_t field, struct lockstep_bytes bytes);
-/* Begin a nested message, and end it with the result of its beginning. */
+/* Begin and end a nested message. Pass the result of etcd_write_open() to etcd_write_close(). */
 size_t etcd_write_open(struct etcd *etcd, uint32_t field);
 void etcd_write_close(struct etcd *etcd, size_t opened);
 /* ET8: add field 1, a ResponseHeader. Within a Txn's response, a header has only the revision. */
@@ -161,11 +163,12 @@ struct etcd_key {
     uint8_t bytes[LOCKSTEP_STATE_KEY_BYTES_MAX];
 };
 
-/* Each of these returns the key as it is then. */
+/* The key builders below return the key built so far. */
 static inline struct lockstep_bytes etcd_key_begin(struct etcd_key *key, enum etcd_table table)
 {
     key->bytes[0] = (uint8_t)table;
-    return (struct lockstep_bytes){key->bytes, key->count = 1};
+    key->count = 1;
+    return (struct lockstep_bytes){key->bytes, key->count};
 }
 
 /* Big-endian, so that keys are in the order of the numbers. */
@@ -185,7 +188,8 @@ static inline struct lockstep_bytes etcd_key_add(struct etcd_key *key, struct lo
 {
     name = etcd_truncate(name);
     if (name.count > 0) memcpy(key->bytes + key->count, name.at, name.count);
-    return (struct lockstep_bytes){key->bytes, key->count += name.count};
+    key->count += name.count;
+    return (struct lockstep_bytes){key->bytes, key->count};
 }
 
 static inline uint64_t etcd_key_number(struct lockstep_bytes key, size_t offset, unsigned bytes)
@@ -207,6 +211,7 @@ struct etcd_span {
     struct lockstep_bytes key, end;
 };
 
+/* In etcd, a range_end of a single zero byte means all keys from `key` on. An empty range_end means only `key`. */
 static inline bool etcd_span_is_endless(struct etcd_span span)
 {
     return span.end.count == 1 && *(const uint8_t *)span.end.at == 0;
@@ -291,7 +296,8 @@ int64_t etcd_delete_span(struct etcd *etcd, struct etcd_span span, uint32_t fiel
 int64_t etcd_oldest_revision(struct etcd *etcd);
 /* Free the oldest change with its old version, unless its revision is after this one. false = there is no such change. */
 bool etcd_free_oldest(struct etcd *etcd, int64_t revision_max);
-/* Free only the old version of the next change, if it has one. false = all changes have had their turn. */
+/* Free the old version of the next change, if any, but keep the change. Returns false when all changes have been
+ * thinned. */
 bool etcd_thin_oldest(struct etcd *etcd);
 
 /* --- head.c: the beginning and the end of a call; compaction; ticks --- */
@@ -299,7 +305,8 @@ bool etcd_thin_oldest(struct etcd *etcd);
 /* Run a method: read the head, call the function, and after a command write the head. Returns 0 or a status. */
 int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
              void (*function)(struct etcd *etcd, struct lockstep_bytes request));
-/* ET9, ET10: go on far after a revision of another store. All earlier revisions count as compacted. */
+/* Continue at a revision far beyond `revision`, which comes from another store or incarnation. All earlier revisions
+ * count as compacted (ET9, ET10). */
 void etcd_revision_jump(struct etcd *etcd, int64_t revision);
 /* ET6: the most that the aged history, or one revision's old versions, may use. Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)

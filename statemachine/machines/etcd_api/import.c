@@ -18,19 +18,21 @@ static bool etcd_import_begin(struct etcd *etcd, uint64_t run, struct lockstep_b
     struct etcd_head *head = &etcd->head;
     struct etcd_message source;
     if (!etcd_read(etcd, bytes, "vvv", &source)) return false;
+
     const int64_t revision = source.numbers[HEADER_REVISION];
     if (run == 0 || revision < 1 || revision > INT64_MAX / 4) return etcd_refuse(etcd, ETCD_MALFORMED);
     if ((uint64_t)source.numbers[HEADER_CLUSTER_ID] == head->cluster_id)
         return etcd_refuse(etcd, ETCD_IMPORT_OF_ITSELF);
     if (!etcd_is_importing(head) && (head->revision > 1 || etcd_leases_deadline_ns(etcd->state) != LOCKSTEP_NEVER))
         return etcd_refuse(etcd, ETCD_NOT_EMPTY);
+
     head->import_run = run;
     head->import_phase = ETCD_IMPORT_CLEARING;
     etcd_revision_jump(etcd, revision);
     return true;
 }
 
-/* Delete what an earlier run has left. etcd_run() writes the head again. */
+/* Delete a bounded part of the data left by an earlier run. The phase advances once the map is empty. */
 static void etcd_import_clear(struct etcd *etcd)
 {
     struct lockstep_range all = {0};
@@ -38,6 +40,7 @@ static void etcd_import_clear(struct etcd *etcd)
         if (count == CLEARED_PAIRS_MAX) return;
         if (*(const uint8_t *)all.key.at != ETCD_HEAD) (void)lockstep_delete(etcd->state, all.key);
     }
+
     etcd->head.import_phase = ETCD_IMPORT_COPYING;
 }
 
@@ -50,8 +53,12 @@ static bool etcd_import_key(struct etcd *etcd, struct lockstep_bytes bytes)
     if (version.key.count == 0 || version.number < 1 || version.number > INT64_MAX / 4 || version.created < 1 ||
         version.created > version.modified.revision || version.modified.revision > etcd->head.freed)
         return etcd_refuse(etcd, ETCD_MALFORMED);
+
+    /* A retried step sends the same keys again. */
     if (etcd_find(etcd, version.key, &old)) return true;
-    /* The lease comes in a later step, unless it has ended in etcd. */
+
+    /* Create an already expired placeholder for the lease. A later step replaces the placeholder, unless the lease
+     * has ended in etcd. */
     if (version.lease != 0 && !etcd_lease_exists(etcd, version.lease)) etcd_lease_import(etcd, version.lease, 0, 0);
     etcd_version_store(etcd, &version, 0);
     return etcd->status == 0;
@@ -61,9 +68,11 @@ static bool etcd_import_lease(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message lease;
     if (!etcd_read(etcd, bytes, "-vvv", &lease)) return false;
+
     const int64_t granted_s = lease.numbers[LEASE_GRANTED_TTL];
     if (lease.numbers[LEASE_ID] == 0 || granted_s < 0 || granted_s > ETCD_TTL_S_MAX)
         return etcd_refuse(etcd, ETCD_MALFORMED);
+
     /* etcd rounds the remaining time down, and no lease may end earlier here. */
     const int64_t remaining_s = MAX(MIN(lease.numbers[LEASE_TTL], granted_s - 1), -1) + 1;
     if (granted_s > 0) etcd_lease_import(etcd, lease.numbers[LEASE_ID], granted_s, remaining_s);
@@ -75,8 +84,8 @@ static void etcd_import_each(struct etcd *etcd, struct lockstep_bytes step, uint
 {
     struct lockstep_wire wire = lockstep_wire_of(step.at, step.count);
     struct lockstep_wire_field field;
-    while (etcd_read_next(&wire, number, &field) && import(etcd, etcd_field_bytes(&field))) {
-    }
+    while (etcd_read_next(&wire, number, &field))
+        if (!import(etcd, etcd_field_bytes(&field))) break;
 }
 
 void etcd_serve_import(struct etcd *etcd, struct lockstep_bytes bytes)
@@ -84,17 +93,22 @@ void etcd_serve_import(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_head *head = &etcd->head;
     struct etcd_message step;
     if (!etcd_read(etcd, bytes, "vbbbv", &step)) return;
+
+    /* Only a step with `begin` may start a new run. Any other step of an unknown run belongs to an import that was
+     * superseded. */
     const uint64_t run = (uint64_t)step.numbers[STEP_RUN];
     if (run == 0 || run != head->import_run) {
         if (step.bytes[STEP_BEGIN].count == 0) (void)etcd_refuse(etcd, ETCD_IMPORT_REPLACED);
         if (etcd->status != 0 || !etcd_import_begin(etcd, run, step.bytes[STEP_BEGIN])) return;
     }
+
     if (head->import_phase == ETCD_IMPORT_CLEARING) etcd_import_clear(etcd);
     if (head->import_phase == ETCD_IMPORT_COPYING) {
         etcd_import_each(etcd, bytes, STEP_KVS, etcd_import_key);
         etcd_import_each(etcd, bytes, STEP_LEASES, etcd_import_lease);
         if (step.numbers[STEP_FINISH] != 0) head->import_phase = ETCD_IMPORT_COMPLETE;
     }
+
     etcd_write_number(etcd, STEPPED_IS_CLEARING, head->import_phase == ETCD_IMPORT_CLEARING);
     etcd_write_number(etcd, STEPPED_REVISION, head->revision);
 }

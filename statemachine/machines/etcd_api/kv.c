@@ -29,12 +29,14 @@ static bool etcd_put_needs_key(const struct etcd_message *request)
     return request->numbers[PUT_KEEPS_VALUE] != 0 || request->numbers[PUT_KEEPS_LEASE] != 0;
 }
 
-/* etcd looks for the key first within a Txn, and for the lease first without. */
+/* The order of the checks decides which error the client gets. Within a Txn, etcd checks the key first; outside, the
+ * lease. */
 void etcd_put_check(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     struct etcd_version old;
     if (!etcd_put_read(etcd, bytes, &request)) return;
+
     if (etcd_put_needs_key(&request) && !etcd_find(etcd, request.bytes[PUT_KEY], &old))
         (void)etcd_refuse(etcd, ETCD_KEY_NOT_FOUND);
     (void)etcd_put_has_lease(etcd, &request);
@@ -45,34 +47,43 @@ void etcd_serve_put(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_message request;
     struct etcd_version old = {0};
     if (!etcd_put_read(etcd, bytes, &request) || !etcd_put_has_lease(etcd, &request)) return;
+
     bool exists = etcd_find(etcd, request.bytes[PUT_KEY], &old);
     if (!exists && etcd_put_needs_key(&request)) {
         (void)etcd_refuse(etcd, ETCD_KEY_NOT_FOUND);
         return;
     }
+
     /* Each copy needs memory until the call ends, and a short Txn can name every large value. */
     if (request.numbers[PUT_KEEPS_VALUE] != 0 && etcd->revision_bytes > etcd_history_bytes_max(etcd)) {
         (void)etcd_refuse(etcd, ETCD_TOO_MANY_COPIES);
         return;
     }
-    etcd_put(etcd, request.bytes[PUT_KEY], request.numbers[PUT_KEEPS_VALUE] != 0 ? old.value : request.bytes[PUT_VALUE],
-             request.numbers[PUT_KEEPS_LEASE] != 0 ? old.lease : request.numbers[PUT_LEASE], exists ? &old : NULL);
+
+    const struct lockstep_bytes value = request.numbers[PUT_KEEPS_VALUE] != 0 ? old.value : request.bytes[PUT_VALUE];
+    const int64_t lease = request.numbers[PUT_KEEPS_LEASE] != 0 ? old.lease : request.numbers[PUT_LEASE];
+    etcd_put(etcd, request.bytes[PUT_KEY], value, lease, exists ? &old : NULL);
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     if (exists && request.numbers[PUT_WANTS_PREVIOUS] != 0) etcd_write_bytes(etcd, PUT_RESPONSE_PREVIOUS, old.encoded);
 }
 
 bool etcd_delete_range_read(struct etcd *etcd, struct lockstep_bytes bytes, struct etcd_message *ret)
 {
-    return etcd_read(etcd, bytes, "bbv", ret) &&
-           (ret->bytes[DELETE_KEY].count > 0 || etcd_refuse(etcd, ETCD_EMPTY_KEY));
+    if (!etcd_read(etcd, bytes, "bbv", ret)) return false;
+    if (ret->bytes[DELETE_KEY].count == 0) return etcd_refuse(etcd, ETCD_EMPTY_KEY);
+    return true;
 }
 
 void etcd_serve_delete_range(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     if (!etcd_delete_range_read(etcd, bytes, &request)) return;
+
     const struct etcd_span span = {request.bytes[DELETE_KEY], request.bytes[DELETE_END]};
     uint32_t field = request.numbers[DELETE_WANTS_PREVIOUS] != 0 ? DELETE_RESPONSE_PREVIOUS : 0;
     etcd_write_number(etcd, DELETE_RESPONSE_COUNT, etcd_delete_span(etcd, span, field));
+
+    /* The header comes last, because the deletion may have advanced the revision. */
     etcd_write_header(etcd, etcd->head.revision, 0);
 }

@@ -9,6 +9,7 @@ enum { GRANT_TTL = 1, GRANT_ID };
 enum { REQUEST_ID = 1, REQUEST_WANTS_KEYS };
 enum { RESPONSE_ID = 2, RESPONSE_TTL, RESPONSE_GRANTED_TTL, RESPONSE_KEYS };
 enum { LEASES_RESPONSE_LEASES = 2 };
+enum { LEASE_STATUS_ID = 1 };
 
 /* The value in ETCD_LEASES. */
 struct etcd_lease {
@@ -46,6 +47,7 @@ static bool etcd_lease_find(struct etcd *etcd, int64_t id, struct etcd_lease *re
     struct etcd_key key;
     struct lockstep_bytes stored;
     if (!lockstep_get(etcd->state, etcd_key_of_lease(&key, ETCD_LEASES, id), &stored)) return false;
+
     memcpy(ret, stored.at, sizeof *ret);
     return true;
 }
@@ -60,6 +62,8 @@ static void etcd_lease_renew(struct etcd *etcd, struct etcd_lease *lease, int64_
 {
     struct etcd_key key;
     if (lease->deadline_ns != 0) (void)lockstep_delete(etcd->state, etcd_key_deadline(&key, lease));
+
+    /* A deadline of 0 is reserved for a lease that has not been stored yet. */
     lease->deadline_ns = MAX(etcd->head.clock_ns + (uint64_t)remaining_s * ETCD_SECOND_NS, 1);
     lockstep_put(etcd->state, etcd_key_deadline(&key, lease), (struct lockstep_bytes){0});
     lockstep_put(etcd->state, etcd_key_of_lease(&key, ETCD_LEASES, lease->id),
@@ -81,8 +85,10 @@ static bool etcd_lease_end(struct etcd *etcd, int64_t id)
     struct etcd_lease lease;
     struct etcd_version version;
     if (!etcd_lease_find(etcd, id, &lease)) return false;
+
     (void)lockstep_delete(etcd->state, etcd_key_deadline(&key, &lease));
     (void)lockstep_delete(etcd->state, etcd_key_of_lease(&key, ETCD_LEASES, id));
+
     etcd->change_count = 0;
     struct lockstep_range keys = {.prefix = etcd_key_of_lease(&key, ETCD_ATTACHED, id)};
     while (lockstep_next(etcd->state, &keys))
@@ -99,6 +105,8 @@ uint64_t etcd_leases_deadline_ns(struct lockstep_state *state)
 void etcd_leases_expire(struct etcd *etcd)
 {
     struct lockstep_range deadlines = etcd_range_deadlines();
+
+    /* Bound the work of a tick, counting each lease and each deleted key. */
     for (uint64_t count = 0; count < ETCD_TICK_CHANGES_MAX; count += 1 + etcd->change_count) {
         if (!lockstep_next(etcd->state, &deadlines) || etcd_key_number(deadlines.key, 1, 8) > etcd->head.clock_ns)
             return;
@@ -108,11 +116,12 @@ void etcd_leases_expire(struct etcd *etcd)
 
 /* --- the methods --- */
 
-/* The ids count on from the cluster's id. So after a restore, no new lease gets the id of a lost one. */
+/* Generate ids by counting up from the cluster id, so that after a restore no new lease gets the id of a lost one. */
 static int64_t etcd_lease_choose_id(struct etcd *etcd)
 {
     for (;;) {
-        int64_t id = (int64_t)((etcd->head.cluster_id + ++etcd->head.lease_ids) & INT64_MAX);
+        etcd->head.lease_ids++;
+        int64_t id = (int64_t)((etcd->head.cluster_id + etcd->head.lease_ids) & INT64_MAX);
         if (id != 0 && !etcd_lease_exists(etcd, id)) return id;
     }
 }
@@ -121,13 +130,16 @@ void etcd_serve_grant(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "vv", &request)) return;
+
     struct etcd_lease lease = {.id = request.numbers[GRANT_ID], .ttl_s = MAX(request.numbers[GRANT_TTL], TTL_S_MIN)};
     if (lease.ttl_s > ETCD_TTL_S_MAX || etcd_lease_exists(etcd, lease.id)) {
         (void)etcd_refuse(etcd, lease.ttl_s > ETCD_TTL_S_MAX ? ETCD_TTL_TOO_LARGE : ETCD_LEASE_EXISTS);
         return;
     }
+
     if (lease.id == 0) lease.id = etcd_lease_choose_id(etcd);
     etcd_lease_renew(etcd, &lease, lease.ttl_s);
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     etcd_write_number(etcd, RESPONSE_ID, lease.id);
     etcd_write_number(etcd, RESPONSE_TTL, lease.ttl_s);
@@ -137,6 +149,7 @@ void etcd_serve_revoke(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "v", &request)) return;
+
     if (!etcd_lease_end(etcd, request.numbers[REQUEST_ID])) (void)etcd_refuse(etcd, ETCD_LEASE_NOT_FOUND);
     etcd_write_header(etcd, etcd->head.revision, 0);
 }
@@ -146,7 +159,10 @@ void etcd_serve_keep_alive(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_message request;
     struct etcd_lease lease = {0};
     if (!etcd_read(etcd, bytes, "v", &request)) return;
+
+    /* As in etcd, an unknown lease is reported with a TTL of 0 and not with an error. */
     if (etcd_lease_find(etcd, request.numbers[REQUEST_ID], &lease)) etcd_lease_renew(etcd, &lease, lease.ttl_s);
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     etcd_write_number(etcd, RESPONSE_ID, request.numbers[REQUEST_ID]);
     etcd_write_number(etcd, RESPONSE_TTL, lease.ttl_s);
@@ -158,15 +174,18 @@ void etcd_serve_time_to_live(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_lease lease;
     struct etcd_key prefix;
     if (!etcd_read(etcd, bytes, "vv", &request)) return;
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     etcd_write_number(etcd, RESPONSE_ID, request.numbers[REQUEST_ID]);
     if (!etcd_lease_find(etcd, request.numbers[REQUEST_ID], &lease)) {
         etcd_write_number(etcd, RESPONSE_TTL, -1);
         return;
     }
+
     const uint64_t now_ns = etcd->head.clock_ns + 1; /* some time has passed since the last command */
     etcd_write_number(etcd, RESPONSE_TTL, (int64_t)((MAX(lease.deadline_ns, now_ns) - now_ns) / ETCD_SECOND_NS));
     etcd_write_number(etcd, RESPONSE_GRANTED_TTL, lease.ttl_s);
+
     struct lockstep_range keys = {.prefix = etcd_key_of_lease(&prefix, ETCD_ATTACHED, lease.id)};
     while (request.numbers[REQUEST_WANTS_KEYS] != 0 && lockstep_next(etcd->state, &keys))
         etcd_write_bytes(etcd, RESPONSE_KEYS, etcd_after(keys.key, keys.prefix.count));
@@ -176,10 +195,11 @@ void etcd_serve_leases(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "", &request)) return;
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     for (struct lockstep_range deadlines = etcd_range_deadlines(); lockstep_next(etcd->state, &deadlines);) {
         size_t status = etcd_write_open(etcd, LEASES_RESPONSE_LEASES);
-        etcd_write_number(etcd, 1, etcd_deadline_lease(deadlines.key));
+        etcd_write_number(etcd, LEASE_STATUS_ID, etcd_deadline_lease(deadlines.key));
         etcd_write_close(etcd, status);
     }
 }

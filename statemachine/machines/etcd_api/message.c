@@ -62,6 +62,7 @@ _Static_assert(sizeof errors / sizeof *errors == ETCD_ERROR_COUNT, "an error has
 bool etcd_refuse(struct etcd *etcd, enum etcd_error error)
 {
     if (etcd->status != 0) return false;
+
     etcd->status = errors[error].status;
     etcd->why = errors[error].text;
     return false;
@@ -88,6 +89,7 @@ bool etcd_read(struct etcd *etcd, struct lockstep_bytes bytes, const char *shape
     memset(ret->numbers, 0, (count + 1) * sizeof *ret->numbers);
     memset(ret->bytes, 0, (count + 1) * sizeof *ret->bytes);
     ret->chosen = 0;
+
     struct lockstep_wire wire = lockstep_wire_of(bytes.at, bytes.count);
     struct lockstep_wire_field field;
     int rc;
@@ -95,10 +97,12 @@ bool etcd_read(struct etcd *etcd, struct lockstep_bytes bytes, const char *shape
         char letter = field.number <= count ? shape[field.number - 1] : '-';
         if (letter == '-') continue;
         if (field.type != etcd_type_of(letter)) break;
+
         if (letter == 'B' || letter == 'V') ret->chosen = field.number;
         ret->numbers[field.number] = (int64_t)field.value;
         ret->bytes[field.number] = etcd_field_bytes(&field);
     }
+
     return rc == 0 || etcd_refuse(etcd, ETCD_MALFORMED);
 }
 
@@ -126,7 +130,10 @@ static uint8_t *etcd_write_claim(struct etcd *etcd, size_t content_bytes)
     if (etcd->written_bytes + bytes > (is_query ? LOCKSTEP_STEP_BYTES_MAX : LOCKSTEP_REPLY_BYTES_MAX))
         (void)etcd_refuse(etcd, is_query ? ETCD_RESPONSE_TOO_LARGE : ETCD_REPLY_TOO_LARGE);
     if (etcd->status != 0) return NULL;
+
+    /* An open nested message must stay in the buffer, because its length is filled in later. */
     if (etcd->depth == 0 && etcd->buffer_bytes >= FLUSH_BYTES) etcd_write_flush(etcd);
+
     if (etcd->buffer_bytes + bytes > etcd->buffer_capacity) {
         size_t capacity = MAX(2 * (etcd->buffer_bytes + bytes), BUFFER_BYTES_MIN);
         uint8_t *larger = etcd_allocate(etcd, capacity);
@@ -135,6 +142,7 @@ static uint8_t *etcd_write_claim(struct etcd *etcd, size_t content_bytes)
         etcd->buffer = larger;
         etcd->buffer_capacity = capacity;
     }
+
     return etcd->buffer + etcd->buffer_bytes;
 }
 
@@ -155,6 +163,7 @@ void etcd_write_bytes(struct etcd *etcd, uint32_t field, struct lockstep_bytes b
 {
     uint8_t *to = etcd_write_claim(etcd, bytes.count);
     if (to == NULL) return;
+
     to = lockstep_wire_put_head(to, field, bytes.count);
     if (bytes.count > 0) memcpy(to, bytes.at, bytes.count);
     etcd_write_commit(etcd, to + bytes.count);
@@ -167,25 +176,31 @@ size_t etcd_write_open(struct etcd *etcd, uint32_t field)
     return etcd->buffer_bytes;
 }
 
-/* The beginning has left one byte for the length. A longer length moves the content. */
+/* etcd_write_open() reserved one byte for the length. A longer varint shifts the content. */
 void etcd_write_close(struct etcd *etcd, size_t opened)
 {
+    /* Claim before lowering the depth. Otherwise the claim could flush the unfinished message. */
     bool has_space = etcd_write_claim(etcd, 0) != NULL;
     etcd->depth--;
     if (!has_space) return;
+
     size_t count = etcd->buffer_bytes - opened;
-    uint8_t *length = etcd->buffer + opened - 1, *content = length + lockstep_wire_varint_bytes(count);
+    uint8_t *length = etcd->buffer + opened - 1;
+    uint8_t *content = length + lockstep_wire_varint_bytes(count);
     if (content != length + 1) memmove(content, length + 1, count);
     etcd_write_commit(etcd, lockstep_wire_put_varint(length, count) + count);
 }
 
 void etcd_write_header(struct etcd *etcd, int64_t revision, int64_t member_id)
 {
+    enum { RESPONSE_HEADER = 1 };
+    enum { CLUSTER_ID = 1, MEMBER_ID, REVISION, RAFT_TERM };
     bool is_outermost = etcd->depth == 0;
-    size_t header = etcd_write_open(etcd, 1);
-    etcd_write_number(etcd, 1, is_outermost ? (int64_t)etcd->head.cluster_id : 0);
-    etcd_write_number(etcd, 2, member_id);
-    etcd_write_number(etcd, 3, revision);
-    etcd_write_number(etcd, 4, is_outermost ? (int64_t)etcd->head.term : 0);
+
+    size_t header = etcd_write_open(etcd, RESPONSE_HEADER);
+    etcd_write_number(etcd, CLUSTER_ID, is_outermost ? (int64_t)etcd->head.cluster_id : 0);
+    etcd_write_number(etcd, MEMBER_ID, member_id);
+    etcd_write_number(etcd, REVISION, revision);
+    etcd_write_number(etcd, RAFT_TERM, is_outermost ? (int64_t)etcd->head.term : 0);
     etcd_write_close(etcd, header);
 }

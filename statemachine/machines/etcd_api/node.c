@@ -29,7 +29,7 @@ static struct lockstep_wire etcd_node_fields(const struct etcd *etcd)
     return lockstep_wire_of(etcd->state->call->node.at, etcd->state->call->node.count);
 }
 
-/* The status also lists nodes that are no members yet, or no longer. */
+/* Read the next member, skipping the nodes in the status that have not joined yet or were removed. */
 static bool etcd_member_next(struct etcd *etcd, struct lockstep_wire *node, struct etcd_message *ret)
 {
     struct lockstep_wire_field field;
@@ -49,19 +49,23 @@ static void etcd_write_url(struct etcd *etcd, uint32_t field, bool has_tls, stru
 
 void etcd_serve_members(struct etcd *etcd, struct lockstep_bytes bytes)
 {
+    enum { MEMBERS = 2 };
+    enum { ID = 1, NAME, PEER_URLS, CLIENT_URLS, IS_LEARNER };
     struct etcd_message node, member;
     struct lockstep_wire_field tls;
     if (!etcd_node_read(etcd, bytes, &node)) return;
+
     struct lockstep_wire fields = etcd_node_fields(etcd);
     const bool has_tls = etcd_read_next(&fields, NODE_TLS, &tls) && tls.value != 0;
+
     etcd_write_header(etcd, 0, node.numbers[NODE_ID]); /* etcd leaves the revision out here */
     for (fields = etcd_node_fields(etcd); etcd_member_next(etcd, &fields, &member);) {
-        size_t opened = etcd_write_open(etcd, 2);
-        etcd_write_number(etcd, 1, member.numbers[MEMBER_ID]);
-        etcd_write_bytes(etcd, 2, member.bytes[MEMBER_NAME]);
-        etcd_write_url(etcd, 3, has_tls, member.bytes[MEMBER_PEER]);
-        etcd_write_url(etcd, 4, has_tls, member.bytes[MEMBER_CLIENT]);
-        etcd_write_number(etcd, 5, member.numbers[MEMBER_IS_VOTER] == 0);
+        size_t opened = etcd_write_open(etcd, MEMBERS);
+        etcd_write_number(etcd, ID, member.numbers[MEMBER_ID]);
+        etcd_write_bytes(etcd, NAME, member.bytes[MEMBER_NAME]);
+        etcd_write_url(etcd, PEER_URLS, has_tls, member.bytes[MEMBER_PEER]);
+        etcd_write_url(etcd, CLIENT_URLS, has_tls, member.bytes[MEMBER_CLIENT]);
+        etcd_write_number(etcd, IS_LEARNER, member.numbers[MEMBER_IS_VOTER] == 0);
         etcd_write_close(etcd, opened);
     }
 }
@@ -71,6 +75,7 @@ void etcd_serve_status(struct etcd *etcd, struct lockstep_bytes bytes)
     enum { VERSION = 2, SIZE, LEADER, INDEX, TERM, APPLIED_INDEX, ERRORS, SIZE_IN_USE, IS_LEARNER };
     struct etcd_message node, member;
     if (!etcd_node_read(etcd, bytes, &node)) return;
+
     const int64_t size = (int64_t)lockstep_usage(etcd->state).bytes;
     etcd_write_header(etcd, etcd->head.revision, node.numbers[NODE_ID]);
     etcd_write_bytes(etcd, VERSION, lockstep_text(SERVER_VERSION));
@@ -80,6 +85,8 @@ void etcd_serve_status(struct etcd *etcd, struct lockstep_bytes bytes)
     etcd_write_number(etcd, TERM, node.numbers[NODE_TERM]);
     etcd_write_number(etcd, APPLIED_INDEX, node.numbers[NODE_APPLIED_INDEX]);
     if (node.bytes[NODE_LEADER].count == 0) etcd_write_bytes(etcd, ERRORS, lockstep_text("etcdserver: no leader"));
+
+    /* lockstep reports the leader by name, but etcd reports a member id. */
     for (struct lockstep_wire fields = etcd_node_fields(etcd); etcd_member_next(etcd, &fields, &member);) {
         if (etcd_compare_bytes(member.bytes[MEMBER_NAME], node.bytes[NODE_LEADER]) == 0)
             etcd_write_number(etcd, LEADER, member.numbers[MEMBER_ID]);
@@ -103,12 +110,14 @@ void etcd_serve_defragment(struct etcd *etcd, struct lockstep_bytes bytes)
     (void)etcd_read(etcd, bytes, "", &request);
 }
 
-/* The next two methods answer as an etcd in which nobody has enabled authentication. A client with a password then goes on without. */
+/* The next two methods respond like an etcd with authentication disabled. A client that has a password then
+ * continues without authenticating. */
 void etcd_serve_auth_status(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     enum { AUTH_REVISION = 3 };
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "", &request)) return;
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     etcd_write_number(etcd, AUTH_REVISION, 1);
 }
@@ -130,6 +139,7 @@ void etcd_serve_version(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "", &request)) return;
+
     etcd_write_bytes(etcd, 1, lockstep_text(SERVER_VERSION));
     etcd_write_bytes(etcd, 2, lockstep_text(CLUSTER_VERSION));
 }

@@ -31,10 +31,10 @@ _Static_assert((int)PAGE_BYTES > LOCKSTEP_REPLY_BYTES_MAX, "a Range within a Txn
 struct etcd_sorted {
     struct lockstep_bytes stored;
     struct lockstep_bytes text; /* the target is either this or the number */
-    int64_t number, place;
+    int64_t number, place;      /* `place` is the rank in key order, which breaks ties */
 };
 
-/* The root is the element that comes last. */
+/* A bounded heap. The root is the element that sorts last, and so the first to be evicted. */
 struct etcd_heap {
     struct etcd_sorted *elements;
     size_t count, capacity;
@@ -43,18 +43,28 @@ struct etcd_heap {
 
 static bool etcd_heap_is_before(const struct etcd_heap *heap, const struct etcd_sorted *a, const struct etcd_sorted *b)
 {
-    int order = a->number != b->number ? (a->number > b->number) * 2 - 1 : etcd_compare_bytes(a->text, b->text);
-    return order == 0 ? a->place < b->place : (order < 0) != heap->descends;
+    int order;
+    if (a->number != b->number)
+        order = a->number > b->number ? 1 : -1;
+    else
+        order = etcd_compare_bytes(a->text, b->text);
+
+    if (order == 0) return a->place < b->place;
+    return heap->descends ? order > 0 : order < 0;
 }
 
 static void etcd_heap_replace_root(struct etcd_heap *heap, struct etcd_sorted element)
 {
     struct etcd_sorted *elements = heap->elements;
     size_t at = 0;
-    for (size_t child; (child = 2 * at + 1) < heap->count; at = child) {
+
+    while (2 * at + 1 < heap->count) {
+        size_t child = 2 * at + 1;
         if (child + 1 < heap->count && etcd_heap_is_before(heap, &elements[child], &elements[child + 1])) child++;
         if (!etcd_heap_is_before(heap, &element, &elements[child])) break;
+
         elements[at] = elements[child];
+        at = child;
     }
     elements[at] = element;
 }
@@ -66,22 +76,31 @@ static void etcd_heap_offer(struct etcd *etcd, struct etcd_heap *heap, struct et
     const uint64_t levels = 64 - (unsigned)__builtin_clzll(heap->capacity);
     etcd->sort_work += levels * (1 + element.text.count / SORT_WORK_BYTES);
     if (etcd->sort_work > SORT_WORK_MAX) (void)etcd_refuse(etcd, ETCD_TOO_MUCH_SORTING);
+
     if (heap->count == heap->capacity) {
         if (etcd_heap_is_before(heap, &element, &elements[0])) etcd_heap_replace_root(heap, element);
         return;
     }
+
     size_t at = heap->count++;
-    for (; at > 0 && etcd_heap_is_before(heap, &elements[(at - 1) / 2], &element); at = (at - 1) / 2)
-        elements[at] = elements[(at - 1) / 2];
+    while (at > 0) {
+        const size_t parent = (at - 1) / 2;
+        if (!etcd_heap_is_before(heap, &elements[parent], &element)) break;
+
+        elements[at] = elements[parent];
+        at = parent;
+    }
     elements[at] = element;
 }
 
-/* Put the elements in order, and return their number. They are no heap afterwards. */
+/* Sort the elements in place, and return their number. This destroys the heap. */
 static size_t etcd_heap_sort(struct etcd_heap *heap)
 {
     const size_t count = heap->count;
     while (heap->count > 1) {
-        const struct etcd_sorted root = heap->elements[0], leaf = heap->elements[--heap->count];
+        heap->count--;
+        const struct etcd_sorted root = heap->elements[0];
+        const struct etcd_sorted leaf = heap->elements[heap->count];
         etcd_heap_replace_root(heap, leaf);
         heap->elements[heap->count] = root;
     }
@@ -166,19 +185,23 @@ static void etcd_list_continue(struct etcd *etcd, struct etcd_list list, struct 
                                struct lockstep_bytes key)
 {
     const bool descends = list.options[RANGE_ORDER] == ORDER_DESCEND;
-    const struct lockstep_bytes from = descends ? etcd_truncate(span.key) : key,
-                                end = descends ? key : etcd_truncate(span.end);
+    const struct lockstep_bytes from = descends ? etcd_truncate(span.key) : key;
+    const struct lockstep_bytes end = descends ? key : etcd_truncate(span.end);
+
     uint8_t cursor[sizeof list + 2 * (ETCD_KEY_BYTES_MAX + 1)] = {0};
     list.key_bytes = from.count;
     memcpy(cursor, &list, sizeof list);
     memcpy(cursor + sizeof list, from.at, from.count);
     memcpy(cursor + sizeof list + from.count, end.at, end.count);
-    /* An end does not belong to its span, so a key gets a zero byte to become an end. */
-    (void)lockstep_continue(etcd->state,
-                            (struct lockstep_bytes){cursor, sizeof list + from.count + end.count + descends});
+
+    /* The end of a span is exclusive. When descending, append a zero byte to `key` so that the key stays in the
+     * span. */
+    const size_t end_bytes = descends ? end.count + 1 : end.count;
+    (void)lockstep_continue(etcd->state, (struct lockstep_bytes){cursor, sizeof list + from.count + end_bytes});
 }
 
-/* End the first part before this version, which is the scan's number `count` from 0, and announce the size of the rest. */
+/* End the first part before `version`, and announce the size of the rest. `count` is the number of versions scanned
+ * before that one. */
 static void etcd_list_announce(struct etcd *etcd, const int64_t *options, struct etcd_scan *scan,
                                struct etcd_version version, int64_t count)
 {
@@ -186,18 +209,22 @@ static void etcd_list_announce(struct etcd *etcd, const int64_t *options, struct
     struct etcd_list list = {.revision = scan->revision};
     uint8_t space[KEY_ONLY_BYTES_MAX];
     memcpy(list.options, options, sizeof list.options);
+
+    /* A gRPC message starts with its length, so measure the whole remainder before sending anything. */
     do {
         const size_t bytes = etcd_range_item(options, &version, space).count;
         if (etcd_range_wants(options, &version)) list.rest_bytes += 1 + lockstep_wire_varint_bytes(bytes) + bytes;
         count++;
     } while (etcd_scan_next(etcd, scan, &version));
+
     etcd_write_number(etcd, RESPONSE_COUNT, count);
     etcd_write_flush(etcd);
     lockstep_announce(etcd->state, list.rest_bytes);
     etcd_list_continue(etcd, list, scan->span, key);
 }
 
-/* A scan finds only versions of its revision, also after a compaction. So the list is right if it has all of its bytes. */
+/* Write the next part. A compaction between steps can hide versions from the scan, but never substitutes others. So
+ * the list is correct if the announced size is reached. */
 static void etcd_list_write_part(struct etcd *etcd, struct lockstep_bytes cursor)
 {
     struct etcd_list list;
@@ -206,6 +233,7 @@ static void etcd_list_write_part(struct etcd *etcd, struct lockstep_bytes cursor
     memcpy(&list, cursor.at, sizeof list);
     cursor = etcd_after(cursor, sizeof list);
     const struct etcd_span span = {{cursor.at, list.key_bytes}, etcd_after(cursor, list.key_bytes)};
+
     etcd_scan_begin(etcd, &scan, span, list.revision, list.options[RANGE_ORDER] == ORDER_DESCEND);
     while (etcd->written_bytes < list.rest_bytes && etcd_scan_next(etcd, &scan, &version)) {
         if (etcd->written_bytes >= PART_BYTES) {
@@ -227,17 +255,22 @@ static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, stru
     struct etcd_scan scan;
     struct etcd_version version;
     int64_t count = 0, wanted = 0;
+
     etcd_scan_begin(etcd, &scan, span, revision, options[RANGE_ORDER] == ORDER_DESCEND);
     for (; etcd_scan_next(etcd, &scan, &version); count++) {
         if (!etcd_range_wants(options, &version)) continue;
-        if (wanted++ == limit || etcd_page_is_full(etcd, options)) {
+        if (wanted == limit || etcd_page_is_full(etcd, options)) {
             etcd_write_number(etcd, RESPONSE_MORE, true);
             return etcd_count(etcd, span, revision);
         }
+        wanted++;
+
+        /* Without a limit the client does not expect pages, so send one response in several parts (ET12). */
         if (etcd->written_bytes >= PAGE_BYTES) {
             etcd_list_announce(etcd, options, &scan, version, count);
             return 0;
         }
+
         etcd_range_write(etcd, options, &version);
     }
     return count;
@@ -250,22 +283,29 @@ static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, stru
     struct etcd_version version;
     const int64_t count = etcd_count(etcd, span, revision);
     struct etcd_heap heap = {.capacity = (size_t)MIN(count, limit), .descends = options[RANGE_ORDER] == ORDER_DESCEND};
-    if (count == 0 || (heap.elements = etcd_allocate(etcd, heap.capacity * sizeof *heap.elements)) == NULL) return 0;
+    if (count == 0) return 0;
+
+    heap.elements = etcd_allocate(etcd, heap.capacity * sizeof *heap.elements);
+    if (heap.elements == NULL) return 0;
+
     /* With a target, but without an order and filters, etcd sorts only the first limit + 1 keys. */
     bool sorts_all = options[RANGE_ORDER] != ORDER_NONE;
     for (int filter = RANGE_MODIFIED_MIN; filter <= RANGE_CREATED_MAX; filter++) sorts_all |= options[filter] != 0;
+
     int64_t wanted = 0;
     etcd_scan_begin(etcd, &scan, span, revision, false);
     while ((sorts_all || wanted <= limit) && etcd_scan_next(etcd, &scan, &version))
         if (etcd_range_wants(options, &version))
             etcd_heap_offer(etcd, &heap, etcd_sorted_of(&version, options[RANGE_TARGET], wanted++));
     if (etcd->status != 0) return 0;
+
     const int64_t sorted = (int64_t)etcd_heap_sort(&heap);
     int64_t written = 0;
     for (; written < sorted && etcd->status == 0 && !etcd_page_is_full(etcd, options); written++) {
         etcd_version_read(etcd, heap.elements[written].stored, &version);
         etcd_range_write(etcd, options, &version);
     }
+
     etcd_write_number(etcd, RESPONSE_MORE, wanted > written);
     return count;
 }
@@ -273,16 +313,20 @@ static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, stru
 void etcd_serve_range(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;
+
+    /* A step without a request continues a response that is sent in parts. */
     if (etcd->state->call != NULL && !etcd->state->call->has_request) {
         etcd_list_write_part(etcd, etcd->state->call->cursor);
         return;
     }
+
     if (!etcd_range_read(etcd, bytes, &request)) return;
     const int64_t *options = request.numbers;
     const struct etcd_span span = {request.bytes[RANGE_KEY], request.bytes[RANGE_END]};
     const int64_t revision = options[RANGE_REVISION] > 0 ? options[RANGE_REVISION] : etcd->head.revision;
     const int64_t limit = options[RANGE_LIMIT] > 0 ? options[RANGE_LIMIT] : INT64_MAX;
     if (!etcd_revision_is_readable(etcd, revision)) return;
+
     etcd_write_header(etcd, etcd->head.revision, 0);
     int64_t count;
     if (options[RANGE_COUNT_ONLY] != 0)

@@ -63,6 +63,7 @@ static struct lockstep_bytes etcd_key_old(struct etcd_key *key, struct lockstep_
         key->bytes[count++] = bytes[i];
         if (bytes[i] == 0) key->bytes[count++] = 0xff;
     }
+
     key->count = count;
     return etcd_key_add_number(key, is_after, 2);
 }
@@ -77,8 +78,11 @@ static struct lockstep_bytes etcd_key_old_until(struct etcd_key *key, struct loc
 bool etcd_key_is_allowed(struct etcd *etcd, struct lockstep_bytes key)
 {
     size_t count = key.count;
+
+    /* Zero bytes are escaped in ETCD_OLD and count twice. A short key fits in any case, and needs no scan. */
     for (size_t i = 0; key.count > ETCD_KEY_BYTES_MAX / 2 && i < key.count; i++)
-        count += ((const uint8_t *)key.at)[i] == 0;
+        if (((const uint8_t *)key.at)[i] == 0) count++;
+
     return count <= ETCD_KEY_BYTES_MAX || etcd_refuse(etcd, ETCD_KEY_TOO_LONG);
 }
 
@@ -119,6 +123,7 @@ bool etcd_version_decode(struct etcd *etcd, struct lockstep_bytes encoded, struc
 {
     struct etcd_message fields;
     bool is_valid = etcd_read(etcd, encoded, "bvvvbv", &fields);
+
     ret->encoded = encoded;
     ret->modified.revision = fields.numbers[KEY_VALUE_MODIFIED];
     ret->key = fields.bytes[KEY_VALUE_KEY];
@@ -139,6 +144,7 @@ uint8_t *etcd_version_encode(const struct etcd_version *version, struct lockstep
     return lockstep_wire_put_uint(to, KEY_VALUE_LEASE, (uint64_t)version->lease);
 }
 
+/* A stored version is the index of its change, followed by the encoded KeyValue. */
 void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret)
 {
     ret->stored = stored;
@@ -151,6 +157,7 @@ bool etcd_find(struct etcd *etcd, struct lockstep_bytes key, struct etcd_version
     struct etcd_key live;
     struct lockstep_bytes stored;
     if (!lockstep_get(etcd->state, etcd_key_live(&live, key), &stored)) return false;
+
     etcd_version_read(etcd, stored, ret);
     return true;
 }
@@ -160,10 +167,14 @@ bool etcd_find_before(struct etcd *etcd, struct lockstep_bytes key, struct etcd_
 {
     if (etcd_find(etcd, key, ret) && etcd_is_before(ret->modified, position)) return true;
     if (position.revision > etcd->head.revision) return false;
+
+    /* Old versions are keyed by the position at which they were replaced. The first one replaced at or after
+     * `position` is the answer, provided that it already existed (ET2). */
     struct etcd_key from;
     struct lockstep_range old = {.from = etcd_key_old_until(&from, key, position)};
     old.prefix = (struct lockstep_bytes){from.bytes, from.count - POSITION_BYTES};
     if (!lockstep_next(etcd->state, &old)) return false;
+
     etcd_version_read(etcd, old.value, ret);
     return etcd_is_before(ret->modified, position);
 }
@@ -174,36 +185,46 @@ void etcd_scan_begin(struct etcd *etcd, struct etcd_scan *scan, struct etcd_span
     scan->revision = revision;
     scan->has_live = true;
     scan->has_old = false;
-    if (span.end.count == 0) return;
+    if (span.end.count == 0) return; /* a single key is looked up directly */
+
     scan->live = etcd_range_live(span, &scan->bounds[0]);
     scan->live.reverse = reverse;
     scan->has_live = lockstep_next(etcd->state, &scan->live);
+
+    /* The newest revision needs no old versions. */
     if (revision == etcd->head.revision) return;
     scan->old = etcd_range_old(span, &scan->bounds[2]);
     scan->old.reverse = reverse;
     scan->has_old = lockstep_next(etcd->state, &scan->old);
 }
 
-/* A key of the past may have been deleted since, so the scan merges the names of two tables. */
+/* A key that existed at the revision may have been deleted since, so the scan merges the keys of ETCD_KEYS and
+ * ETCD_OLD. */
 bool etcd_scan_next(struct etcd *etcd, struct etcd_scan *scan, struct etcd_version *ret)
 {
     const struct etcd_position end = {scan->revision + 1, 0};
+
     if (scan->span.end.count == 0 && scan->has_live) {
         scan->has_live = false;
         return etcd_find_before(etcd, scan->span.key, end, ret);
     }
+
     while (scan->has_live || scan->has_old) {
         struct etcd_version old = {0};
         if (scan->has_live) etcd_version_read(etcd, scan->live.value, ret);
         if (scan->has_old) etcd_version_read(etcd, scan->old.value, &old);
+
         int order = scan->has_live ? -1 : 1; /* below 0 = only the live key comes next */
         if (scan->has_live && scan->has_old)
             order = scan->live.reverse ? etcd_compare_bytes(old.key, ret->key) : etcd_compare_bytes(ret->key, old.key);
+
+        /* Advance whichever table supplied the key. In ETCD_OLD, skip all of that key's versions. */
         if (order <= 0) scan->has_live = lockstep_next(etcd->state, &scan->live);
         if (order >= 0) {
             scan->old.key = etcd_key_old(&scan->seek, old.key, !scan->old.reverse);
             scan->has_old = lockstep_next(etcd->state, &scan->old);
         }
+
         bool is_found = order < 0 ? etcd_is_before(ret->modified, end) : etcd_find_before(etcd, old.key, end, ret);
         if (!etcd_visit(etcd, is_found ? ret->stored.count : old.key.count)) return false;
         if (is_found) return true;
@@ -218,26 +239,34 @@ int64_t etcd_count(struct etcd *etcd, struct etcd_span span, int64_t revision)
     const struct lockstep_range live = etcd_range_live(span, scan.bounds);
     int64_t count = (int64_t)lockstep_count(etcd->state, &live);
     if (revision == etcd->head.revision) return count;
+
     struct etcd_walk walk = {.span = span, .next = {revision + 1, 0}};
     const struct lockstep_range later = etcd_range_changes(&scan.seek, walk.next);
     if ((int64_t)lockstep_count(etcd->state, &later) < count) {
-        while (etcd_walk_next(etcd, &walk))
-            if (walk.is_in_span) count += (walk.kind == ETCD_DELETION) - (walk.kind == ETCD_CREATION);
+        while (etcd_walk_next(etcd, &walk)) {
+            if (!walk.is_in_span) continue;
+            if (walk.kind == ETCD_DELETION) count++;
+            if (walk.kind == ETCD_CREATION) count--;
+        }
         return count;
     }
+
     struct etcd_version version;
     etcd_scan_begin(etcd, &scan, span, revision, false);
-    for (count = 0; etcd_scan_next(etcd, &scan, &version);) count++;
+    count = 0;
+    while (etcd_scan_next(etcd, &scan, &version)) count++;
     return count;
 }
 
-/* Move the walk to the next change in its span, which the span's versions tell. Give up after `visits_max` versions. */
+/* Move the walk directly to the next change in its span, by examining the span's versions instead of the change
+ * history. Give up after `visits_max` versions. */
 static void etcd_walk_jump(struct etcd *etcd, struct etcd_walk *walk, uint64_t visits_max)
 {
     struct etcd_key bounds[2], seek;
     struct etcd_version version;
     struct etcd_position first = {etcd->head.revision + 1, 0};
     const uint64_t visits_end = etcd->visits + visits_max;
+
     struct lockstep_range range = etcd_range_live(walk->span, bounds);
     if (lockstep_count(etcd->state, &range) > visits_max) return;
     for (; lockstep_next(etcd->state, &range); etcd->visits++) {
@@ -245,6 +274,9 @@ static void etcd_walk_jump(struct etcd *etcd, struct etcd_walk *walk, uint64_t v
         if (!etcd_is_before(version.modified, walk->next) && etcd_is_before(version.modified, first))
             first = version.modified;
     }
+
+    /* An old version records two changes: the one that created the version, and the one that replaced it. For each
+     * key, seek to the first version that was replaced at or after walk->next. */
     for (range = etcd_range_old(walk->span, bounds); lockstep_next(etcd->state, &range);) {
         if (++etcd->visits > visits_end) return;
         etcd_version_read(etcd, range.value, &version);
@@ -254,23 +286,30 @@ static void etcd_walk_jump(struct etcd *etcd, struct etcd_walk *walk, uint64_t v
             range.from = etcd_key_old_until(&bounds[0], version.key, walk->next);
             continue;
         }
+
         if (!etcd_is_before(version.modified, walk->next)) change = version.modified;
         if (etcd_is_before(change, first)) first = change;
         range.key = etcd_key_old(&seek, version.key, true);
     }
+
     walk->next = first;
 }
 
-/* Thousands of watches of a few keys cannot each read all changes. So whenever the misses have doubled, the walk spends as
- * much time on a jump. It then takes a few times as long as the cheaper of the two ways, at most. */
+/* Thousands of narrow watches cannot each read every change. Whenever the number of misses doubles, the walk
+ * therefore spends the same effort on trying to jump. The total cost is at most a small multiple of the cheaper
+ * method. */
 bool etcd_walk_next(struct etcd *etcd, struct etcd_walk *walk)
 {
     struct etcd_key from;
     const uint64_t misses = walk->misses;
-    if (misses >= WALK_MISSES_MIN && (misses & (misses - 1)) == 0 && walk->next.revision > etcd->head.thinned)
-        etcd_walk_jump(etcd, walk, misses);
+    const bool has_doubled = misses >= WALK_MISSES_MIN && (misses & (misses - 1)) == 0;
+
+    /* A jump relies on old versions, so it could overlook a change that has been thinned. */
+    if (has_doubled && walk->next.revision > etcd->head.thinned) etcd_walk_jump(etcd, walk, misses);
+
     struct lockstep_range changes = etcd_range_changes(&from, walk->next);
     if (!lockstep_next(etcd->state, &changes)) return false;
+
     walk->position = etcd_key_position(changes.key);
     walk->next = (struct etcd_position){walk->position.revision, walk->position.index + 1};
     walk->kind = *(const uint8_t *)changes.value.at;
@@ -303,15 +342,20 @@ static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind
         head->revision++;
         etcd->revision_bytes = 0;
     }
+
     const struct etcd_position position = {head->revision, etcd->change_count++};
     struct etcd_key key, change;
     change.bytes[0] = (uint8_t)kind;
     change.count = 1;
     etcd_history_add(etcd, etcd_key_change(&key, position), etcd_key_add(&change, name));
+
+    /* Each copy of an old version holds memory until the call ends. In a huge revision, compact instead of copying
+     * (ET6). */
     if (old != NULL && etcd->revision_bytes > etcd_history_bytes_max(etcd))
-        head->compacted = head->thinned = head->revision; /* ET6: a copy would need memory until the end of the call */
+        head->compacted = head->thinned = head->revision;
     else if (old != NULL)
         etcd_history_add(etcd, etcd_key_old_until(&key, name, position), old->stored);
+
     name.count = MIN(name.count, LOCKSTEP_EVENT_NAME_BYTES_MAX);
     lockstep_emit(etcd->state, name, (struct lockstep_bytes){0});
     return position;
@@ -323,12 +367,15 @@ void etcd_version_store(struct etcd *etcd, const struct etcd_version *version, i
     const int64_t lease = version->lease;
     const uint32_t index = version->modified.index;
     struct etcd_key pair_key;
-    uint8_t *stored = etcd_allocate(etcd, sizeof index + key.count + value.count +
-                                              KEY_VALUE_LEASE * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX));
+
+    enum { FIELD_COUNT = KEY_VALUE_LEASE, FIELD_OVERHEAD_BYTES = 1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX };
+    uint8_t *stored = etcd_allocate(etcd, sizeof index + key.count + value.count + FIELD_COUNT * FIELD_OVERHEAD_BYTES);
     if (stored == NULL) return;
+
     memcpy(stored, &index, sizeof index);
     const uint8_t *end = etcd_version_encode(version, value, stored + sizeof index);
     lockstep_put(etcd->state, etcd_key_live(&pair_key, key), (struct lockstep_bytes){stored, (size_t)(end - stored)});
+
     if (old_lease == lease) return;
     if (old_lease != 0) (void)lockstep_delete(etcd->state, etcd_key_attached(&pair_key, old_lease, key));
     if (lease != 0) lockstep_put(etcd->state, etcd_key_attached(&pair_key, lease, key), (struct lockstep_bytes){0});
@@ -374,6 +421,7 @@ static bool etcd_change_find(struct etcd *etcd, struct etcd_position from, struc
     struct etcd_key key;
     struct lockstep_range changes = etcd_range_changes(&key, from);
     if (!lockstep_next(etcd->state, &changes)) return false;
+
     *ret = (struct lockstep_range){.key = changes.key, .value = changes.value};
     return true;
 }
@@ -392,6 +440,7 @@ static struct etcd_position etcd_free_old_version(struct etcd *etcd, const struc
     struct etcd_key key;
     const struct etcd_position position = etcd_key_position(change->key);
     etcd_history_remove(etcd, etcd_key_old_until(&key, etcd_after(change->value, 1), position));
+
     head->thinned = MAX(head->thinned, position.revision);
     head->compacted = MAX(head->compacted, MIN(position.revision + 1, head->revision));
     return position;
@@ -400,8 +449,8 @@ static struct etcd_position etcd_free_old_version(struct etcd *etcd, const struc
 int64_t etcd_oldest_revision(struct etcd *etcd)
 {
     struct lockstep_range change;
-    return etcd_change_find(etcd, (struct etcd_position){0, 0}, &change) ? etcd_key_position(change.key).revision
-                                                                         : INT64_MAX;
+    if (!etcd_change_find(etcd, (struct etcd_position){0, 0}, &change)) return INT64_MAX;
+    return etcd_key_position(change.key).revision;
 }
 
 bool etcd_free_oldest(struct etcd *etcd, int64_t revision_max)
@@ -410,6 +459,7 @@ bool etcd_free_oldest(struct etcd *etcd, int64_t revision_max)
     if (!etcd_change_find(etcd, (struct etcd_position){0, 0}, &change) ||
         etcd_key_position(change.key).revision > revision_max)
         return false;
+
     const int64_t revision = etcd_free_old_version(etcd, &change).revision;
     etcd->head.freed = MAX(etcd->head.freed, revision);
     etcd_history_remove(etcd, change.key);
@@ -423,6 +473,7 @@ bool etcd_thin_oldest(struct etcd *etcd)
     if (!etcd_change_find(etcd, (struct etcd_position){head->thinning_revision, (uint32_t)head->thinning_index},
                           &change))
         return false;
+
     const struct etcd_position position = etcd_free_old_version(etcd, &change);
     head->thinning_revision = position.revision;
     head->thinning_index = position.index + 1;

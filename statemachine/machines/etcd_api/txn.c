@@ -42,11 +42,14 @@ static bool etcd_comparison_read(struct etcd *etcd, struct lockstep_bytes bytes,
 {
     if (!etcd_read(etcd, bytes, "vvbVVVBV", ret)) return false;
     *ret_span = (struct etcd_span){.key = ret->bytes[COMPARE_KEY]};
+
+    /* The field number of range_end is too high for etcd_read(). */
     struct lockstep_wire wire = lockstep_wire_of(bytes.at, bytes.count);
     for (struct lockstep_wire_field field; etcd_read_next(&wire, COMPARE_END, &field);) {
         if (field.type != LOCKSTEP_WIRE_BYTES) return etcd_refuse(etcd, ETCD_MALFORMED);
         ret_span->end = etcd_field_bytes(&field);
     }
+
     return ret_span->key.count > 0 || etcd_refuse(etcd, ETCD_EMPTY_KEY);
 }
 
@@ -55,8 +58,12 @@ static size_t etcd_txn_width(struct lockstep_bytes bytes)
 {
     size_t counts[TXN_FAILURE + 1] = {0}, width = 0;
     struct lockstep_wire wire = lockstep_wire_of(bytes.at, bytes.count);
-    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;)
-        if (field.number <= TXN_FAILURE && ++counts[field.number] > width) width++;
+    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) {
+        if (field.number > TXN_FAILURE) continue;
+
+        counts[field.number]++;
+        width = MAX(width, counts[field.number]);
+    }
     return width;
 }
 
@@ -71,13 +78,18 @@ static bool etcd_operation_read(struct etcd *etcd, struct etcd_operations *unuse
     if (!etcd_read(etcd, bytes, "BBBB", &fields)) return false;
     if (fields.chosen == 0) return etcd_refuse(etcd, ETCD_KEY_NOT_FOUND);
     if (unused->begin == unused->end) return etcd_refuse(etcd, ETCD_TOO_MANY_OPERATIONS);
+
     struct etcd_operation *operation = unused->begin++;
     *operation =
         (struct etcd_operation){.kind = fields.chosen, .request = fields.bytes[fields.chosen], .next = unused->begin};
     if (operation->kind == ETCD_TXN) return etcd_txn_read(etcd, unused, operation, width_max);
     if (operation->kind == ETCD_RANGE) return etcd_range_read(etcd, operation->request, &fields);
-    if (!(operation->kind == ETCD_PUT ? etcd_put_read : etcd_delete_range_read)(etcd, operation->request, &fields))
-        return false;
+
+    bool is_valid = operation->kind == ETCD_PUT ? etcd_put_read(etcd, operation->request, &fields)
+                                                : etcd_delete_range_read(etcd, operation->request, &fields);
+    if (!is_valid) return false;
+
+    /* Remember the written keys for the duplicate check. */
     operation->span.key = fields.bytes[1];
     if (operation->kind == ETCD_DELETE_RANGE) operation->span.end = fields.bytes[2];
     return true;
@@ -89,17 +101,21 @@ static bool etcd_txn_read(struct etcd *etcd, struct etcd_operations *unused, str
     struct etcd_message fields;
     struct etcd_span span;
     if (!etcd_read(etcd, txn->request, "bbb", &fields)) return false;
+
     const size_t width = etcd_txn_width(txn->request);
     if (width > width_max) return etcd_refuse(etcd, ETCD_TOO_MANY_OPERATIONS);
+
     for (uint32_t list = TXN_COMPARISONS; list <= TXN_FAILURE; list++) {
         if (list == TXN_FAILURE) txn->failure = unused->begin;
         struct lockstep_wire wire = lockstep_wire_of(txn->request.at, txn->request.count);
-        for (struct lockstep_wire_field field; etcd_read_next(&wire, list, &field);)
-            if (list == TXN_COMPARISONS
-                    ? !etcd_comparison_read(etcd, etcd_field_bytes(&field), &fields, &span)
-                    : !etcd_operation_read(etcd, unused, etcd_field_bytes(&field), width_max - width))
-                return false;
+        for (struct lockstep_wire_field field; etcd_read_next(&wire, list, &field);) {
+            const struct lockstep_bytes element = etcd_field_bytes(&field);
+            bool is_valid = list == TXN_COMPARISONS ? etcd_comparison_read(etcd, element, &fields, &span)
+                                                    : etcd_operation_read(etcd, unused, element, width_max - width);
+            if (!is_valid) return false;
+        }
     }
+
     txn->next = unused->begin;
     return true;
 }
@@ -113,7 +129,8 @@ static bool etcd_overwrites(const struct etcd_operation *operation, const struct
            !etcd_span_is_endless(operation->span) && etcd_span_has(operation->span, put->span.key);
 }
 
-/* Two operations of a branch, with all that they contain. etcd lets a nested Txn delete what an earlier nested Txn puts. */
+/* Whether two operations of a branch, including their nested operations, write the same key. etcd allows a nested
+ * Txn to delete a key that an earlier nested Txn puts. */
 static bool etcd_operations_collide(const struct etcd_operation *earlier, const struct etcd_operation *later)
 {
     bool may_delete = earlier->kind == ETCD_TXN && later->kind == ETCD_TXN;
@@ -128,6 +145,8 @@ static bool etcd_txn_has_duplicate(struct etcd_operation *txn)
 {
     for (struct etcd_operation *earlier = txn + 1; earlier < txn->next; earlier = earlier->next) {
         if (earlier->kind == ETCD_TXN && etcd_txn_has_duplicate(earlier)) return true;
+
+        /* Only one branch runs, so compare only within the same branch. */
         const struct etcd_operation *end = etcd_txn_branch(txn, earlier < txn->failure).end;
         for (const struct etcd_operation *later = earlier->next; later < end; later = later->next)
             if (etcd_operations_collide(earlier, later)) return true;
@@ -137,7 +156,8 @@ static bool etcd_txn_has_duplicate(struct etcd_operation *txn)
 
 /* --- deciding --- */
 
-/* An operand of another kind than the target counts as zero. An unknown target is equal, and an unknown result holds. */
+/* Evaluate a comparison with etcd's leniency: an operand that does not match the target counts as zero, an unknown
+ * target compares equal, and an unknown operator is true. */
 static bool etcd_comparison_holds_for(const struct etcd_message *comparison, const struct etcd_version *version)
 {
     const uint64_t target = (uint64_t)comparison->numbers[COMPARE_TARGET];
@@ -146,9 +166,11 @@ static bool etcd_comparison_holds_for(const struct etcd_message *comparison, con
                                [TARGET_CREATED] = version->created,
                                [TARGET_MODIFIED] = version->modified.revision,
                                [TARGET_LEASE] = version->lease};
-    const int64_t number = target <= TARGET_LEASE ? numbers[target] : 0, operand = comparison->numbers[field];
+    const int64_t number = target <= TARGET_LEASE ? numbers[target] : 0;
+    const int64_t operand = comparison->numbers[field];
     int order = target == TARGET_VALUE ? etcd_compare_bytes(version->value, comparison->bytes[field])
                                        : (number > operand) - (number < operand);
+
     switch (comparison->numbers[COMPARE_RESULT]) {
     case RESULT_EQUAL: return order == 0;
     case RESULT_GREATER: return order > 0;
@@ -167,20 +189,27 @@ __attribute__((noinline)) static bool etcd_comparison_holds(struct etcd *etcd, s
     struct etcd_version version;
     bool has_keys = false;
     if (etcd->status != 0 || !etcd_comparison_read(etcd, bytes, &comparison, &span)) return false;
+
     etcd_scan_begin(etcd, &scan, span, etcd->head.revision, false);
-    for (; etcd_scan_next(etcd, &scan, &version); has_keys = true)
+    while (etcd_scan_next(etcd, &scan, &version)) {
         if (!etcd_comparison_holds_for(&comparison, &version)) return false;
+        has_keys = true;
+    }
     if (has_keys) return true;
+
+    /* A missing key compares as all zeros, except that a comparison of its value always fails. */
     return comparison.numbers[COMPARE_TARGET] != TARGET_VALUE &&
            etcd_comparison_holds_for(&comparison, &(struct etcd_version){0});
 }
 
+/* Choose the branches of this Txn and of its nested ones. All comparisons see the state before the first operation. */
 static void etcd_txn_decide(struct etcd *etcd, struct etcd_operation *txn)
 {
     struct lockstep_wire wire = lockstep_wire_of(txn->request.at, txn->request.count);
     txn->has_succeeded = true;
     for (struct lockstep_wire_field field; txn->has_succeeded && etcd_read_next(&wire, TXN_COMPARISONS, &field);)
         txn->has_succeeded = etcd_comparison_holds(etcd, etcd_field_bytes(&field));
+
     const struct etcd_operations branch = etcd_txn_branch(txn, txn->has_succeeded);
     for (struct etcd_operation *operation = branch.begin; operation < branch.end; operation = operation->next)
         if (operation->kind == ETCD_TXN) etcd_txn_decide(etcd, operation);
@@ -203,10 +232,12 @@ static void etcd_txn_run(struct etcd *etcd, struct etcd_operation *txn)
     static void (*const functions[])(struct etcd *, struct lockstep_bytes) = {
         [ETCD_RANGE] = etcd_serve_range, [ETCD_PUT] = etcd_serve_put, [ETCD_DELETE_RANGE] = etcd_serve_delete_range};
     const struct etcd_operations branch = etcd_txn_branch(txn, txn->has_succeeded);
+
     etcd_write_number(etcd, RESPONSE_SUCCEEDED, txn->has_succeeded);
     for (struct etcd_operation *operation = branch.begin; operation < branch.end && etcd->status == 0;
          operation = operation->next) {
-        size_t outer = etcd_write_open(etcd, RESPONSE_OPERATIONS), inner = etcd_write_open(etcd, operation->kind);
+        size_t outer = etcd_write_open(etcd, RESPONSE_OPERATIONS);
+        size_t inner = etcd_write_open(etcd, operation->kind);
         if (operation->kind == ETCD_TXN)
             etcd_txn_run(etcd, operation);
         else
@@ -214,6 +245,7 @@ static void etcd_txn_run(struct etcd *etcd, struct etcd_operation *txn)
         etcd_write_close(etcd, inner);
         etcd_write_close(etcd, outer);
     }
+
     etcd_write_header(etcd, etcd->depth == 0 ? etcd->head.revision : 0, 0); /* a nested Txn has an empty header */
 }
 
@@ -222,9 +254,12 @@ void etcd_serve_txn(struct etcd *etcd, struct lockstep_bytes bytes)
     const size_t capacity = 1 + MIN(bytes.count / 4, OPERATIONS_MAX); /* an operation has at least 4 bytes */
     struct etcd_operation *txn = etcd_allocate(etcd, capacity * sizeof *txn);
     if (txn == NULL) return;
+
     struct etcd_operations unused = {txn + 1, txn + capacity};
     *txn = (struct etcd_operation){.kind = ETCD_TXN, .request = bytes};
     if (!etcd_txn_read(etcd, &unused, txn, BRANCH_OPERATIONS_MAX)) return;
+
+    /* The first error is kept and prevents any operation from running, so the steps need no checks in between. */
     if (etcd_txn_has_duplicate(txn)) (void)etcd_refuse(etcd, ETCD_DUPLICATE_KEY);
     etcd_txn_decide(etcd, txn);
     etcd_txn_check(etcd, txn, ETCD_PUT, etcd_put_check);

@@ -41,6 +41,7 @@ enum {
     RESPONSE_EVENTS = 11
 };
 enum { EVENT_IS_DELETION = 1, EVENT_VERSION, EVENT_PREVIOUS };
+enum { KEY_VALUE_KEY = 1, KEY_VALUE_MODIFIED = 3 };
 
 enum etcd_watch_option {
     WATCH_NO_PUT = 1 << FILTER_NO_PUT,
@@ -56,7 +57,7 @@ enum etcd_watch_option {
 /* A cursor is this struct, and then for each watch the members of struct etcd_watch before `span`, the key and the end. */
 struct etcd_cursor {
     int64_t next_id;
-    int64_t next; /* of the watches that lacked no change */
+    int64_t next; /* the `next` of all watches that were up to date after the previous step */
     uint32_t count;
     uint16_t first;          /* the watch that the next step serves first, so that none starves */
     uint16_t wants_progress; /* a progress request waits for its response */
@@ -89,8 +90,10 @@ static bool etcd_stream_read(struct etcd *etcd, struct etcd_stream *ret)
     const struct lockstep_bytes bytes = etcd->state->call->cursor;
     *ret = (struct etcd_stream){.etcd = etcd, .cursor_bytes = MAX(bytes.count, sizeof ret->cursor)};
     if (bytes.count > 0) memcpy(&ret->cursor, bytes.at, sizeof ret->cursor);
+
     uint8_t *ends = etcd_allocate(etcd, ret->cursor_bytes);
     ret->watches = etcd_allocate(etcd, (ret->cursor.count + 1) * sizeof *ret->watches);
+
     for (size_t i = 0, offset = sizeof ret->cursor; etcd->status == 0 && i < ret->cursor.count; i++) {
         struct etcd_watch *watch = &ret->watches[i];
         const uint8_t *at = (const uint8_t *)bytes.at + offset;
@@ -99,10 +102,13 @@ static bool etcd_stream_read(struct etcd *etcd, struct etcd_stream *ret)
         watch->span.end = (struct lockstep_bytes){at + WATCH_BYTES + watch->key_bytes, watch->end_bytes};
         offset += (size_t)WATCH_BYTES + watch->key_bytes + watch->end_bytes;
         if (!(watch->options & WATCH_PREFIX)) continue;
+
+        /* Rebuild the end of a prefix watch, which is left out of the cursor to save space. */
         watch->span.end = (struct lockstep_bytes){memcpy(ends, watch->span.key.at, watch->key_bytes), watch->key_bytes};
         ends += watch->key_bytes;
         ends[-1]++;
     }
+
     return etcd->status == 0;
 }
 
@@ -118,11 +124,14 @@ static struct lockstep_bytes etcd_span_prefix(struct etcd_span span)
 {
     const uint8_t *key = span.key.at, *end = span.end.at;
     if (span.end.count == 0) return span.key;
+
     size_t count = etcd_span_is_endless(span) ? 0 : etcd_common_bytes(span.key, span.end);
     if (count + 1 == span.end.count && count < span.key.count && key[count] + 1 == end[count]) count++;
     return (struct lockstep_bytes){key, count};
 }
 
+/* Write the cursor, and request the next step: immediately if a watch is behind, and otherwise after a change under
+ * one of the watched prefixes. */
 static void etcd_stream_resume(struct etcd_stream *stream, bool has_work)
 {
     struct etcd *etcd = stream->etcd;
@@ -130,6 +139,7 @@ static void etcd_stream_resume(struct etcd_stream *stream, bool has_work)
     uint8_t *bytes = etcd_allocate(etcd, stream->cursor_bytes);
     struct lockstep_bytes *prefixes = etcd_allocate(etcd, (cursor.count + 1) * sizeof *prefixes);
     if (etcd->status != 0) return;
+
     uint8_t *to = bytes + sizeof cursor;
     prefixes[0] = (struct lockstep_bytes){"", 1}; /* without a watch, any rare prefix will do */
     cursor.count = 0;
@@ -137,16 +147,21 @@ static void etcd_stream_resume(struct etcd_stream *stream, bool has_work)
     for (size_t i = 0; i < stream->cursor.count; i++) {
         const struct etcd_watch *watch = &stream->watches[i];
         if (watch->options & WATCH_ENDED) continue;
+
         memcpy(to, watch, WATCH_BYTES);
-        memcpy(to += WATCH_BYTES, watch->span.key.at, watch->key_bytes);
+        to += WATCH_BYTES;
+        memcpy(to, watch->span.key.at, watch->key_bytes);
         if (watch->end_bytes > 0) memcpy(to + watch->key_bytes, watch->span.end.at, watch->end_bytes);
         to += watch->key_bytes + watch->end_bytes;
         prefixes[cursor.count++] = watch->options & WATCH_PREFIX ? watch->span.key : etcd_span_prefix(watch->span);
     }
+
     memcpy(bytes, &cursor, sizeof cursor);
     const struct lockstep_bytes written = {bytes, (size_t)(to - bytes)};
-    (void)(has_work ? lockstep_continue(etcd->state, written)
-                    : lockstep_wait_any(etcd->state, written, prefixes, MAX(cursor.count, 1)));
+    if (has_work)
+        (void)lockstep_continue(etcd->state, written);
+    else
+        (void)lockstep_wait_any(etcd->state, written, prefixes, MAX(cursor.count, 1));
 }
 
 static uint16_t etcd_stream_age_s(const struct etcd *etcd)
@@ -200,6 +215,7 @@ static uint32_t etcd_watch_options(struct etcd *etcd, struct lockstep_bytes byte
     uint32_t options = (request->numbers[CREATE_PROGRESS] != 0 ? WATCH_PROGRESS : 0) |
                        (request->numbers[CREATE_PREVIOUS] != 0 ? WATCH_PREVIOUS : 0) |
                        (request->numbers[CREATE_FRAGMENT] != 0 ? WATCH_FRAGMENT : 0);
+
     struct lockstep_wire wire = lockstep_wire_of(bytes.at, bytes.count);
     for (struct lockstep_wire_field field; etcd_read_next(&wire, CREATE_FILTERS, &field);) {
         if (field.type != LOCKSTEP_WIRE_BYTES) options |= etcd_watch_filter(field.value);
@@ -216,6 +232,7 @@ static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes 
     struct etcd *etcd = stream->etcd;
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "bbvv-vvv", &request)) return;
+
     struct etcd_span span = {request.bytes[CREATE_KEY], request.bytes[CREATE_END]};
     if (span.key.count == 0) span.key = (struct lockstep_bytes){"", 1};
     const int64_t start = request.numbers[CREATE_START] != 0 ? request.numbers[CREATE_START] : etcd->head.revision + 1;
@@ -233,6 +250,7 @@ static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes 
         watch.options |= WATCH_PREFIX;
         watch.end_bytes = 0;
     }
+
     const size_t cursor_bytes = stream->cursor_bytes + WATCH_BYTES + watch.key_bytes + watch.end_bytes;
     const char *refusal = NULL;
     if (!etcd_span_has(span, span.key))
@@ -241,6 +259,8 @@ static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes 
         refusal = "mvcc: duplicate watch ID provided on the WatchStream";
     else if (cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX)
         refusal = "etcd-api: this stream has too many watches; cancel some, or open another stream";
+
+    /* A rejected watch does not fail the stream. As in etcd, the response is marked both created and canceled. */
     etcd_write_number(etcd, RESPONSE_CREATED, true);
     if (refusal != NULL) {
         etcd_write_number(etcd, RESPONSE_CANCELED, true);
@@ -248,14 +268,18 @@ static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes 
         etcd_watch_send(etcd, NO_WATCH, etcd->head.revision);
         return;
     }
+
     if (watch.id == 0) {
         while (etcd_watch_find(stream, stream->cursor.next_id) != NULL) stream->cursor.next_id++;
         watch.id = stream->cursor.next_id++;
     }
     etcd_watch_send(etcd, watch.id, etcd->head.revision);
-    const bool is_lost = etcd->is_new_incarnation && start > etcd->head.revision + 1; /* ET9 */
+
+    /* Right after a restore, a future start revision may be one that was lost. Make the client list again (ET9). */
+    const bool is_lost = etcd->is_new_incarnation && start > etcd->head.revision + 1;
     if (start < etcd_watch_start_min(&etcd->head) || is_lost)
         etcd_watch_end_compacted(etcd, &watch, etcd_watch_start_min(&etcd->head));
+
     stream->watches[stream->cursor.count++] = watch;
     stream->cursor_bytes = cursor_bytes;
 }
@@ -264,8 +288,10 @@ static void etcd_watch_cancel(struct etcd_stream *stream, struct lockstep_bytes 
 {
     struct etcd_message request;
     if (!etcd_read(stream->etcd, bytes, "v", &request)) return;
+
     struct etcd_watch *watch = etcd_watch_find(stream, request.numbers[1]);
     if (watch == NULL) return;
+
     watch->options |= WATCH_ENDED;
     etcd_write_number(stream->etcd, RESPONSE_CANCELED, true);
     etcd_watch_send(stream->etcd, watch->id, stream->etcd->head.revision);
@@ -286,13 +312,19 @@ static bool etcd_event_find(struct etcd *etcd, const struct etcd_watch *watch, c
     const int64_t revision = walk->position.revision;
     struct etcd_version version;
     if (!walk->is_in_span || (watch->options & (is_deletion ? WATCH_NO_DELETE : WATCH_NO_PUT))) return false;
+
     *ret = (struct etcd_event){0};
     if (!is_deletion && etcd_find_before(etcd, walk->key, walk->next, &version)) ret->version = version.encoded;
+
     const bool is_compacted = (watch->options & WATCH_AT_COMPACTION) && revision == watch->next;
     const bool has_previous = (watch->options & WATCH_PREVIOUS) && walk->kind != ETCD_CREATION && !is_compacted;
     if (has_previous && etcd_find_before(etcd, walk->key, (struct etcd_position){revision, 0}, &version))
         ret->previous = version.encoded;
+
     ret->bytes = EVENT_OVERHEAD_BYTES + (is_deletion ? walk->key.count : ret->version.count) + ret->previous.count;
+
+    /* If a needed version was freed, report an impossible size. The watch is then cancelled as compacted before any
+     * event of this revision is sent. */
     const bool lacks_version = (!is_deletion && ret->version.count == 0) || (has_previous && ret->previous.count == 0);
     if (lacks_version && revision <= etcd->head.thinned) ret->bytes = REVISION_BYTES_MAX + 1;
     return true;
@@ -304,12 +336,13 @@ static void etcd_event_write(struct etcd *etcd, const struct etcd_walk *walk, co
     if (walk->kind == ETCD_DELETION) {
         etcd_write_number(etcd, EVENT_IS_DELETION, true);
         size_t key_value = etcd_write_open(etcd, EVENT_VERSION);
-        etcd_write_bytes(etcd, 1, walk->key);
-        etcd_write_number(etcd, 3, walk->position.revision);
+        etcd_write_bytes(etcd, KEY_VALUE_KEY, walk->key);
+        etcd_write_number(etcd, KEY_VALUE_MODIFIED, walk->position.revision);
         etcd_write_close(etcd, key_value);
     } else {
         etcd_write_bytes(etcd, EVENT_VERSION, event->version);
     }
+
     if (event->previous.count > 0) etcd_write_bytes(etcd, EVENT_PREVIOUS, event->previous);
     etcd_write_close(etcd, opened);
 }
@@ -318,9 +351,12 @@ static void etcd_event_write(struct etcd *etcd, const struct etcd_walk *walk, co
 static bool etcd_revision_fits(struct etcd *etcd, const struct etcd_watch *watch, const struct etcd_walk *from)
 {
     const int64_t revision = from->position.revision;
+
+    /* Fast path: a revision with few changes always fits, unless its versions were freed. */
     struct etcd_walk walk = {.span = watch->span, .next = {revision, from->position.index + SMALL_REVISION_CHANGES}};
     if (revision > etcd->head.thinned && (!etcd_walk_next(etcd, &walk) || walk.position.revision != revision))
         return true;
+
     struct etcd_event event;
     size_t bytes = 0;
     walk.next = from->position;
@@ -339,28 +375,38 @@ static void etcd_watch_send_events(struct etcd *etcd, struct etcd_watch *watch)
 {
     struct etcd_walk walk = {.span = watch->span, .next = {watch->next, 0}};
     struct etcd_event event;
-    int64_t entered = 0, measured = 0, next = etcd->head.revision + 1;
+    int64_t entered = 0;  /* the revision that the walk is in */
+    int64_t measured = 0; /* the last revision known to fit */
+    int64_t next = etcd->head.revision + 1;
     size_t response_bytes = 0;
     bool fits = true;
+
     while (etcd_walk_next(etcd, &walk)) {
         const int64_t revision = walk.position.revision;
+
+        /* Stop only between two revisions, so that the client receives each revision whole (ET3). */
         if (entered != 0 && entered != revision && etcd_step_is_full(etcd)) {
             next = revision;
             break;
         }
         entered = revision;
         if (!etcd_event_find(etcd, watch, &walk, &event)) continue;
-        if (measured != revision && !(fits = etcd_revision_fits(etcd, watch, &walk))) break;
+
+        if (measured != revision) fits = etcd_revision_fits(etcd, watch, &walk);
+        if (!fits) break;
         measured = revision;
+
         if ((watch->options & WATCH_FRAGMENT) && response_bytes > 0 &&
             response_bytes + event.bytes > ETCD_REQUEST_BYTES_MAX) {
             etcd_write_number(etcd, RESPONSE_FRAGMENT, true);
             etcd_watch_send(etcd, watch->id, etcd->head.revision);
             response_bytes = 0;
         }
+
         etcd_event_write(etcd, &walk, &event);
         response_bytes += event.bytes;
     }
+
     if (response_bytes > 0) {
         etcd_watch_send(etcd, watch->id, etcd->head.revision);
         watch->responded_s = etcd_stream_age_s(etcd);
@@ -370,18 +416,23 @@ static void etcd_watch_send_events(struct etcd *etcd, struct etcd_watch *watch)
     watch->options &= (uint16_t)~WATCH_AT_COMPACTION;
 }
 
-/* Returns whether the watch still lacks changes. */
+/* Send the watch's pending events or progress notification. Returns whether the watch is still behind. */
 static bool etcd_watch_serve(struct etcd *etcd, struct etcd_watch *watch)
 {
     const struct etcd_head *head = &etcd->head;
     const uint16_t age_s = etcd_stream_age_s(etcd);
     if (watch->options & WATCH_ENDED) return false;
+
     if (watch->next <= head->freed) {
         etcd_watch_end_compacted(etcd, watch, etcd_watch_start_min(head));
         return false;
     }
+
     if (watch->next <= head->revision && !etcd_step_is_full(etcd)) etcd_watch_send_events(etcd, watch);
     if (watch->options & WATCH_ENDED) return false;
+
+    /* A progress notification promises that all earlier events were sent, so only a watch that is up to date gets
+     * one (ET4). */
     if ((watch->options & WATCH_PROGRESS) && watch->next == head->revision + 1 &&
         (uint16_t)(age_s - watch->responded_s) >= PROGRESS_S) {
         etcd_watch_send(etcd, watch->id, head->revision);
@@ -415,12 +466,16 @@ static void etcd_stream_skip_changes(struct etcd_stream *stream)
     const int64_t from = stream->cursor.next;
     const size_t count_max = MIN(stream->cursor.count * SHARED_CHANGES_PER_WATCH, STEP_VISITS / 2);
     if (stream->cursor.count < 2 || from <= etcd->head.freed || from > etcd->head.revision) return;
+
     struct lockstep_bytes *keys = etcd_allocate(etcd, count_max * sizeof *keys);
     struct etcd_walk walk = {.span = {{"", 1}, {"", 1}}, .next = {from, 0}};
     size_t count = 0;
     while (keys != NULL && count < count_max && etcd_walk_next(etcd, &walk)) keys[count++] = walk.key;
     if (etcd->status != 0) return;
+
     qsort(keys, count, sizeof *keys, etcd_compare_keys);
+
+    /* If the array filled up, the last revision was only partly read and cannot be skipped. */
     const int64_t next = count < count_max ? etcd->head.revision + 1 : walk.position.revision;
     for (struct etcd_watch *watch = stream->watches; watch < stream->watches + stream->cursor.count; watch++)
         if (watch->next == from && !(watch->options & WATCH_AT_COMPACTION) &&
@@ -428,7 +483,8 @@ static void etcd_stream_skip_changes(struct etcd_stream *stream)
             watch->next = next;
 }
 
-/* ET4: no watch lacks changes now. As in etcd, a stream without watches gets no response. */
+/* Answer a progress request, once no watch is behind (ET4). A stream with a watch that starts in the future gets no
+ * response, and as in etcd, neither does a stream without watches. */
 static void etcd_stream_answer_progress(struct etcd_stream *stream)
 {
     const int64_t revision = stream->etcd->head.revision;
@@ -444,10 +500,15 @@ void etcd_serve_watch(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_stream stream;
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "BBB", &request) || !etcd_stream_read(etcd, &stream)) return;
+
     if (request.chosen == REQUEST_CREATE) etcd_watch_create(&stream, request.bytes[REQUEST_CREATE]);
     if (request.chosen == REQUEST_CANCEL) etcd_watch_cancel(&stream, request.bytes[REQUEST_CANCEL]);
     if (request.chosen == REQUEST_PROGRESS) stream.cursor.wants_progress = true;
+
     etcd_stream_skip_changes(&stream);
+
+    /* Serve the watches round-robin. The next step starts after the watch that filled this one, so that a busy watch
+     * cannot starve the others. */
     const size_t count = stream.cursor.count, first = stream.cursor.first;
     bool has_work = false;
     stream.cursor.first = 0;
@@ -456,6 +517,7 @@ void etcd_serve_watch(struct etcd *etcd, struct lockstep_bytes bytes)
         has_work |= etcd_watch_serve(etcd, &stream.watches[i % count]);
         if (!was_full && etcd_step_is_full(etcd)) stream.cursor.first = (uint16_t)((i + 1) % count);
     }
+
     if (stream.cursor.wants_progress && !has_work) etcd_stream_answer_progress(&stream);
     etcd_stream_resume(&stream, has_work);
 }
