@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runtime.h - what a runtime offers to lockstep besides the plain interface. A runtime, managed/ or entities/, is linked
- * into the machine's file, and a server runs files of every earlier release. So these structs grow only at their end.
- * Thread: the machine's. Rule, worded in README.md: U11 runtime-in-the-file. */
+/* runtime.h - the functions that a runtime provides to the server in addition to the plain state machine interface.
+ *
+ * A runtime (managed or entities) is linked into the plugin, and a server runs plugins built by every earlier
+ * release. Therefore these structs may only grow at the end.
+ *
+ * Thread: the state machine thread. Rule: U11 runtime-in-the-file. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_H
 
@@ -50,7 +53,8 @@ struct application_map_row {
     char endpoints[248]; /* the first members, as many as fit */
 };
 
-/* O8: the figures that `status`, the page and /metrics show. They are no state. Times are log time. */
+/* The statistics shown by `status`, the dashboard and /metrics (O8). They are not replicated state. All times are
+ * log time. */
 struct application {
     uint64_t size; /* set by the runner */
     struct application_totals {
@@ -58,7 +62,7 @@ struct application {
         uint64_t spent_ns;           /* on filling this struct; set by the runner */
         uint64_t bytes, quota_bytes; /* quota 0 = the machine has no figures */
         uint64_t timer_ns;   /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
-        uint64_t is_managed; /* 0 = entities. No bool, because the machine may write any bits here (X1) */
+        uint64_t is_managed; /* 0 = entities. Not a bool, because the plugin may write any bits (X1) */
         uint64_t jobs, failed_jobs; /* also of the queues that are left out */
         uint64_t dead_letters, queue_count, queues_left_out;
         uint64_t waiting_messages; /* of a managed machine: the answers that wait for space */

@@ -28,13 +28,17 @@ void backtrace_resolve(const struct backtrace *backtrace, int file, int output)
     enum { FIRST_OFFSET = 3 };
     const char *arguments[FIRST_OFFSET + BACKTRACE_CALLS_MAX + 1] = {"/usr/bin/addr2line", "-afiCe", CONFINEMENT_INPUT};
     char offsets[BACKTRACE_CALLS_MAX][16];
+
     for (size_t i = 0; i < backtrace_count(backtrace); i++) {
         snprintf(offsets[i], sizeof offsets[i], "%x", backtrace->offsets[i] % BACKTRACE_RECURSIVE);
         arguments[FIRST_OFFSET + i] = offsets[i];
     }
+
     if (dup2(file, STDIN_FILENO) < 0 || dup2(output, STDOUT_FILENO) < 0) _exit(1);
     (void)dup2(open("/dev/null", O_WRONLY), STDERR_FILENO);
     closefrom(STDERR_FILENO + 1);
+
+    /* The plugin is untrusted input to addr2line, so bound that program's time, output and memory. */
     (void)alarm(RESOLVE_SECONDS);
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     (void)setrlimit(RLIMIT_FSIZE, &(struct rlimit){OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX});
@@ -50,24 +54,32 @@ static struct frame frame_parse(uint32_t offset, struct word function, struct wo
 {
     struct frame frame = frame_of_offset(offset);
     if (!word_is(function, "??")) text_printable(frame.function, sizeof frame.function, function.text, function.bytes);
+
     while (word_take(&place, "./")) continue;
-    if (place.bytes >= sizeof frame.file) /* the end of a path says the most */
+    if (place.bytes >= sizeof frame.file) /* the end of a path is the most informative part */
         place = (struct word){place.text + place.bytes - (sizeof frame.file - 1), sizeof frame.file - 1};
     text_printable(frame.file, sizeof frame.file, place.text, place.bytes);
+
     char *colon = strrchr(frame.file, ':');
     if (colon != NULL) frame.line = (uint32_t)strtoul(colon + 1, NULL, 10);
-    *(frame.line != 0 ? colon : frame.file) = 0;
+    if (frame.line != 0)
+        *colon = 0;
+    else
+        frame.file[0] = 0;
+
     return frame;
 }
 
-/* lockstep's runtimes have no lines. The libraries of C++ and Rust have lines, and so has lockstep's crate. */
+/* Whether the frame is in the user's own code. lockstep's runtimes have no line information. The C++ and Rust
+ * standard libraries and lockstep's crate do, so they are excluded by name. */
 static bool frame_is_authors(const struct frame *frame)
 {
     return frame->line != 0 && strstr(frame->file, "/include/c++/") == NULL && strstr(frame->file, "/rustc") == NULL &&
            strncmp(frame->function, "lockstep_state::", strlen("lockstep_state::")) != 0;
 }
 
-/* A compiler may inline a recursive function into itself, so that a line has several frames in a row. */
+/* Append a frame, collapsing repeats. A compiler may inline a recursive function into itself, which yields
+ * consecutive frames for the same line. */
 static void frames_add(struct frames *frames, const struct frame *frame)
 {
     struct frame *last = frames->count > 0 ? &frames->of[frames->count - 1] : NULL;
@@ -84,9 +96,12 @@ void backtrace_read(const struct backtrace *backtrace, int output, struct frames
     struct word rest = {text, bytes > 0 ? (size_t)bytes : 0};
     struct frame calls[BACKTRACE_CALLS_MAX];
     const size_t count = backtrace_count(backtrace);
+
     ret->count = 0;
     for (size_t i = 0; i < count; i++) {
         calls[i] = frame_of_offset(backtrace->offsets[i]);
+
+        /* Skip the line that echoes the offset, then read pairs of lines up to the next offset. */
         (void)word_split(&rest, '\n');
         while (rest.bytes > 0 && !word_take(&rest, "0x")) {
             const struct word function = word_split(&rest, '\n');
@@ -95,6 +110,8 @@ void backtrace_read(const struct backtrace *backtrace, int output, struct frames
         }
     }
     if (ret->count > 0) return;
+
+    /* No frame of the user's code was found, as in a stripped plugin. Fall back to one frame per offset. */
     for (; ret->count < count; ret->count++) ret->of[ret->count] = calls[ret->count];
 }
 
@@ -110,6 +127,7 @@ void frames_append(const struct frames *frames, const char *separator, char *tex
         if (frame->is_recursive) text_append(text, capacity, " (recursive)");
         has_lines |= frame_is_authors(frame);
     }
+
     if (has_lines || frames->count == 0) return;
     text_append(text, capacity,
                 "%slines need binutils, and a file that was built with -g and not stripped: addr2line -fipCe FILE.so",

@@ -38,6 +38,7 @@ void channel_prepare(void *memory, const struct runner_setup *setup)
                                                              .session_due_ns = UINT64_MAX,
                                                              .tick_due_ns = UINT64_MAX,
                                                              .call = CALL_LOAD};
+
     channel_at(memory, setup).metrics->count = 0;
 }
 
@@ -52,6 +53,7 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
 {
     struct channel channel = {.board = memory, .metrics = (void *)((struct channel_board *)memory + 1)};
     channel.application = (void *)(channel.metrics + 1);
+
     uint8_t *next = (uint8_t *)memory + BOARD_BYTES;
     channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
     channel.queries = channel_mailbox(&channel.board->queries, &next, setup->queries_bytes);
@@ -60,6 +62,7 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
     channel.service = next;
+
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
     channel.queries.warm_bytes = WARM_BYTES;
     return channel;
@@ -86,6 +89,7 @@ uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *
 bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
 {
     bool have_states = (a->state.low | a->state.high) != 0 && (b->state.low | b->state.high) != 0;
+
     return memcmp(&a->replies, &b->replies, sizeof a->replies) != 0 ||
            (have_states && memcmp(&a->state, &b->state, sizeof a->state) != 0);
 }
@@ -94,6 +98,7 @@ void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
 {
     uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
     struct hash_slot *slot = &board->slots[number % CHANNEL_HASH_SLOTS];
+
     /* release, for each store: a reader that sees a new value here (acquire) also sees the count before it,
      * and so notices that its slot was overwritten. */
     atomic_store_explicit(&slot->index, hashes.index, memory_order_release);
@@ -101,6 +106,7 @@ void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
     atomic_store_explicit(&slot->state_high, hashes.state.high, memory_order_release);
     atomic_store_explicit(&slot->reply_low, hashes.replies.low, memory_order_release);
     atomic_store_explicit(&slot->reply_high, hashes.replies.high, memory_order_release);
+
     atomic_store_explicit(&board->published, number, memory_order_release);
 }
 
@@ -116,6 +122,9 @@ static inline struct runner_hashes hash_board_read(const struct hash_board *boar
         hashes.replies.low = atomic_load_explicit(&slot->reply_low, memory_order_acquire);
         hashes.replies.high = atomic_load_explicit(&slot->reply_high, memory_order_acquire);
         uint64_t after = atomic_load_explicit(&board->published, memory_order_acquire);
+
+        /* The writer starts to reuse this slot after CHANNEL_HASH_SLOTS - 1 further publications. With fewer, the
+         * copy is consistent. */
         if (after - before < CHANNEL_HASH_SLOTS - 1) return hashes;
     }
     return (struct runner_hashes){.index = 0};
@@ -125,6 +134,8 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 {
     board->fault = (struct machine_fault){.call = (uint16_t)board->call, .cause = (uint16_t)cause, .detail = detail};
     snprintf(board->why, sizeof board->why, "%s", why);
+
+    /* Set the flag last: the node reads the fault as soon as the flag is visible. */
     board->flags |= RUNNER_FAILED;
 }
 
@@ -137,14 +148,18 @@ void channel_application_take(struct channel *channel, struct application *ret)
 {
     const struct application *from = channel->application;
     struct application_totals *totals = &ret->totals;
+
+    /* The runner can overwrite the shared memory at any time, so copy first and validate the private copy (X1). */
     *totals = from->totals;
     if (totals->queue_count > APPLICATION_QUEUES_MAX) totals->queue_count = 0;
     if (totals->type_count > LOCKSTEP_TYPES_MAX) totals->type_count = 0;
     if (totals->map_row_count > APPLICATION_SHARDS_MAX) totals->map_row_count = 0;
+
     memcpy(ret->map_rows, from->map_rows, totals->map_row_count * sizeof *ret->map_rows);
     memcpy(ret->queues, from->queues, totals->queue_count * sizeof *ret->queues);
     memcpy(ret->types, from->types, totals->type_count * sizeof *ret->types);
     channel->board->application_step = APPLICATION_TAKEN;
+
     for (size_t i = 0; i < totals->queue_count; i++) channel_clean_name(ret->queues[i].name);
     for (struct application_map_row *row = ret->map_rows; row < ret->map_rows + totals->map_row_count; row++) {
         row->endpoints[sizeof row->endpoints - 1] = 0;
@@ -166,8 +181,11 @@ struct backtrace channel_backtrace(const struct channel_board *board, const stru
                                    enum fault_cause cause)
 {
     struct backtrace backtrace = {.file = *file};
-    if (cause == CAUSE_SIGNAL || cause == CAUSE_EXIT || (cause == CAUSE_CALL_TIMEOUT && channel_shows_hang(board)))
+
+    bool was_interrupted = cause == CAUSE_CALL_TIMEOUT && channel_shows_hang(board);
+    if (cause == CAUSE_SIGNAL || cause == CAUSE_EXIT || was_interrupted)
         for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) backtrace.offsets[i] = board->backtrace[i];
+
     return backtrace;
 }
 
@@ -181,14 +199,17 @@ static bool channel_skip_covers(const struct skipped_command *skip, const struct
            channel_request_hash(view->header.kind, view->client, view->payload, view->header.bytes) == skip->mark.hash;
 }
 
-/* The commands are searched in the original entry, because the machine can change the copy at any time. */
+/* Mark the skipped commands in the inbox copy. Parse the original entry, because the copy is in shared memory and
+ * cannot be trusted. */
 static void channel_mark_skipped(uint8_t *copy, const uint8_t *entry, const struct entry_header *header,
                                  const struct skipped_command *skip)
 {
     struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view view;
+
     while (entry_cursor_next(&cursor, &view)) {
         if (!channel_skip_covers(skip, &view)) continue;
+
         view.header.kind = COMMAND_SKIPPED;
         memcpy(&view.header.mark, &skip->fault, sizeof view.header.mark);
         memcpy(copy + (view.payload - entry) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
@@ -212,10 +233,13 @@ bool channel_put_entry(struct channel *channel, const uint8_t *entry, const stru
 {
     uint8_t *copy = mailbox_claim(&channel->inbox, header->bytes);
     if (copy == NULL) return false;
+
     memcpy(copy, entry, header->bytes);
     if (channel_entry_is_unknown(header->type)) channel->has_unknown_entry = true;
+
     for (size_t i = 0; i < skip_count; i++)
         if (channel_skip_reaches(&skips[i], header)) channel_mark_skipped(copy, entry, header, &skips[i]);
+
     mailbox_publish(&channel->inbox, RECORD_ENTRY, header->bytes);
     return true;
 }
@@ -225,13 +249,20 @@ bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uin
 {
     struct entry_header header;
     memcpy(&header, entry, sizeof header);
+
+    /* The mapping is read-only, so an entry with a skipped command must be copied in order to be marked. */
     bool needs_copy =
         offset == UINT64_MAX || (channel->board->flags & RUNNER_MAPS_LOG) == 0 || channel_entry_is_unknown(header.type);
     for (size_t i = 0; i < skip_count; i++) needs_copy |= channel_skip_reaches(&skips[i], &header);
+
     *ret_space = NULL;
     if (needs_copy) return channel_put_entry(channel, entry, &header, skips, skip_count);
+
+    /* Reserve space for the whole entry, so that the node can later copy the entry here and release the mapped
+     * original. */
     uint8_t *place = mailbox_claim(&channel->inbox, sizeof offset + header.bytes);
     if (place == NULL) return false;
+
     *ret_space = mempcpy(place, &offset, sizeof offset);
     mailbox_publish(&channel->inbox, RECORD_MAPPED_ENTRY, sizeof offset + header.bytes);
     return true;
@@ -243,13 +274,17 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     struct answer_record head = {0};
     if (!mailbox_peek(&channel->answers, &record)) return false;
     if (record.count >= sizeof head) memcpy(&head, record.bytes, sizeof head);
+
     size_t body_bytes = record.count - sizeof head - head.echo_bytes; /* huge if the record is too short */
     bool is_large = record.type == RECORD_LARGE_CHUNK || record.type == RECORD_LARGE_END;
     bool is_whole = record.type == (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED);
     bool is_chunk = (is_large || record.type == RECORD_CHUNK) && head.copy_position == 0 && head.error == 0;
+
+    /* The record is untrusted input: its type must agree with its header, and all lengths must be within bounds. */
     channel->answers.broken = !(is_whole || is_chunk) || body_bytes > LOCKSTEP_REPLY_BYTES_MAX ||
                               head.echo_bytes > CHANNEL_ECHO_BYTES_MAX || head.error > 0;
     if (channel->answers.broken) return false;
+
     const uint8_t *body = record.bytes + sizeof head;
     *ret = (struct runner_answer){
         .position = head.copy_position,
@@ -261,18 +296,22 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
         .kind = head.echo_kind,
         .is_large = is_large,
     };
+
     if (head.copy_position == 0 && head.echo_bytes == sizeof ret->query_ns)
         memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);
+
     return true;
 }
 
 void channel_status_read(const struct channel *channel, struct runner_status *ret)
 {
     const struct channel_board *board = channel->board;
-    /* These come first, so that the other words are at least as new. */
+    /* Read the flags and hashes first, so that all other fields are at least as recent. */
     uint32_t flags = board->flags;
-    struct runner_hashes checkpoint = hash_board_read(&board->checkpoint), hashes = hash_board_read(&board->hashes);
+    struct runner_hashes checkpoint = hash_board_read(&board->checkpoint);
+    struct runner_hashes hashes = hash_board_read(&board->hashes);
     raft_index applied_index = board->applied_index;
+
     *ret = (struct runner_status){
         .started = (flags & RUNNER_STARTED) != 0,
         .has_state_hash = (flags & RUNNER_HAS_HASH) != 0,

@@ -29,14 +29,14 @@ enum {
     RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
     CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
     CHANNEL_ECHO_BYTES_MAX = 64,
-    CHANNEL_TAGS_MAX = 16384,     /* of open queries */
+    CHANNEL_TAGS_MAX = 16384,     /* maximum number of open queries */
     CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
     CHANNEL_HASH_SLOTS = 4,
     /* The kind that a skipped command has in the inbox; never in the log. Its `mark` is the struct machine_fault. */
     COMMAND_SKIPPED = 0xffff,
 };
 
-/* The node's orders for the whole lifetime of a runner. */
+/* The runner's configuration, which the node sets once for the runner's whole lifetime. */
 struct runner_setup {
     char machine[64];       /* the name that the machine must have */
     struct version_id file; /* the file to load */
@@ -55,10 +55,11 @@ struct runner_setup {
     /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
     log_position first_position;
 
-    uint64_t snapshot_after_bytes; /* N1; 0 = snapshots are taken only on request */
-    uint64_t log_bytes_max;        /* N1; 0 = no limit */
-    uint64_t snapshot_age_ns;      /* N1; 0 = only by bytes */
-    /* N1: a suspect follows this entry. After so much time of applying, a snapshot is taken there, with a pause. */
+    uint64_t snapshot_after_bytes; /* minimum log bytes between snapshots (N1); 0 = only on request */
+    uint64_t log_bytes_max;        /* maximum log bytes between snapshots; 0 = no limit */
+    uint64_t snapshot_age_ns;      /* maximum log time between snapshots; 0 = no limit */
+    /* A suspect follows the entry snapshot_index. If reaching that entry took at least snapshot_worth_ns, the runner
+     * pauses there for a snapshot, so that another crash does not repeat the replay (N7). */
     raft_index snapshot_index;
     uint64_t snapshot_worth_ns;
     raft_index leaky_index; /* X14: an earlier process has run out of memory in this entry; 0 = none */
@@ -70,10 +71,10 @@ struct runner_setup {
     bool keeps_events;      /* otherwise `events` stays empty */
     bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
-    bool without_report;    /* X8: the application has no figures */
+    bool without_report;    /* the runtime's report() is never called (X8) */
     bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
-    bool tries_upgrade;     /* MS7 */
+    bool tries_upgrade;     /* this restore is part of the dry run of an upgrade (MS7) */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
@@ -97,7 +98,7 @@ struct hash_board {
 
 enum runner_flag {
     RUNNER_STARTED = 1,         /* the machine is open and restored; `version` is set */
-    RUNNER_HAS_HASH = 2,        /* X8 */
+    RUNNER_HAS_HASH = 2,        /* the state machine has a hash(), and the runner calls it (X8) */
     RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
     RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
     RUNNER_FAILED = 32,         /* the machine is never called again; `fault` and `why` are set */
@@ -114,6 +115,7 @@ enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STAT
 /* O8: the node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN. */
 enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATION_READY, APPLICATION_TAKEN };
 
+/* The board: status and control words that both sides read without locking. */
 struct channel_board {
     struct mailbox_counters inbox, queries, answers, events, state, lines;
 
@@ -143,8 +145,8 @@ struct channel_board {
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
-    _Atomic raft_index
-        unmapped_index; /* J9: the answer to copied_index. The machine has no pointer to those originals */
+    /* Acknowledges copied_index: the runner no longer points into the mapped log up to this index (J9). */
+    _Atomic raft_index unmapped_index;
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
     _Atomic uint64_t shards; /* the runtime writes these two */
     _Atomic uint32_t served_epochs[BUCKETS];
@@ -180,7 +182,8 @@ enum record_type {
     RECORD_EVENT,   /* struct event_record, the name, then the content */
     RECORD_COMMAND, /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
-    /* SV21: a chunk of the large step. The first takes its query out of the order, so that RECORD_QUERIED means the next query */
+    /* A chunk of the large step (SV21). The first chunk takes its query out of the FIFO order, so a later
+     * RECORD_QUERIED answers the next query. */
     RECORD_LARGE_CHUNK,
     RECORD_LARGE_END,    /* the last chunk */
     RECORD_MAPPED_ENTRY, /* J9: the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
@@ -201,9 +204,9 @@ struct query_record {
 };
 
 struct answer_record {
-    log_position copy_position;
+    log_position copy_position; /* where this copy of the command is in the log; 0 = a query */
     raft_index index;
-    log_position position;
+    log_position position; /* where the command was first applied */
     int32_t code;
     int16_t error;
     uint8_t echo_bytes; /* after the reply */
@@ -267,7 +270,7 @@ uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *
  * this way the write fails, at the command that made it. The board must begin on a page. */
 void channel_protect(struct channel_board *board);
 void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
-/* Say that the machine cannot go on, in the call that the board shows. `why` adds details, or is "". Call this once. */
+/* Report a fault in the call that the board shows. `why` adds details, or is "". Call this only once. */
 void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why);
 
 /* --- for the node --- */

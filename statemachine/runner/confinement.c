@@ -45,9 +45,9 @@ static bool host_has_seccomp(void)
 
 enum confinement confinement_available(void)
 {
-    return !host_has_seccomp()    ? CONFINEMENT_NO_SECCOMP
-           : !host_has_landlock() ? CONFINEMENT_NO_LANDLOCK
-                                  : CONFINEMENT_FULL;
+    if (!host_has_seccomp()) return CONFINEMENT_NO_SECCOMP;
+    if (!host_has_landlock()) return CONFINEMENT_NO_LANDLOCK;
+    return CONFINEMENT_FULL;
 }
 
 const char *confinement_gap(enum confinement confinement)
@@ -73,12 +73,15 @@ static void environment_erase(void)
 {
     static const char *const kept[] = {"MACHINE_", "MALLOC_",     "GLIBC_TUNABLES=", "RUST_BACKTRACE=", "GOGC=",
                                        "GODEBUG=", "GOMAXPROCS=", "GOMEMLIMIT=",     "GOTRACEBACK="};
+
     for (char **variable = environ; variable != NULL && *variable != NULL; variable++) {
         bool is_kept = false;
         for (size_t i = 0; i < COUNT(kept); i++) is_kept |= strncmp(*variable, kept[i], strlen(kept[i])) == 0;
+
         char *equals = strchr(*variable, '=');
         if (!is_kept && equals != NULL) explicit_bzero(equals + 1, strlen(equals + 1));
     }
+
     /* Without TZ, local time would follow /etc/localtime, which differs between members. */
     (void)setenv("TZ", "UTC", 1);
     tzset();
@@ -86,7 +89,7 @@ static void environment_erase(void)
 
 /* --- Landlock --- */
 
-/* Returns 0 or an errno. */
+/* Restrict reading to the files that a plugin needs. Returns 0 or an errno. */
 static int landlock_enter(const char *program)
 {
     /* The loader's files; the process itself, for backtraces; the limits of memory (X11); and the time zones. */
@@ -106,6 +109,9 @@ static int landlock_enter(const char *program)
                                     "/usr/share/zoneinfo",
                                     program,
                                     program != NULL ? CONFINEMENT_INPUT : NULL};
+
+    /* Landlock denies only the access rights that the ruleset handles. MAKE_SYM is the highest right of its first
+     * version. The write rights left out here are still blocked by seccomp. */
     const uint64_t all = 2 * LANDLOCK_ACCESS_FS_MAKE_SYM - 1;
     const uint64_t for_core_dumps =
         LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_REMOVE_FILE;
@@ -113,14 +119,18 @@ static int landlock_enter(const char *program)
     const struct landlock_ruleset_attr handled = {.handled_access_fs = all & ~for_core_dumps & ~for_program};
     int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, sizeof handled, 0);
     if (ruleset < 0) return errno;
+
     for (size_t i = 0; i < COUNT(readable) && readable[i] != NULL; i++) {
         const struct landlock_path_beneath_attr rule = {.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE,
                                                         .parent_fd = open(readable[i], O_PATH | O_CLOEXEC)};
         if (rule.parent_fd < 0) continue;
         (void)syscall(SYS_landlock_add_rule, ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
-        /* /proc forgets an entry that nobody holds, and the rule would not match the entry's next inode. */
+
+        /* Keep /proc descriptors open. The kernel drops an unreferenced /proc entry, and the rule would not match
+         * the entry's next inode. */
         if (strncmp(readable[i], "/proc/", 6) != 0) (void)close(rule.parent_fd);
     }
+
     int error = syscall(SYS_landlock_restrict_self, ruleset, 0) == 0 ? 0 : errno;
     (void)close(ruleset);
     return error;
@@ -135,7 +145,8 @@ void confinement_guard_pipes(void)
 
 /* --- seccomp --- */
 
-/* A rule holds for these system calls if (argument & mask) == value. Names that the processor lacks are ignored. */
+/* The action applies to these system calls if (argument & mask) == value. Names that do not exist on this
+ * architecture are ignored. */
 struct call_rule {
     const char *names;
     uint32_t action;
@@ -147,7 +158,7 @@ struct call_rule {
 #define INT_BITS   UINT32_MAX /* the kernel ignores the upper half of an int's register */
 #define WRITE_BITS (O_ACCMODE | O_CREAT | O_TRUNC)
 
-/* Returns 0 or an errno. */
+/* Add the rule once for each of its system calls. Returns 0 or an errno. */
 static int filter_add(scmp_filter_ctx filter, const struct call_rule *rule)
 {
     const struct scmp_arg_cmp condition = {rule->argument, SCMP_CMP_MASKED_EQ, rule->mask, rule->value};
@@ -155,36 +166,41 @@ static int filter_add(scmp_filter_ctx filter, const struct call_rule *rule)
     for (const char *at = rule->names; *at != 0 && rc == 0; at += strspn(at, " ")) {
         char name[32];
         at += snprintf(name, sizeof name, "%.*s", (int)strcspn(at, " "), at);
+
         int number = seccomp_syscall_resolve_name(name);
         if (number >= 0) rc = seccomp_rule_add_array(filter, rule->action, number, rule->mask != 0, &condition);
     }
     return -rc;
 }
 
-/* Returns 0 or an errno. */
+/* Install a filter with the default action `otherwise`. Returns 0 or an errno. */
 static int filter_load(uint32_t otherwise, const struct call_rule *rules, size_t count)
 {
     scmp_filter_ctx filter = seccomp_init(otherwise);
     if (filter == NULL) return ENOMEM;
+
     int error = -seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, SCMP_ACT_KILL_PROCESS);
     (void)seccomp_attr_set(filter, SCMP_FLTATR_API_SYSRAWRC, 1);
     (void)seccomp_attr_set(filter, SCMP_FLTATR_CTL_SSB, 1); /* before Linux 5.16, a filter would slow all code down */
+
     for (size_t i = 0; i < count && error == 0; i++) error = filter_add(filter, &rules[i]);
     if (error == 0) error = -seccomp_load(filter);
     seccomp_release(filter);
     return error;
 }
 
-/* Returns 0 or an errno. */
+/* Install the seccomp filters. Returns 0 or an errno. */
 static int filters_enter(const char *program)
 {
-    /* Standard output and error are the node's: a terminal, on which somebody types a password, or a log file. */
+    /* Standard output and error are shared with the node. Forbid reading them: they may be a log file, or a terminal
+     * on which someone types a password. */
     static const struct call_rule output_is_only_written[] = {
         {"read pread64 lseek _llseek", REFUSE, 0, INT_BITS, STDOUT_FILENO},
         {"read pread64 lseek _llseek", REFUSE, 0, INT_BITS, STDERR_FILENO},
         {"mmap mmap2", REFUSE, 4, INT_BITS, STDOUT_FILENO},
         {"mmap mmap2", REFUSE, 4, INT_BITS, STDERR_FILENO},
     };
+
     const struct call_rule allowed[] = {
         /* memory */
         {"brk mmap mmap2 munmap mremap mprotect madvise mincore membarrier memfd_create", SCMP_ACT_ALLOW, 0, 0, 0},
@@ -217,13 +233,17 @@ static int filters_enter(const char *program)
         /* the start of a program */
         {program != NULL ? "execve arch_prctl set_tid_address" : "", SCMP_ACT_ALLOW, 0, 0, 0},
     };
+
+    /* Filters stack, and the most restrictive result wins. The allow list must come last, because it forbids
+     * installing further filters. */
     int error = filter_load(SCMP_ACT_ALLOW, output_is_only_written, COUNT(output_is_only_written));
     return error != 0 ? error : filter_load(REFUSE, allowed, COUNT(allowed));
 }
 
-/* --- all of it --- */
+/* --- entering confinement --- */
 
-/* Earlier exit handlers belong to the program, and need what is forbidden now; LeakSanitizer's starts a tracer. */
+/* Skip the exit handlers that were registered before confinement. They may need forbidden system calls;
+ * LeakSanitizer's handler starts a tracer, for example. */
 static void confinement_exit(int status, void *context)
 {
     (void)context;
@@ -231,19 +251,24 @@ static void confinement_exit(int status, void *context)
     _exit(status);
 }
 
-/* Returns 0 or an errno. program  NULL = none may be executed */
+/* Apply all restrictions. `program` is the binary that may still be executed, or NULL. Returns 0 or an errno. */
 static int confinement_restrict(const char *program)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
     struct rlimit core;
+
     /* A core dump is a file, so the machine must not allow itself a larger one. */
     if (getrlimit(RLIMIT_CORE, &core) == 0)
         (void)setrlimit(RLIMIT_CORE, &(struct rlimit){core.rlim_cur, core.rlim_cur});
+
     environment_erase();
     (void)on_exit(confinement_exit, NULL);
-    (void)syscall(SYS_capset, &header,
-                  none); /* for root. The systemd unit forbids the call, and gives no capabilities */
+
+    /* Drop all capabilities, in case the node runs as root. The systemd unit forbids this call, but grants none. */
+    (void)syscall(SYS_capset, &header, none);
+
+    /* Landlock comes first, because the seccomp filter forbids its system calls. */
     int error = prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 ? 0 : errno;
     if (error == 0 && host_has_landlock()) error = landlock_enter(program);
     if (error == 0 && host_has_seccomp()) error = filters_enter(program);
@@ -263,6 +288,7 @@ int confinement_enter(char *why, size_t why_capacity)
 {
     int error = confinement_restrict(NULL);
     if (error == 0) return 0;
+
     return text_fail(LOCKSTEP_EIO, why, why_capacity,
                      "the machine's process cannot be confined: %s; allow the system calls seccomp and landlock_*, or "
                      "set LOCKSTEP_RUNNER_CONFINEMENT=off",

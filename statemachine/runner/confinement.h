@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* confinement.h - takes from a process all that a machine does not need, before the process loads a machine's file.
+/* confinement.h - sandboxes a process with seccomp and Landlock before the process loads a plugin.
  * Rule X12 (confined) is worded in server/node/apply/README.md. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_CONFINEMENT_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_CONFINEMENT_H
@@ -10,10 +10,11 @@
 /* The values are a part of a member's report. */
 enum confinement { CONFINEMENT_FULL, CONFINEMENT_OFF, CONFINEMENT_NO_LANDLOCK, CONFINEMENT_NO_SECCOMP, CONFINEMENTS };
 
-/* How far confinement_enter() gets on this host. Never CONFINEMENT_OFF. */
+/* The level of confinement that this host supports. Never CONFINEMENT_OFF. */
 enum confinement confinement_available(void);
 
-/* What a machine may still do, and why, as a sentence without its end; NULL for CONFINEMENT_FULL. A static string. */
+/* Describe the missing protection and its cause, without a final full stop. A static string, or NULL for
+ * CONFINEMENT_FULL. */
 const char *confinement_gap(enum confinement confinement);
 
 /* For commands that read no configuration: false if the environment has LOCKSTEP_RUNNER_CONFINEMENT=off. */
@@ -24,8 +25,8 @@ bool confinement_is_wanted(void);
  * Returns 0; EIO: the host has refused, `why` says so, and the caller must not load the file. */
 int confinement_enter(char *why, size_t why_capacity);
 
-/* Become a program that parses untrusted input, under the same confinement, or else exit. arguments[0] is the program's path.
- * The program may also open its standard input anew, by the path CONFINEMENT_INPUT, and may allocate memory_bytes. */
+/* Execute a program that parses untrusted input, under the same confinement; exit on failure. arguments[0] is the
+ * program's path. The program may reopen its standard input as CONFINEMENT_INPUT, and may allocate memory_bytes. */
 _Noreturn void confinement_execute(const char *const *arguments, size_t memory_bytes);
 #define CONFINEMENT_INPUT "/proc/self/fd/0"
 

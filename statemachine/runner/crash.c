@@ -24,11 +24,16 @@ static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, voi
     unsigned *frames_left = context;
     int is_interrupted;
     uintptr_t address = _Unwind_GetIPInfo(frame, &is_interrupted);
+
     /* A return address lies after its call, and may belong to the next line. */
     uint32_t offset = (uint32_t)plugin_offset_of(watched.plugin, is_interrupted ? address : address - 1);
+
+    /* Find this offset or the first free slot. A repeated offset is only flagged, so that a stack overflow does not
+     * fill the table. */
     size_t i = 0;
     while (i < BACKTRACE_CALLS_MAX && offsets[i] != 0 && offsets[i] % BACKTRACE_RECURSIVE != offset) i++;
     if (i == BACKTRACE_CALLS_MAX || --*frames_left == 0) return _URC_END_OF_STACK;
+
     offsets[i] = offsets[i] == 0 ? offset : offset | BACKTRACE_RECURSIVE;
     return _URC_NO_REASON;
 }
@@ -39,15 +44,17 @@ static void crash_record_backtrace(void)
     (void)_Unwind_Backtrace(crash_record_frame, &(unsigned){UNWOUND_FRAMES_MAX});
 }
 
-/* X8: the calling thread ends the process. X11: a crash, abort() or exit() often follows a malloc() that has failed. */
-static void crash_confess(void)
+/* Record on the board why the process is about to die: whether the snapshot writer failed (X8), and whether an
+ * allocation had just failed, which often precedes a crash, abort() or exit() (X11). */
+static void crash_record_cause(void)
 {
     if (is_writer) watched.board->writer_failed = true;
     if (errno == ENOMEM) watched.board->out_of_memory = true;
     crash_record_backtrace();
 }
 
-/* After the call of a NULL pointer there is no code to unwind, so go back to the call. */
+/* A call through a NULL pointer leaves the unwinder without a code address. Rewind the registers to the call
+ * instruction. */
 static void crash_undo_null_call(mcontext_t *registers)
 {
 #ifdef __x86_64__
@@ -64,14 +71,19 @@ static void crash_undo_null_call(mcontext_t *registers)
 
 static void crash_on_crash(int number, siginfo_t *about, void *context)
 {
-    mcontext_t *registers = &((ucontext_t *)context)->uc_mcontext, at_crash = *registers;
+    mcontext_t *registers = &((ucontext_t *)context)->uc_mcontext;
+    mcontext_t at_crash = *registers;
     (void)about;
+
     plugin_rename(watched.plugin, watched.path);
     crash_undo_null_call(registers);
-    crash_confess();
+    crash_record_cause();
     *registers = at_crash;
+
+    /* Re-raise the signal with the previous handler. Delivery waits until this handler returns, so a core dump shows
+     * the original crash site. */
     (void)sigaction(number, &watched.inherited[number], NULL);
-    (void)raise(number); /* arrives when this handler has returned, so a core dump shows the place of the crash */
+    (void)raise(number);
 }
 
 static void crash_on_hang(int number)
@@ -93,16 +105,20 @@ void crash_watch(struct channel_board *board, const struct plugin *plugin, char 
     static const int numbers[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT, SIGTRAP};
     struct sigaction on_crash = {.sa_sigaction = crash_on_crash, .sa_flags = SA_ONSTACK | SA_SIGINFO};
     const struct sigaction on_hang = {.sa_handler = crash_on_hang, .sa_flags = SA_ONSTACK | SA_RESTART};
+
     watched.board = board;
     watched.plugin = plugin;
     watched.path = path;
-    crash_record_backtrace(); /* the unwinder sets itself up at its first use */
+
+    /* The unwinder initializes on first use, which must not happen inside a signal handler. */
+    crash_record_backtrace();
     crash_give_stack();
+
     (void)sigfillset(&on_crash.sa_mask);
     for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++)
         (void)sigaction(numbers[i], &on_crash, &watched.inherited[numbers[i]]);
     (void)sigaction(CRASH_SIGNAL_HANG, &on_hang, NULL);
-    (void)atexit(crash_confess);
+    (void)atexit(crash_record_cause);
 }
 
 void crash_watch_writer(void)

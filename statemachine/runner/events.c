@@ -22,7 +22,8 @@ bool runner_events_have_space(struct runner *runner)
     return !runner->setup.keeps_events || events_claim(runner, EVENTS_TYPICAL_BYTES_MAX) != NULL;
 }
 
-/* The node empties the mailbox in every iteration, whatever its watchers do (W5). */
+/* Write one record, waiting for space if necessary. The wait is short: the node drains the mailbox in every loop
+ * iteration, however slow its watchers are (W5). */
 __attribute__((always_inline)) static inline void events_put(struct runner *runner, enum record_type type,
                                                              const void *head, size_t head_bytes,
                                                              struct lockstep_payload name,
@@ -31,9 +32,11 @@ __attribute__((always_inline)) static inline void events_put(struct runner *runn
     size_t bytes = head_bytes + name.count + content.count;
     uint8_t *place;
     if (!runner->setup.keeps_events) return;
+
     while ((place = events_claim(runner, bytes)) == NULL) runner->env.wait(runner->env.context, RUNNER_MACHINE);
     memcpy(place, head, head_bytes);
-    copy_bytes(copy_bytes(place + head_bytes, name.bytes, name.count), content.bytes, content.count);
+    uint8_t *after_name = copy_bytes(place + head_bytes, name.bytes, name.count);
+    copy_bytes(after_name, content.bytes, content.count);
     mailbox_publish(&runner->channel.events, type, bytes);
 }
 
@@ -56,6 +59,7 @@ void runner_events_add(struct lockstep_replies *replies, const void *name, size_
     const char *fault = events_fault(&runner->run, event_name, content);
     if (fault != NULL) runner_stop(runner, CAUSE_BAD_ANSWER, 0, fault);
     if (runner->stopped) return;
+
     const struct event_record record = {runner->run.command.position, runner->run.event_count++, (uint32_t)name_bytes};
     events_put(runner, RECORD_EVENT, &record, sizeof record, event_name, content);
 }
@@ -66,7 +70,9 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
     bool is_repeated = answer->error == 0 && answer->position != command->position;
     int error = is_repeated ? LOCKSTEP_EREPLIED : answer->error;
     const struct lockstep_payload reply = {answer->body, is_repeated ? 0 : answer->body_bytes};
-    if (command->kind != COMMAND_SKIPPED) { /* W9: the node's log has the rest */
+
+    /* Avoid copying the command: the node can read it from the log, so the outcome is enough (W9). */
+    if (command->kind != COMMAND_SKIPPED) {
         const struct outcome_record outcome = {
             .head.position = command->position,
             .index = command->index,
@@ -76,6 +82,7 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         events_put(runner, RECORD_OUTCOME, &outcome, sizeof outcome, (struct lockstep_payload){NULL, 0}, reply);
         return;
     }
+
     const struct command_record record = {
         .head = {.position = command->position, .name_bytes = (uint32_t)command->payload_bytes},
         .index = command->index,
@@ -88,7 +95,8 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .error = (int16_t)error,
         .code = error != 0 ? 0 : answer->code,
     };
-    /* In the entry, too, the name follows the payload. */
+
+    /* The client's name directly follows the payload in the entry, so one copy covers both. */
     events_put(runner, RECORD_COMMAND, &record, sizeof record,
                (struct lockstep_payload){command->payload, command->payload_bytes + record.client_bytes}, reply);
 }

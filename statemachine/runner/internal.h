@@ -18,7 +18,7 @@
 #include "statemachine/runner/step.h"
 
 enum {
-    HASH_EVERY = 1024,
+    HASH_EVERY = 1024,          /* hashes are published at each index that is a multiple of this */
     CHECKPOINT_NS = 1000000000, /* H3: the first entry in each such period of log time is a checkpoint */
     RUN_ENTRY_BYTES = 1 << 20,  /* a run takes no further entry after so many bytes */
     RUN_NS = 10000000,          /* or after so much time: queries and snapshots wait for the end of a run */
@@ -30,7 +30,7 @@ enum {
 enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + CHANNEL_ECHO_BYTES_MAX };
 static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
 
-/* The way of a command through the machine. */
+/* The progress of a command through the state machine. Brackets name the function that makes the transition. */
 enum command_state {
     COMMAND_NONE,     /* the machine has no command -> STAGED [stage_command] */
     COMMAND_STAGED,   /* ready for the machine -> TAKEN [apply_next] */
@@ -38,6 +38,7 @@ enum command_state {
     COMMAND_ANSWERED, /* the machine may still use the command -> NONE [finish_command] */
 };
 
+/* A run: consecutive entries of the inbox, which the state machine sees as one batch. */
 struct run {
     struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
     struct runner *runner;
@@ -45,18 +46,20 @@ struct run {
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
     bool complete;               /* the run takes no further entry */
     bool has_mapped_entry;       /* J9: the node waits for the end of this run */
+
     /* The current entry, which the next run continues if this run ends within it. */
     bool in_entry;
     log_position answer_from, end_position;
     const uint8_t *entry;
-    const uint8_t
-        *inbox_entry; /* J9: the entry's space in the inbox, which differs from `entry` while that is mapped */
+    /* The entry's space in the inbox. Differs from `entry` while the runner reads the entry from the mapped log (J9). */
+    const uint8_t *inbox_entry;
     struct entry_header header;
     struct entry_cursor cursor;
+
     /* The current command. */
     struct lockstep_command command;
     struct lockstep_command call; /* for COMMAND_CALL: the command as the machine sees it */
-    uint64_t mark;                /* of the command's header */
+    uint64_t mark;                /* the `mark` field of the command's header */
     enum command_state state;
     bool leaves_key; /* Y34: the sessions do not keep the idempotency key of this command */
     uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
@@ -67,6 +70,7 @@ struct run {
     bool out_of_space;  /* the run ended because `answers` or `events` has no space */
 };
 
+/* Collects the reply to a plain query. */
 struct query_run {
     struct lockstep_replies face; /* must be first: the machine gets a pointer to this member */
     uint8_t *answer;
@@ -77,16 +81,16 @@ struct query_run {
 
 /* A step of a service's query. */
 struct step_run {
-    struct lockstep_call face; /* must be first: the machine gets a pointer to this member */
+    struct lockstep_call face; /* must be first: the state machine gets a pointer to this member */
     bool streams_requests, streams_responses;
-    bool may_be_large;        /* SV21 */
+    bool may_be_large;        /* no other large step is pending (SV21) */
     bool is_pending;          /* SV9: chunks are still to be passed on */
     raft_index index;         /* the last entry that the step has seen */
     struct step_chunk result; /* its offset is that of the next chunk */
     struct buffer responses;
     struct buffer resumption; /* holds the cursor and the filter of `result` */
-    size_t complete_bytes;    /* of `responses`; the present response follows */
-    size_t announced_bytes;   /* SV22: of `responses` and of all later parts; 0 = the response has no parts */
+    size_t complete_bytes;    /* size of the finished responses; the current one follows them */
+    size_t announced_bytes;   /* buffered bytes plus all later parts (SV22); 0 = the response has no parts */
     char text[STEP_TEXT_BYTES_MAX];
 };
 
@@ -108,17 +112,17 @@ struct runner {
     /* Only for the machine's thread. */
     bool opened, started, stopped, parked, at_end;
     bool has_refused_metric;
-    bool has_pause_limit;        /* X13: the limit on memory is that of a snapshot for which commands pause */
+    bool has_pause_limit;        /* the memory limit is still set for a snapshot that pauses commands (X13) */
     log_position pause_position; /* see runner_pause_at() */
-    raft_index copied_index;     /* J9: the board's word, as of the beginning of the run */
+    raft_index copied_index;     /* board->copied_index at the start of the run (J9) */
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;
-    char refusal[sizeof RUNTIME_PLAIN + 16]; /* of a method, by a plain machine */
+    char refusal[sizeof RUNTIME_PLAIN + 16]; /* the error for a method call if there is no runtime */
     struct service_table *service;           /* NULL = the machine has none */
     struct step_run step;                    /* later queries wait while this step is pending */
-    struct step_run large_step;              /* SV21: they overtake this step */
-    uint32_t unannounced;                    /* news since the node was last woken */
+    struct step_run large_step;              /* later queries may overtake this step (SV21) */
+    uint32_t unannounced;                    /* answers and status changes since the node was last woken */
 
     /* The replicated state besides the machine. */
     struct entry_base base; /* the last entry that was applied; index 0 = none */
@@ -149,8 +153,8 @@ struct runner {
         uint32_t format_level;
         uint64_t bytes;          /* size of the snapshot; runner_write() sets it at the end */
         const char *failure;     /* why the snapshot cannot be completed; NULL = it can */
-        uint64_t sessions_bytes; /* at most, of their copy */
-    } frozen_is;
+        uint64_t sessions_bytes; /* upper bound on the memory needed to copy the sessions */
+    } frozen_info;
 };
 
 /* runner.c */

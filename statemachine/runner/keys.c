@@ -48,26 +48,39 @@ struct keys {
     uint8_t *frozen_to;
 };
 
-/* The hash must outlast an upgrade, so it uses no descriptors. All bytes that are well-formed count as a message, and a message
- * with only the fields 1 and 2 counts as an entry of a map. */
+/* Hash a protobuf message regardless of the order of its fields and map entries. The hash must survive an upgrade,
+ * so descriptors cannot be used. Instead, any well-formed bytes count as a message, and a message with exactly the
+ * fields 1 and 2 counts as a map entry. */
 static uint64_t key_message_hash(const uint8_t *bytes, size_t count, unsigned depth_left, bool *ret_is_entry)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes, count);
     struct lockstep_wire_field field;
     uint64_t sum = 0, numbers = 0, field_count = 0, index = 0;
     int rc = LOCKSTEP_EINVAL;
-    for (; depth_left > 0 && (rc = lockstep_wire_next(&wire, &field)) == 1; field_count++) numbers += field.number;
+
+    /* First pass: find out whether the bytes parse as a message. Anything else is hashed as opaque bytes. */
+    while (depth_left > 0) {
+        rc = lockstep_wire_next(&wire, &field);
+        if (rc != 1) break;
+        numbers += field.number;
+        field_count++;
+    }
     *ret_is_entry = rc == 0 && field_count == 2 && numbers == 1 + 2;
     if (rc != 0) return XXH3_64bits(bytes, count);
+
+    /* Second pass: add up the fields' hashes, so that their order does not matter. */
     wire = lockstep_wire_of(bytes, count);
     for (uint32_t previous = 0; lockstep_wire_next(&wire, &field) == 1; previous = field.number) {
         bool is_entry = false;
         if (field.type == LOCKSTEP_WIRE_BYTES)
             field.value = key_message_hash(field.bytes, field.count, depth_left - 1, &is_entry);
+
+        /* Order does matter within a repeated field, unless the elements are map entries. */
         index = field.number == previous ? index + 1 : 0;
         const uint64_t parts[] = {field.number, field.type, is_entry ? 0 : index, field.value};
         sum += XXH3_64bits(parts, sizeof parts);
     }
+
     return sum;
 }
 
@@ -82,12 +95,16 @@ uint64_t key_call_hash(const uint8_t *payload, size_t bytes)
 struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
 {
     lk_assert(text_bytes <= KEY_TEXT_BYTES_MAX);
+
     uint8_t bytes[COMMAND_CLIENT_BYTES_MAX + KEY_TEXT_BYTES_MAX] = {0};
     if (client != NULL) memcpy(bytes, client, strnlen(client, COMMAND_CLIENT_BYTES_MAX));
     memcpy(bytes + COMMAND_CLIENT_BYTES_MAX, text, text_bytes);
+
     struct key_id id;
     const struct version_id digest = version_id_of(bytes, COMMAND_CLIENT_BYTES_MAX + text_bytes);
     memcpy(&id, digest.sha256, sizeof id);
+
+    /* Bit 63 distinguishes a key from a session, and seq 0 is not valid in a command. */
     return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, id.seq | 1};
 }
 
@@ -102,6 +119,7 @@ struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_ke
 {
     struct keys *keys = malloc(sizeof *keys);
     if (keys == NULL) return NULL;
+
     uint64_t buckets = 1;
     while (buckets < keys_max) buckets *= 2;
     *keys = (struct keys){.keys_max = keys_max,
@@ -114,6 +132,7 @@ struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_ke
                           .buckets = keys_table_map(buckets * sizeof *keys->buckets),
                           .bucket_mask = buckets - 1};
     if (keys->slots != NULL && keys->buckets != NULL) return keys;
+
     keys_close(keys);
     return NULL;
 }
@@ -161,12 +180,14 @@ const struct key *keys_find(const struct keys *keys, struct key_id id)
     return NULL;
 }
 
-/* Forget the oldest key if it has at least this age. */
+/* Forget the oldest key if it is at least `age_ns` old. Returns whether a key was forgotten. */
 static bool keys_forget_oldest(struct keys *keys, uint64_t age_ns)
 {
     if (keys_count(keys) == 0) return false;
+
     const struct key *key = &key_slot_of(keys, keys->first)->key;
     if (keys->clock_ns - key->added_ns < age_ns) return false;
+
     XXH128_hash_t hash = XXH3_128bits(key, sizeof *key);
     keys->hash.low -= hash.low64;
     keys->hash.high -= hash.high64;
@@ -194,10 +215,14 @@ static void keys_write_next(struct keys *keys)
 static void keys_put(struct keys *keys, const struct key *key)
 {
     lk_assert(keys_count(keys) < keys->keys_max);
+
+    /* If the slot still holds a key that the snapshot in progress needs, write that key out first. */
     if (keys->frozen_next < keys->frozen_end && keys->frozen_next + keys->keys_max == keys->end) keys_write_next(keys);
+
     uint64_t *bucket = key_bucket_of(keys, key->id);
     *key_slot_of(keys, keys->end) = (struct key_slot){*key, *bucket};
     *bucket = keys->end++;
+
     XXH128_hash_t hash = XXH3_128bits(key, sizeof *key);
     keys->hash.low += hash.low64;
     keys->hash.high += hash.high64;
@@ -220,6 +245,7 @@ void keys_freeze(struct keys *keys, uint8_t *to)
 {
     const struct keys_header header = {keys_count(keys), keys->clock_ns};
     memcpy(to, &header, sizeof header);
+
     keys->frozen_to = to + sizeof header;
     keys->frozen_next = keys->first;
     keys->frozen_end = keys->end;
@@ -238,10 +264,13 @@ int keys_read(struct keys *keys, const uint8_t *from, uint64_t bytes)
 {
     struct keys_header header;
     lk_assert(keys_count(keys) == 0);
+
     if (bytes < sizeof header) return LOCKSTEP_ECORRUPT;
     memcpy(&header, from, sizeof header);
     if (header.count > keys->keys_max || bytes < keys_state_bytes((uint32_t)header.count)) return LOCKSTEP_ECORRUPT;
     keys->clock_ns = header.clock_ns;
+
+    /* Keys are stored oldest first, so positions must increase and ages must not. */
     uint64_t age_ns_max = keys->kept_ns - 1;
     log_position previous = 0;
     for (uint32_t i = 0; i < header.count; i++) {
@@ -251,10 +280,12 @@ int keys_read(struct keys *keys, const uint8_t *from, uint64_t bytes)
         if (!session_is_key(key.id.session) || keys_find(keys, key.id) != NULL || key.position <= previous ||
             age_ns > age_ns_max || (key.code < 0 && key.code != LOCKSTEP_ESKIPPED))
             return LOCKSTEP_ECORRUPT;
+
         keys_put(keys, &key);
         previous = key.position;
         age_ns_max = age_ns;
     }
+
     return 0;
 }
 

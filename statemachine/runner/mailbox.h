@@ -22,8 +22,8 @@
 /* The shared words of a mailbox. All zero = empty. */
 struct mailbox_counters {
     _Atomic uint64_t tail;
-    _Atomic uint64_t wanted; /* the head for which the producer waits; 0 = the producer does not wait */
-    uint8_t gap_before_head[48];
+    _Atomic uint64_t wanted;     /* the head for which the producer waits; 0 = the producer does not wait */
+    uint8_t gap_before_head[48]; /* keeps head and tail on separate cache lines */
     _Atomic uint64_t head;
     uint8_t gap_after[56];
 };
@@ -56,7 +56,7 @@ static inline uint64_t mailbox_record_bytes_max(uint64_t capacity)
     return capacity / 2 - MAILBOX_RECORD_HEADER_BYTES;
 }
 
-/* --- only for the functions below. Those are inline, because each command needs them several times. --- */
+/* --- Internal helpers. The functions below are inline, because each command calls them several times. --- */
 
 /* In place of a record's header, this value means: continue at the beginning of the memory. */
 #define MAILBOX_GAP UINT64_MAX
@@ -78,7 +78,7 @@ static inline uint64_t mailbox_to_end(const struct mailbox *box, uint64_t positi
     return box->capacity - (position & (box->capacity - 1));
 }
 
-/* As mailbox_claim(). May look at the consumer's counter, and return to the beginning of the memory. */
+/* The slow path of mailbox_claim(): reloads the consumer's counter, and wraps around if necessary. */
 uint8_t *mailbox_find_space(struct mailbox *box, uint64_t bytes);
 
 /* --- for the producer --- */
@@ -87,10 +87,15 @@ uint8_t *mailbox_find_space(struct mailbox *box, uint64_t bytes);
  * replaces the first. NULL = there is no space now; the consumer will be told to wake the producer. */
 static inline uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes)
 {
-    const uint64_t offset = box->position & (box->capacity - 1), needed = mailbox_record_bytes(bytes);
+    const uint64_t offset = box->position & (box->capacity - 1);
+    const uint64_t needed = mailbox_record_bytes(bytes);
+
+    /* The fast path touches no shared counter. Leave it if the record is outside the warm region, would cross the
+     * end of the memory, or does not fit according to the cached head. */
     if (offset >= box->warm_bytes + needed || offset + needed > box->capacity ||
         box->position + needed - box->seen > box->capacity)
         return mailbox_find_space(box, bytes);
+
     box->open = box->position;
     return box->bytes + offset + MAILBOX_RECORD_HEADER_BYTES;
 }
@@ -100,11 +105,13 @@ static inline void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t 
 {
     lk_assert(box->open >= box->position);
     lk_assert(mailbox_record_bytes(bytes) <= mailbox_to_end(box, box->open));
+
     if (box->open != box->position)
         atomic_store_explicit(mailbox_header_at(box, box->position), MAILBOX_GAP, memory_order_relaxed);
     atomic_store_explicit(mailbox_header_at(box, box->open), (uint64_t)type << 32 | bytes, memory_order_relaxed);
     box->position = box->open + mailbox_record_bytes(bytes);
     prefetch_to_write(mailbox_header_at(box, box->position));
+
     /* release: pairs with the acquire in mailbox_peek(). A single store publishes gap and record, so a gap is never
      * the last thing in the queue. */
     atomic_store_explicit(&box->counters->tail, box->position, memory_order_release);
@@ -121,9 +128,11 @@ bool mailbox_holds_at_most(struct mailbox *box, uint64_t bytes);
 static inline bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
 {
     uint64_t at = box->position;
+
     /* acquire: pairs with the release in mailbox_publish() */
     if (at == box->seen) box->seen = atomic_load_explicit(&box->counters->tail, memory_order_acquire);
     if (at == box->seen || box->broken) return false;
+
     if (atomic_load_explicit(mailbox_header_at(box, at), memory_order_relaxed) == MAILBOX_GAP)
         at += mailbox_to_end(box, at);
     uint64_t header = atomic_load_explicit(mailbox_header_at(box, at), memory_order_relaxed);
@@ -132,6 +141,9 @@ static inline bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
                                    .bytes = (const uint8_t *)(mailbox_header_at(box, at) + 1)};
     box->open = at + mailbox_record_bytes(ret->count);
     if (box->seen - at > PREFETCH_AHEAD_BYTES) prefetch_to_read(ret->bytes);
+
+    /* The producer may have written garbage. Neither the tail nor the record's length may lead outside the mailbox
+     * (B3). */
     box->broken = box->seen - box->position > box->capacity || box->open > box->seen ||
                   mailbox_record_bytes(ret->count) > mailbox_to_end(box, at);
     return !box->broken;

@@ -18,12 +18,16 @@ static bool metric_is_valid(const char *name, const char *type)
 bool metrics_set(struct metric_table *table, const char *name, const char *type, uint64_t value)
 {
     if (!metric_is_valid(name, type)) return false;
+
+    /* Update the matching row, or else append a row in the first unused slot. */
     uint64_t count = atomic_load_explicit(&table->count, memory_order_relaxed);
     for (size_t i = 0; i < METRICS_MAX; i++) {
         struct metric_key *key = &table->keys[i];
         if (i < count && (strcmp(key->type, type) != 0 || strcmp(key->name, name) != 0)) continue;
+
         atomic_store_explicit(&table->values[i], value, memory_order_relaxed);
         if (i < count) return true;
+
         strcpy(key->name, name);
         strcpy(key->type, type);
         /* release: pairs with the acquire load in metrics_read() */
@@ -44,10 +48,13 @@ size_t metrics_read(const struct metric_table *table, struct metric ret[METRICS_
 {
     uint64_t count = atomic_load_explicit(&table->count, memory_order_acquire);
     size_t valid = 0, distinct = 0;
+
+    /* Validate the copy, because the state machine can change the shared table at any time. */
     for (size_t i = 0; i < count && i < METRICS_MAX; i++) {
         ret[valid] = (struct metric){table->keys[i], atomic_load_explicit(&table->values[i], memory_order_relaxed)};
-        valid += metric_is_valid(ret[valid].key.name, ret[valid].key.type);
+        if (metric_is_valid(ret[valid].key.name, ret[valid].key.type)) valid++;
     }
+
     qsort(ret, valid, sizeof *ret, metric_compare);
     for (size_t i = 0; i < valid; i++)
         if (distinct == 0 || metric_compare(&ret[distinct - 1], &ret[i]) != 0) ret[distinct++] = ret[i];

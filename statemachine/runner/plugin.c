@@ -58,29 +58,40 @@ static int plugin_refuse_unreadable(int error, const char *path, char *why, size
                      path, strerror(errno));
 }
 
+/* Why a file with these attributes cannot be a plugin, or NULL. */
+static const char *plugin_file_problem(const struct stat *about)
+{
+    if (S_ISDIR(about->st_mode)) return "it is a directory";
+    if (!S_ISREG(about->st_mode)) return "it is not a regular file";
+    if (about->st_size <= 0) return "it is empty";
+    if (about->st_size > VERSION_FILE_BYTES_MAX) return "it is larger than 1 GiB";
+    return NULL;
+}
+
 static int plugin_read_open(FILE *file, const char *path, struct version_file *ret, char *why, size_t why_capacity)
 {
     struct stat about;
     if (fstat(fileno(file), &about) != 0) return plugin_refuse_unreadable(LOCKSTEP_EIO, path, why, why_capacity);
-    if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX)
+
+    const char *problem = plugin_file_problem(&about);
+    if (problem != NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "plugin %s: not a shared object: %s; name the .so file that `lockstep machine build` made",
-                         path,
-                         S_ISDIR(about.st_mode)    ? "it is a directory"
-                         : !S_ISREG(about.st_mode) ? "it is not a regular file"
-                         : about.st_size <= 0      ? "it is empty"
-                                                   : "it is larger than 1 GiB");
+                         path, problem);
+
     const size_t capacity = (size_t)about.st_size;
     uint8_t *bytes = malloc(capacity);
     if (bytes == NULL)
-        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "plugin %s: no memory for its %zu bytes; free some", path,
-                         capacity);
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
+                         "plugin %s: out of memory while reading %zu bytes; free some memory", path, capacity);
+
     /* If the file has become shorter, dlopen() will report a problem. */
     const size_t count = fread(bytes, 1, capacity, file);
     if (ferror(file)) {
         free(bytes);
         return plugin_refuse_unreadable(LOCKSTEP_EIO, path, why, why_capacity);
     }
+
     *ret = (struct version_file){version_id_of(bytes, count), bytes, count};
     return 0;
 }
@@ -89,6 +100,7 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
 {
     FILE *file = fopen(path, "re");
     if (file == NULL) return plugin_refuse_unreadable(code_of_errno(errno), path, why, why_capacity);
+
     int rc = plugin_read_open(file, path, ret, why, why_capacity);
     (void)fclose(file);
     return rc;
@@ -105,7 +117,7 @@ static int write_content(int fd, const struct version_file *content)
     return 0;
 }
 
-/* A number of a loaded file's dynamic section; 0 = the tag is absent. */
+/* The value of a tag in a loaded file's dynamic section, or 0 if the tag is absent. */
 static uintptr_t dynamic_value(const struct link_map *map, int tag)
 {
     const ElfW(Dyn) *entry = map->l_ld;
@@ -116,8 +128,9 @@ static uintptr_t dynamic_value(const struct link_map *map, int tag)
 static const void *dynamic_table(const struct link_map *map, int tag)
 {
     uintptr_t at = dynamic_value(map, tag);
-    return (const void *)(at < map->l_addr ? at + map->l_addr
-                                           : at); /* the loader does not relocate a read-only section */
+
+    /* The loader does not relocate the addresses in a read-only dynamic section. */
+    return (const void *)(at < map->l_addr ? at + map->l_addr : at);
 }
 
 /* A relocation of a loaded file, with its symbol. */
@@ -236,9 +249,11 @@ static const void *find_table(void *handle, const char *name, size_t *ret_bytes)
 {
     void *table = dlsym(handle, name);
     if (table == NULL) return NULL;
+
     Dl_info about;
     void *entry = NULL;
     if (dladdr1(table, &about, &entry, RTLD_DL_SYMENT) == 0 || entry == NULL) return NULL;
+
     const ElfW(Sym) *symbol = entry;
     if (ELF64_ST_TYPE(symbol->st_info) != STT_OBJECT) return NULL; /* for example, a function with this name */
     *ret_bytes = symbol->st_size;
@@ -255,6 +270,7 @@ static bool is_printable(const char *text)
 {
     size_t count = strnlen(text, 64);
     if (count < 1 || count > 63) return false;
+
     for (size_t i = 0; i < count; i++)
         if (text[i] < 0x20 || text[i] > 0x7e) return false;
     return true;
@@ -266,6 +282,7 @@ static const char *find_fault(const struct lockstep_machine *machine)
     if (machine->name == NULL || !is_machine_name(machine->name)) return "its name is not 1 to 63 of a-z 0-9 - _";
     if (machine->version == NULL || !is_printable(machine->version))
         return "its version is not 1 to 63 printable characters";
+
     if (machine->open == NULL) return "it has no open";
     if (machine->close == NULL) return "it has no close";
     if (machine->apply == NULL) return "it has no apply";
@@ -277,19 +294,21 @@ static const char *find_fault(const struct lockstep_machine *machine)
     return NULL;
 }
 
-/* SV1 */
+/* Validate the service at load time with the checks that the node will apply later (SV1). */
 static int plugin_check_service(const char *path, const struct lockstep_machine *machine, char *why,
                                 size_t why_capacity)
 {
     char mistake[512];
     struct service_table *table = NULL;
     if (machine->service == NULL) return 0;
+
     int rc = service_table_make(machine->service, &table, mistake, sizeof mistake);
     for (size_t i = 0; rc == 0 && i < table->method_count; i++) {
         const struct service_method *method = &table->methods[i];
         if (method->kind != LOCKSTEP_METHOD_COMMAND && machine->serve == NULL)
             rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its query %s needs serve()", method->path);
     }
+
     free(table);
     return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "plugin %s: %s", path, mistake);
 }
@@ -308,19 +327,25 @@ static int read_table(const char *path, void *handle, struct lockstep_machine *r
                          "LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES, or define the table as lockstep/machine.h shows, "
                          "outside any static library",
                          path);
+
+    /* Only size and abi have a fixed place in every ABI, so check them before reading anything else. */
     uint32_t head[2] = {0, LOCKSTEP_MACHINE_ABI}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
     if (head[1] < FORMAT_LEVEL_FIRST || head[1] > FORMAT_LEVEL)
         return text_fail(LOCKSTEP_EABI, why, why_capacity, "plugin %s: %s, or build the file again with this lockstep",
                          path, format_refusal(head[1]).text);
+
     size_t size = head[0];
     if (size < MACHINE_BYTES_MIN || size > table_bytes)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d; set "
                          ".size = sizeof(struct lockstep_machine)",
                          path, size, table_bytes, MACHINE_BYTES_MIN);
+
     struct lockstep_machine exported = {0};
     memcpy(&exported, table, MIN(size - size % sizeof(void *), sizeof exported)); /* ignore an incomplete member */
+
+    /* A plugin with a runtime exports only its definition and load(), which builds the actual table. */
     *ret = exported.load != NULL ? (struct lockstep_machine){.size = sizeof *ret} : exported;
     if (exported.load == NULL || exported.load(exported.definition, ret, mistake, sizeof mistake) == 0) return 0;
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);
@@ -387,23 +412,28 @@ static int load_copy(const struct version_file *file, const char *path, const ch
     plugin->handle = handle;
     int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
+
     const char *fault = find_fault(&plugin->machine);
     if (fault != NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/machine.h", path, fault);
+
     rc = plugin_check_service(path, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
+
     if (expected_name != NULL && strcmp(expected_name, plugin->machine.name) != 0)
         return text_fail(
             LOCKSTEP_EFOREIGN, why, why_capacity,
             "plugin %s: contains the machine `%s` version %s, but `%s` is expected; name the right file, or make "
             "both names the same",
             path, plugin->machine.name, plugin->machine.version, expected_name);
+
     (void)dlinfo(handle, RTLD_DI_LINKMAP, &plugin->map); /* fails only for an unknown request */
     (void)dl_iterate_phdr(plugin_record_range, plugin);
     return 0;
 }
 
-/* M7. The descriptor stays open, because dlopen() would take a second plugin with the same path for the first. */
+/* Load from a private copy in memory, so that rebuilding the file cannot affect a running process (M7). The
+ * descriptor stays open on purpose: if its number were reused, dlopen() would mistake the next plugin for this one. */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
                 char *why, size_t why_capacity)
 {
@@ -415,21 +445,23 @@ int plugin_load(const struct version_file *file, const char *path, const char *e
     int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
     rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
     if (rc != 0) {
-        (void)text_fail(rc, why, why_capacity, "plugin %s: cannot be copied to memory: %s; free some", path,
+        (void)text_fail(rc, why, why_capacity, "plugin %s: cannot be copied to memory: %s; free some memory", path,
                         strerror(errno));
         if (fd >= 0) (void)close(fd);
         return rc;
     }
+
     /* A debugger finds the file by this path only if the path names the process by its number. */
     char self[32] = "";
     if (readlink("/proc/self", self, sizeof self - 1) <= 0) strcpy(self, "self");
     snprintf(copy, sizeof copy, "/proc/%s/fd/%d", self, fd);
+
     rc = load_copy(file, path, copy, expected_name, &plugin, why, why_capacity);
     if (rc == 0) *ret = plugin;
     return rc;
 }
 
-/* The memory in which the copy of the process leaves its result. */
+/* The shared memory in which the child process of plugin_describe() leaves its result. */
 struct description {
     bool done;
     int error;
@@ -444,11 +476,13 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     (void)alarm(DESCRIBE_SECONDS_MAX);
     (void)dup2(open("/dev/null", O_RDONLY), STDIN_FILENO);
     closefrom(STDERR_FILENO + 1);
+
     if (confines) ret->error = confinement_enter(ret->why, sizeof ret->why);
     if (ret->error == 0) ret->error = plugin_load(file, path, NULL, &plugin, ret->why, sizeof ret->why);
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
+
         const struct lockstep_runtime *runtime = runtime_of(&plugin.machine);
         const struct lockstep_managed *managed = runtime_definition(&plugin.machine, RUNTIME_MANAGED);
         ret->about.linkage = plugin_linkage(&plugin);
@@ -457,6 +491,7 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
         ret->about.has_convert = managed != NULL && managed->convert != NULL;
         if (runtime->example != NULL)
             runtime->example(plugin.machine.definition, ret->about.example, sizeof ret->about.example);
+
         struct service_table *service;
         ret->about.has_service = plugin.machine.service != NULL &&
                                  service_table_make(plugin.machine.service, &service, ret->why, sizeof ret->why) == 0;
@@ -465,11 +500,12 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
             service_table_list_unserved(service, ret->about.unserved, sizeof ret->about.unserved);
         }
     }
+
     ret->done = true;
     _exit(0);
 }
 
-/* The file's code could write the description, and may have left texts without an end. */
+/* The plugin's code had write access to the description, so the strings may lack their terminators. */
 static void description_terminate(struct description *description)
 {
     struct plugin_file *about = &description->about;
@@ -485,14 +521,17 @@ int plugin_describe(const char *path, bool confines, struct plugin_file *ret, ch
     struct version_file file;
     int rc = plugin_read(path, &file, why, why_capacity);
     if (rc != 0) return rc;
+
+    /* Loading a plugin runs its constructors, so load it in a child process (X1). */
     struct description *shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pid_t pid = shared != MAP_FAILED ? fork() : -1;
     if (pid == 0) describe_and_exit(&file, path, confines, shared);
     while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
     if (pid > 0) description_terminate(shared);
+
     if (pid < 0)
         rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
-                       "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,
+                       "plugin %s: cannot start a process to check it: %s; raise the limits of this user", path,
                        strerror(errno));
     else if (!shared->done)
         rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
@@ -501,6 +540,7 @@ int plugin_describe(const char *path, bool confines, struct plugin_file *ret, ch
                        path);
     else if (shared->error != 0)
         rc = text_fail(shared->error, why, why_capacity, "%s", shared->why);
+
     if (rc == 0) {
         *ret = shared->about;
         ret->file = file;
@@ -540,7 +580,8 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
 {
     if (machine[0] == '\0')
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                         "machine: the name is empty; name one that is shipped, as \"kv\", or a file");
+                         "machine: the name is empty; specify a built-in state machine such as \"kv\", or a file");
+
     if (strchr(machine, '/') != NULL) {
         bool absolute = machine[0] == '/';
         int count =
@@ -548,10 +589,12 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
         if (count < 0 || (size_t)count >= capacity)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                              "machine %s: the path is too long; choose a shorter one", machine);
+
         if (is_file(ret_path)) return 0;
         return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                          "machine %s: there is no file %s; build it first, or name another one", machine, ret_path);
     }
+
     char beside[PATH_MAX];
     program_directory(beside, sizeof beside);
     const char *places[] = {getenv("LOCKSTEP_MACHINES"), beside, LOCKSTEP_MACHINES_DIRECTORY};
@@ -563,6 +606,7 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
         if (is_file(ret_path)) return 0;
         text_append(tried, sizeof tried, "%s%s", tried[0] != 0 ? ", " : "", places[i]);
     }
+
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "machine %s: there is no %s.so in %s; set LOCKSTEP_MACHINES, or name a file by a path with a '/'",
                      machine, machine, tried);

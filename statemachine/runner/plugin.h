@@ -32,7 +32,7 @@ struct plugin_file {
 
 struct machine_version plugin_version(const struct plugin_file *plugin);
 
-/* After a failure of these functions, `why` has the problem and the next step, for people. */
+/* When one of these functions fails, `why` holds a message with the problem and the suggested fix. */
 
 /* Read a whole file and compute its id. The caller frees ret->bytes.
  * Errors  ENOTFOUND; EINVAL: not a regular file, empty or too large; EIO, ENOMEM */

@@ -43,6 +43,7 @@ static void board_count(_Atomic uint64_t *counter)
     board_set(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1);
 }
 
+/* Set flags on the board, and make sure that the node is woken to see them. */
 static void board_flag(struct runner *runner, unsigned flags)
 {
     runner->board->flags |= flags;
@@ -58,6 +59,7 @@ uint64_t runner_clock_ns(const struct runner *runner)
 static void machine_log(void *context, const char *line)
 {
     struct runner *runner = context;
+
     pthread_mutex_lock(&runner->lines_lock);
     (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line, strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1));
     pthread_mutex_unlock(&runner->lines_lock);
@@ -68,9 +70,11 @@ void runner_log(struct runner *runner, const char *format, ...)
 {
     char line[CHANNEL_TEXT_BYTES_MAX];
     va_list arguments;
+
     va_start(arguments, format);
     vsnprintf(line, sizeof line, format, arguments);
     va_end(arguments);
+
     machine_log(runner, line);
 }
 
@@ -79,6 +83,7 @@ static void machine_metric(void *context, const char *name, const char *type, ui
 {
     struct runner *runner = context;
     if (metrics_set(runner->channel.metrics, name, type, value) || runner->has_refused_metric) return;
+
     runner->has_refused_metric = true;
     runner_log(runner,
                "the metric \"%.64s\" of type \"%.64s\" is not shown: use up to 31 of a-z A-Z 0-9 _, and at most %d "
@@ -86,7 +91,7 @@ static void machine_metric(void *context, const char *name, const char *type, ui
                name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
 }
 
-/* X9 */
+/* Tell the node's watchdog that a long call is still making progress (X9). */
 static void machine_progress(void *context)
 {
     board_count(&((struct runner *)context)->board->call_progress);
@@ -107,6 +112,7 @@ void runner_enter(struct runner *runner, enum machine_call call)
 struct lockstep_hash runner_state_hash(struct runner *runner)
 {
     if (runner->table.hash == NULL) return (struct lockstep_hash){0, 0};
+
     runner_enter(runner, CALL_HASH);
     struct lockstep_hash hash = runner->table.hash(runner->machine);
     runner_enter(runner, CALL_NONE);
@@ -116,7 +122,9 @@ struct lockstep_hash runner_state_hash(struct runner *runner)
 static void runner_publish_hashes(struct runner *runner)
 {
     struct runner_hashes hashes = {runner->base.index, runner_state_hash(runner), runner->reply_hash};
-    /* D5. A restored state is no replay, and may be that of another version. */
+
+    /* Publish the hashes for the replay check (D5), but not during startup: a restored state was not replayed, and
+     * another version may have written it. */
     if (runner->started && hashes.index == runner->setup.replay_goal)
         hash_board_write(&runner->board->replayed, hashes);
     hash_board_write(&runner->board->hashes, hashes);
@@ -132,13 +140,16 @@ static void runner_publish_applied(struct runner *runner)
     board_set(&runner->board->applied_index, runner->base.index);
 }
 
-/* M9. This counts as a part of the call that has changed the state, so a fault here is blamed on that call. */
+/* Publish when the state machine wants its next tick (M9). This counts as part of the call that changed the state,
+ * so a fault here is blamed on that call. */
 static void runner_publish_due(struct runner *runner)
 {
     if (runner->table.due_ns == NULL || runner->stopped) return;
+
     uint64_t due_ns = runner->table.due_ns(runner->machine);
     if (due_ns != runner->board->tick_due_ns && runner->board->answer_from != UINT64_MAX) runner->unannounced++;
     board_set(&runner->board->tick_due_ns, due_ns);
+
     if (runner->runtime->publish_shards != NULL)
         runner->runtime->publish_shards(runner->machine, &runner->board->shards, runner->board->served_epochs);
 }
@@ -147,6 +158,7 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
 {
     if (runner->stopped) return;
     runner->stopped = true;
+
     if (cause == CAUSE_FATAL || cause == CAUSE_RETURNED)
         runner->board->out_of_memory = detail == LOCKSTEP_ENOMEM || errno == ENOMEM;
     channel_fail(runner->board, cause, detail, why);
@@ -155,28 +167,33 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
 
 /* --- entries --- */
 
-/* J9: turn a RECORD_MAPPED_ENTRY into the entry. */
+/* Point a RECORD_MAPPED_ENTRY at the entry: at the inbox if the node has copied the entry there, and otherwise at
+ * the mapped log (J9). */
 static void mapped_entry_find(struct runner *runner, struct mailbox_record *record)
 {
     uint64_t offset;
     memcpy(&offset, record->bytes, sizeof offset);
     record->count -= (uint32_t)sizeof offset;
-    runner->run.inbox_entry = record->bytes += sizeof offset;
+    record->bytes += sizeof offset;
+    runner->run.inbox_entry = record->bytes;
+
     if (runner->base.index >= runner->copied_index) record->bytes = runner->env.log_at(runner->env.context, offset);
     runner->run.has_mapped_entry = true;
 }
 
-/* J9: go on in the copies that the node has made. The machine may use a payload until apply() returns, so this happens
- * between two runs. */
+/* Switch from the mapped log to the copies that the node has made (J9). The state machine may use a payload until
+ * apply() returns, so this only happens between two runs. */
 static void mapped_entries_leave(struct runner *runner)
 {
     struct run *run = &runner->run;
     runner->copied_index = runner->board->copied_index;
+
     if (run->in_entry && run->header.index <= runner->copied_index) {
         run->cursor.at = run->inbox_entry + (run->cursor.at - run->entry);
         run->cursor.end = run->inbox_entry + (run->cursor.end - run->entry);
         run->entry = run->inbox_entry;
     }
+
     board_set(&runner->board->unmapped_index, runner->copied_index);
     runner->unannounced++;
 }
@@ -188,15 +205,19 @@ static bool enter_entry(struct runner *runner)
     const struct entry_header *header = &run->header;
     struct mailbox_record record;
     if (!mailbox_peek(&runner->channel.inbox, &record)) return false;
+
     run->inbox_entry = record.bytes;
     if (record.type == RECORD_MAPPED_ENTRY && runner->env.log_at != NULL) mapped_entry_find(runner, &record);
     if (entry_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
         runner_stop(runner, CAUSE_GARBAGE, 0, "");
         return false;
     }
+
     run->entry = record.bytes;
     run->bytes += header->bytes;
     run->answer_from = runner->board->answer_from;
+
+    /* The node may have set an end in this entry. Position 0 means that the runner stops before the entry. */
     run->end_position = runner->board->end_index == header->index ? runner->board->end_position : UINT64_MAX;
     runner->at_end = run->end_position == 0;
     if (runner->at_end) return false;
@@ -205,6 +226,9 @@ static bool enter_entry(struct runner *runner)
     if (header->type == ENTRY_COMMANDS) {
         struct command_view applied;
         run->cursor = entry_cursor(run->entry, header);
+
+        /* A snapshot from a predecessor may end within this entry. Pass over the commands that the snapshot already
+         * contains. */
         while (run->cursor.position < runner->setup.first_position && entry_cursor_next(&run->cursor, &applied))
             continue;
     } else if (channel_entry_is_unknown(header->type)) {
@@ -213,6 +237,7 @@ static bool enter_entry(struct runner *runner)
         runner->parked = true;
         return false;
     }
+
     sessions_entry(runner->sessions, (header->flags & ENTRY_RESUMES) != 0, header->time_ns);
     run->command.size = sizeof run->command;
     run->command.index = header->index;
@@ -229,10 +254,12 @@ static bool is_hash_index(const struct runner *runner, raft_index index)
     return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
 }
 
-/* M6: add the place and the sessions to the reply hash. */
+/* Mix the log position and the sessions into the reply hash, so that diverged sessions are detected even if all
+ * replies are equal (M6). */
 static void fold_entry(struct runner *runner)
 {
-    const struct lockstep_hash before = runner->reply_hash, sessions = sessions_hash(runner->sessions);
+    const struct lockstep_hash before = runner->reply_hash;
+    const struct lockstep_hash sessions = sessions_hash(runner->sessions);
     const uint64_t words[] = {
         before.low, before.high, sessions.low, sessions.high, runner->run.header.index, runner->run.cursor.position};
     const XXH128_hash_t hash = XXH3_128bits(words, sizeof words);
@@ -247,6 +274,7 @@ static void reset_reply_hash(struct runner *runner, raft_index index)
     board_set(&runner->board->reply_reset_index, index);
 }
 
+/* Finish the current entry, and decide whether the run may take another. */
 static void leave_entry(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -254,11 +282,16 @@ static void leave_entry(struct runner *runner)
         fold_entry(runner);
     else if (run->header.type == ENTRY_REPLY_RESET)
         reset_reply_hash(runner, run->header.index);
+
     mailbox_pass(&runner->channel.inbox);
     run->in_entry = false;
+
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
+
+    /* Snapshots and hashes are only taken between runs, so the run must end wherever one is due. Keep
+     * runner_snapshot_after() first: that call also advances runner->base. */
     run->complete = runner_snapshot_after(runner, &run->header, run->entry) || run->at_checkpoint ||
                     is_hash_index(runner, run->header.index) || run->bytes >= RUN_ENTRY_BYTES ||
                     run->spent_ns >= RUN_NS;
@@ -283,12 +316,21 @@ static bool reserve_command(struct runner *runner)
     struct run *run = &runner->run;
     run->answer = NULL;
     if (!seek_command(runner)) return false;
+
+    /* Stop for good at the end that the node has set. Also stop if memory usage keeps growing in an entry where an
+     * earlier process ran out of memory, so that a successor can continue from here (X14). */
     runner->at_end = run->cursor.position == run->end_position ||
                      (run->header.index == runner->setup.leaky_index && runner->env.has_grown != NULL &&
                       runner->env.has_grown(runner->env.context));
     if (runner->at_end || run->cursor.position == runner->pause_position) return false;
+
+    /* A suspect must start a new batch, so that a fault can be attributed to that command alone (X3). */
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
+
+    /* The node is waiting for the runner to leave the mapped log, which can only happen between runs (J9). */
     if (runner->copied_index != runner->board->copied_index) return false;
+
+    /* A command cannot be undone, so secure the space for its output before applying it (H6). */
     run->out_of_space = !runner_events_have_space(runner);
     if (run->out_of_space) return false;
     if (run->cursor.position < run->answer_from) return true;
@@ -299,12 +341,15 @@ static bool reserve_command(struct runner *runner)
 
 /* --- apply, and the functions that the machine calls --- */
 
-/* M6, H2: add a reply to the reply hash. Each step is a bijection, so a difference stays. U12: the runner's own answers have
- * only codes and numbers. code: 0 = OK; above 0: REJECT; below 0: an error of the sessions. */
+/* Mix a reply into the reply hash (M6, H2). Each step is a bijection, so two hashes that have diverged stay
+ * different. The runner's own answers contain only codes and numbers, so the hash does not depend on a release's
+ * wording (U12).
+ * code: 0 = OK; above 0 = REJECT; below 0 = an error from the sessions. */
 static void fold_reply(struct runner *runner, int32_t code, const void *bytes, size_t bytes_count)
 {
-    const uint64_t sum =
-        runner->reply_hash.low + (uint32_t)code + (bytes_count > 0 ? XXH3_64bits(bytes, bytes_count) : 1);
+    const uint64_t body_hash = bytes_count > 0 ? XXH3_64bits(bytes, bytes_count) : 1;
+    const uint64_t sum = runner->reply_hash.low + (uint32_t)code + body_hash;
+
     runner->reply_hash.low = (sum ^ sum >> 29) * UINT64_C(0xbf58476d1ce4e5b9);
 }
 
@@ -329,14 +374,18 @@ static size_t answer_write(const struct runner *runner, uint8_t *place, const st
                                    .position = reply->position,
                                    .code = reply->code,
                                    .error = (int16_t)reply->error};
+
     uint8_t *body = place + sizeof record;
     if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
+
+    /* A dry run echoes the start of the command, so that the node can report which command got a different answer. */
     if (command != NULL && runner->setup.is_dry_run) {
         record.echo_kind = (uint8_t)command->kind;
         record.echo_bytes = (uint8_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
                                                                                       : CHANNEL_ECHO_BYTES_MAX);
         memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
     }
+
     memcpy(place, &record, sizeof record);
     return sizeof record + reply->body_bytes + record.echo_bytes;
 }
@@ -355,12 +404,16 @@ static bool command_judge_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
     const struct key_id id = {command->session, command->seq};
+
     /* A skipped command has lost its kind, but the payload of a call begins with a path. */
     const bool is_call =
         command->kind == COMMAND_CALL ||
         (command->kind == COMMAND_SKIPPED && command->payload_bytes > 0 && *(const char *)command->payload == '/' &&
          memchr(command->payload, 0, command->payload_bytes) != NULL);
     if (!is_call) return sessions_judge_key(runner->sessions, id, command->payload, command->payload_bytes, ret);
+
+    /* Protobuf encoding is not canonical, so a retry may order its fields differently. Compare calls by a hash that
+     * ignores the order. */
     const uint64_t hash = key_call_hash(command->payload, command->payload_bytes);
     return sessions_judge_key(runner->sessions, id, &hash, sizeof hash, ret);
 }
@@ -375,12 +428,14 @@ static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, con
     return NULL;
 }
 
+/* Implements lockstep_replies.answer during apply(). */
 static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
                          const void *bytes, size_t bytes_count)
 {
     struct runner *runner = (struct runner *)(void *)((uint8_t *)replies - offsetof(struct runner, replies));
     struct run *run = &runner->run;
     if (runner->stopped) return;
+
     const char *fault = answer_fault(outcome, code, bytes, bytes_count);
     if (run->state == COMMAND_ANSWERED)
         fault = "it answered a command twice";
@@ -390,6 +445,8 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         runner_stop(runner, bytes_count > LOCKSTEP_REPLY_BYTES_MAX ? CAUSE_LONG_REPLY : CAUSE_BAD_ANSWER, 0, fault);
         return;
     }
+
+    /* Any other outcome is a fault that the state machine reports deliberately, with the reason as the reply. */
     if (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) {
         char why[128];
         snprintf(why, sizeof why, "%.*s", (int)bytes_count, bytes_count > 0 ? (const char *)bytes : "");
@@ -397,6 +454,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         return;
     }
     run->state = COMMAND_ANSWERED;
+
     struct reply answer = {
         .code = code,
         .index = run->command.index,
@@ -404,10 +462,14 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .body = bytes,
         .body_bytes = (uint32_t)bytes_count,
     };
-    /* Y34: a full state keeps no refusal for the quota. The sessions do, so that no late copy of the command is applied. */
-    /* SH8: a shard keeps no key for a command that it has sent elsewhere, because the bucket may come here. */
+
+    /* A shard keeps no key for a command that was redirected: the bucket may move here, and a retry must then be
+     * applied (SH8). */
     if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && runner->runtime->recall_key != NULL)
         run->leaves_key |= session_is_key(run->command.session);
+
+    /* A runtime that is over its quota has no space to remember the rejection. The sessions do so instead, so that
+     * no late copy of the command is applied (Y34). */
     if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
@@ -426,24 +488,30 @@ static void pass_command(struct runner *runner)
 static void finish_command(struct runner *runner)
 {
     struct run *run = &runner->run;
+
+    /* A command without an explicit answer succeeds with an empty reply. */
     if (run->state == COMMAND_TAKEN) apply_answer(&runner->replies, LOCKSTEP_OK, 0, NULL, 0);
     if (run->state != COMMAND_ANSWERED) return;
+
     run->state = COMMAND_NONE;
     pass_command(runner);
 }
 
-/* E1. The reply is the session's id. */
+/* Apply COMMAND_SESSION_OPEN. The payload is the client's address, and the reply is the session's id (E1). */
 static void open_session(struct runner *runner, struct reply *ret)
 {
     struct lockstep_command *command = &runner->run.command;
     char address[COMMAND_CLIENT_BYTES_MAX] = "";
     if (command->payload_bytes < sizeof address) memcpy(address, command->payload, command->payload_bytes);
-    if (command->seq != 0 &&
-        sessions_count_owned(runner->sessions, command->client, address) >= command->seq) { /* E9 */
+
+    /* The quota travels in the command's seq, so all replicas enforce the same limit regardless of their settings
+     * (E9). */
+    if (command->seq != 0 && sessions_count_owned(runner->sessions, command->client, address) >= command->seq) {
         ret->error = LOCKSTEP_EFULL;
         ret->code = SESSIONS_CODE_QUOTA;
         return;
     }
+
     ret->error = sessions_begin(runner->sessions, command->session, command->client, address);
     if (ret->error != 0) return;
     ret->body = (const uint8_t *)&command->session;
@@ -454,6 +522,7 @@ static void open_session(struct runner *runner, struct reply *ret)
 static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply *ret)
 {
     if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
+
     const char *end =
         pb_write(runner->refusal, &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = word_of(RUNTIME_PLAIN)});
     ret->error = 0;
@@ -474,8 +543,10 @@ static void skip_command(struct runner *runner, struct reply *ret)
                           .body_bytes = sizeof(struct machine_fault)};
 }
 
-/* Y34. A skipped command may repeat a message that was applied. If it does not, the sessions keep its key
- * if they have space. */
+/* Whether the command's idempotency key is new. If not, *ret is the answer.
+ *
+ * Keys live in two places. A runtime may keep them in its own state (Y34), and the sessions keep the rest. The
+ * runtime is asked first, even about a skipped command, which may repeat a message that was already applied. */
 static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
     struct runtime_answer first;
@@ -483,6 +554,7 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
     if (command->kind == COMMAND_SKIPPED) original.kind = KIND_ASK; /* the mark has replaced the kind */
     int key = runner->runtime->recall_key != NULL ? runner->runtime->recall_key(runner->machine, &original, &first)
                                                   : RUNTIME_KEY_NOT_KEPT;
+
     if (key == RUNTIME_KEY_REPEATED) {
         *ret = (struct reply){.code = first.code,
                               .index = first.index,
@@ -491,8 +563,12 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
                               .body_bytes = (uint32_t)first.reply.count};
         return false;
     }
+
     if (key != RUNTIME_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
         return command_judge_key(runner, ret);
+
+    /* The runtime will record the key when it applies the command. A skipped command never reaches the runtime, so
+     * the sessions keep that key if they have space. */
     runner->run.leaves_key = command->kind != COMMAND_SKIPPED || !command_judge_key(runner, ret);
     return true;
 }
@@ -512,15 +588,20 @@ static bool apply_in_runner(struct runner *runner)
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
     runner->run.leaves_key = false;
+
     switch (command_is_for_machine(command->kind) ? COMMAND_MACHINE : command->kind) {
     case COMMAND_MACHINE:
     case COMMAND_SKIPPED:
         if (command_is_new(runner, command, &answer)) {
-            if (command->kind == COMMAND_SKIPPED)
+            if (command->kind == COMMAND_SKIPPED) {
                 skip_command(runner, &answer);
-            else if (command->kind == COMMAND_CALL ? runner_call_stage(runner, &answer)
-                                                   : runner_takes_kind(runner, command->kind, &answer))
+            } else if (command->kind == COMMAND_CALL) {
+                if (runner_call_stage(runner, &answer)) return false;
+            } else if (runner_takes_kind(runner, command->kind, &answer)) {
                 return false;
+            }
+
+            /* The command was skipped or has no method. Record that answer, so that a retry gets the same one. */
             sessions_answered(runner->sessions, runner->run.leaves_key ? 0 : command->session, command->seq, &answer);
         } else if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) {
             board_count(&runner->board->repeated);
@@ -539,7 +620,8 @@ static bool apply_in_runner(struct runner *runner)
         runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
         return true;
     }
-    /* A dry run compares only the answers that a version could give. */
+
+    /* A dry run compares only the answers that depend on the state machine's version. */
     if (runner->setup.is_dry_run && !command_is_tick(command->kind)) runner->run.answer = NULL;
     answer_command(runner, &answer);
     pass_command(runner);
@@ -552,11 +634,13 @@ static bool is_suspect(const struct runner *runner)
     return position >= runner->setup.suspects_first && position <= runner->setup.suspects_last;
 }
 
+/* Describe the suspect on the board before applying it, because the process may not survive the command. */
 static void suspect_publish(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
     if (command->position == runner->setup.suspects_last && runner->env.has_memory != NULL)
         runner->board->had_memory = runner->env.has_memory(runner->env.context);
+
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);
     board_set(&runner->board->suspect_hash,
@@ -572,9 +656,11 @@ static bool stage_command(struct runner *runner)
     struct run *run = &runner->run;
     do {
         if (runner->stopped || !reserve_command(runner)) return false;
+
         struct command_view view;
         bool found = entry_cursor_next(&run->cursor, &view);
         lk_assert(found);
+
         run->command.kind = view.header.kind;
         run->command.position = view.position;
         run->command.session = view.header.session;
@@ -584,8 +670,11 @@ static bool stage_command(struct runner *runner)
         run->command.payload_bytes = view.header.bytes;
         run->command.client = view.client;
     } while (apply_in_runner(runner));
+
     run->state = COMMAND_STAGED;
     run->event_count = 0;
+
+    /* If the process crashes or hangs, the node learns from the board which command was running. */
     if (is_suspect(runner)) suspect_publish(runner);
     board_set(&runner->board->call_index, run->command.index);
     board_set(&runner->board->call_position, run->command.position);
@@ -593,24 +682,29 @@ static bool stage_command(struct runner *runner)
     return true;
 }
 
+/* Implements lockstep_batch.next. */
 static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
 {
     struct run *run = (struct run *)(void *)batch;
     struct runner *runner = run->runner;
     if (runner->stopped || run->ended) return NULL;
+
+    /* apply_run() has staged the first command. Each later call finishes one command and stages the next. */
     if (run->state != COMMAND_STAGED) {
         run->ended = is_suspect(runner); /* a suspect is finished only when apply() has returned */
         if (run->ended) return NULL;
+
         finish_command(runner);
         run->ended = !stage_command(runner);
         if (run->ended) return NULL;
     }
+
     run->state = COMMAND_TAKEN;
     return run->command.kind == COMMAND_CALL ? &run->call : &run->command;
 }
 
-/* Only the commands of the current entry are shown. X3: nothing is shown of an entry with a suspect. Otherwise
- * a payload that breaks the machine would do so again at each command before it. */
+/* Implements lockstep_batch.peek, within the current entry. An entry that contains a suspect is hidden (X3).
+ * Otherwise a payload that crashes the state machine when peeked at would be blamed on each command before it. */
 static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     const struct run *run = (const struct run *)(void *)batch;
@@ -619,7 +713,9 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
     size_t count = 0;
     const struct runner_setup *setup = &run->runner->setup;
     const log_position first = run->header.first_position;
-    if (run->ended || (first <= setup->suspects_last && first + run->header.count > setup->suspects_first)) return 0;
+    const bool has_suspect = first <= setup->suspects_last && first + run->header.count > setup->suspects_first;
+    if (run->ended || has_suspect) return 0;
+
     while (count < capacity && entry_cursor_next(&cursor, &view))
         if (view.header.kind == COMMAND_MACHINE ||
             (command_is_method(view.header.kind) && run->runner->runtime->answer != NULL))
@@ -634,6 +730,7 @@ static bool is_at_pause(const struct runner *runner)
     return runner->run.cursor.position == runner->pause_position && runner->run.in_entry;
 }
 
+/* Whether the inbox holds an entry that the runner may apply now. */
 static bool has_entries(struct runner *runner)
 {
     struct mailbox_record record;
@@ -647,10 +744,13 @@ static void apply_run(struct runner *runner)
     struct run *run = &runner->run;
     raft_index before = runner->base.index;
     if (runner->has_pause_limit) runner_snapshot_set_limit(runner); /* the node ends a pause before the snapshot ends */
+
     run->bytes = 0;
     run->has_mapped_entry &= run->in_entry;
     run->began_ns = runner_clock_ns(runner);
     run->complete = run->ended = run->at_checkpoint = run->out_of_space = false;
+
+    /* The runner may handle all commands of the run, in which case apply() is not called. */
     if (stage_command(runner)) {
         board_set(&runner->board->batch_position, run->command.position);
         runner_enter(runner, CALL_APPLY);
@@ -659,22 +759,33 @@ static void apply_run(struct runner *runner)
         if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
         runner_publish_due(runner);
         runner_enter(runner, CALL_NONE);
+
+        /* A suspect's answer is still unpublished, and is only released now that apply() has succeeded (H7). */
         if (!runner->stopped) finish_command(runner);
         board_count(&runner->board->batches);
     }
     if (runner->stopped) return;
-    runner_publish_applied(runner); /* J9: first, so that the node copies no entry into a space that is free again */
+
+    /* Publish the applied index before releasing the inbox. Otherwise the node could copy a mapped entry into space
+     * that is already free (J9). */
+    runner_publish_applied(runner);
     if (mailbox_release(&runner->channel.inbox) || runner->setup.is_dry_run || runner->board->watched ||
         run->has_mapped_entry)
         runner->unannounced++;
+
+    /* Replicas can only compare hashes that were taken between two entries (H3). */
     bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_entries(runner);
     if (hash_due && runner->base.index != before && !run->in_entry) runner_publish_hashes(runner);
+
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
     board_set(&runner->board->apply_ns, runner->board->apply_ns + run->spent_ns);
+
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
     if (runner->at_end) board_flag(runner, RUNNER_AT_END);
 }
 
+/* Implements lockstep_replies.answer during a query. A query changes no state, so an invalid answer fails only the
+ * query. */
 static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
                          const void *bytes, size_t bytes_count)
 {
@@ -684,14 +795,15 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
         query->failed = true;
         return;
     }
+
     query->answered = true;
     query->code = code;
     query->reply_bytes = bytes_count;
     if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
 }
 
-/* SV19: a runtime sees no command of a session, so the position in its ShowResponse may be older than any history. Replace that
- * position, and return the new size of the response. */
+/* Replace the position in a ShowResponse, and return the new size. A runtime never sees session commands, so its own
+ * position may be older than the retained event history (SV19). */
 static size_t show_response_set_position(uint8_t *response, size_t bytes, log_position position)
 {
     enum { POSITION_FIELD = 2 };
@@ -700,8 +812,16 @@ static size_t show_response_set_position(uint8_t *response, size_t bytes, log_po
     struct lockstep_wire_field field;
     uint8_t *end = response;
     if (bytes + pb_bytes(&part) > LOCKSTEP_REPLY_BYTES_MAX) return bytes;
-    for (const uint8_t *at = wire.at; lockstep_wire_next(&wire, &field) == 1; at = wire.at)
-        if (field.number != POSITION_FIELD) end = (uint8_t *)memmove(end, at, (size_t)(wire.at - at)) + (wire.at - at);
+
+    /* Remove the old position by moving the other fields together, then append the new one. */
+    for (const uint8_t *at = wire.at; lockstep_wire_next(&wire, &field) == 1; at = wire.at) {
+        if (field.number == POSITION_FIELD) continue;
+
+        const size_t field_bytes = (size_t)(wire.at - at);
+        memmove(end, at, field_bytes);
+        end += field_bytes;
+    }
+
     return (size_t)(pb_write((char *)end, &part) - (char *)response);
 }
 
@@ -717,6 +837,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
         ret->body = memcpy(place + sizeof(struct answer_record), ret->body, ret->body_bytes);
         return;
     }
+
     if (runner->table.query == NULL) return;
     runner_enter(runner, CALL_QUERY);
     int rc = record->kind == COMMAND_MACHINE
@@ -725,6 +846,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     runner_enter(runner, CALL_NONE);
     board_count(&runner->board->queries_run);
     if (rc != 0 || !query->answered || query->failed) return;
+
     ret->error = 0;
     ret->code = query->code;
     ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
@@ -743,7 +865,7 @@ static bool is_within_entry(const struct runner *runner)
     return runner->setup.first_position > runner->base.next_position;
 }
 
-/* Append the duration of a query to its answer of so many bytes. Returns the new size. */
+/* Append the duration of a query to its answer, which has the size `bytes`. Returns the new size. */
 static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
 {
     const uint8_t added = sizeof query_ns;
@@ -759,17 +881,23 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     struct query_record query;
     if (!mailbox_peek(&runner->channel.queries, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
+
+    /* A parked runner will never reach min_index, so the query fails instead of blocking the queue. */
     bool reached = query.min_index <= runner->base.index;
     if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
     *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (*ret_place == NULL) return false;
+
     *ret_began_ns = runner_clock_ns(runner);
-    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX]) /* H8 */
+
+    /* Do not spend time on a query that the client has already abandoned (H8). */
+    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (query.kind == COMMAND_CALL)
         runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
     else
         run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
+
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
     return true;
@@ -782,17 +910,20 @@ static bool step_query(struct runner *runner)
     uint64_t began_ns = 0;
     uint8_t *place = NULL;
     if (runner->board->paused_index != 0) return false;
+
     if (runner->step.is_pending)
         place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     else if (!query_take_next(runner, &place, &reply, &began_ns))
         return false;
     if (place == NULL) return false;
+
     enum record_type type = RECORD_QUERIED;
     if (runner->step.is_pending) {
         runner_step_take_chunk(&runner->step, place + sizeof(struct answer_record), &reply);
         board_count(&runner->board->queries_run);
         if (reply.is_partial) type = runner_step_set_aside(runner) ? RECORD_LARGE_CHUNK : RECORD_CHUNK;
     }
+
     size_t bytes = answer_write(runner, place, &reply, NULL);
     if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
     push_answer(runner, type, bytes);
@@ -805,8 +936,10 @@ static bool large_step_pass_chunk(struct runner *runner)
     struct mailbox *answers = &runner->channel.answers;
     struct reply reply;
     if (runner->board->paused_index != 0 || !mailbox_holds_at_most(answers, 2 * STEP_CHUNK_BYTES_MAX)) return false;
+
     uint8_t *place = mailbox_claim(answers, ANSWER_BYTES_MAX);
     if (place == NULL) return false;
+
     runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
     push_answer(runner, reply.is_partial ? RECORD_LARGE_CHUNK : RECORD_LARGE_END,
                 answer_write(runner, place, &reply, NULL));
@@ -823,7 +956,8 @@ static bool queries_answer_some(struct runner *runner)
     return false;
 }
 
-/* X2: open the machine, and restore the snapshot as soon as the node has sent enough of it. */
+/* Open the state machine, and restore the snapshot as soon as the node has sent enough of it (X2). Called repeatedly
+ * until the runner has started or stopped. */
 static void runner_start(struct runner *runner)
 {
     if (runner->setup.abi_max != 0 && runner->table.abi > runner->setup.abi_max) {
@@ -837,38 +971,47 @@ static void runner_start(struct runner *runner)
         runner_calls_start(runner);
         runner_enter(runner, CALL_NONE);
     }
+
     if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
     runner_restore(runner);
     if (runner->stopped) return;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
+
     runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
     runner_publish_due(runner);
     runner_enter(runner, CALL_NONE);
+
     log_position next = is_within_entry(runner) ? runner->setup.first_position : runner->base.next_position;
     if (runner->base.index != 0) board_set(&runner->board->applied_position, next - 1);
     runner_publish_applied(runner);
     if (!is_within_entry(runner)) runner_publish_hashes(runner);
+
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
     runner->board->runtime = runner->runtime->version;
-    board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
-                           (runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
-                           (runner->env.log_at != NULL ? RUNNER_MAPS_LOG : 0u) |
-                           (runner->runtime->kind == RUNTIME_ENTITIES ? RUNNER_HAS_ENTITIES : 0u) |
-                           (runner->runtime->kind != RUNTIME_NONE ? RUNNER_HAS_RUNTIME : 0u));
+
+    unsigned flags = RUNNER_STARTED;
+    if (runner->table.hash != NULL) flags |= RUNNER_HAS_HASH;
+    if (runner->table.snapshot_begin == NULL) flags |= RUNNER_SPOOLS;
+    if (runner->env.log_at != NULL) flags |= RUNNER_MAPS_LOG;
+    if (runner->runtime->kind == RUNTIME_ENTITIES) flags |= RUNNER_HAS_ENTITIES;
+    if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;
+    board_flag(runner, flags);
     announce(runner);
 }
 
-/* O8 */
+/* Collect the runtime's statistics in the channel, at the node's request (O8). */
 static void runner_describe_application(struct runner *runner)
 {
     struct application *to = runner->channel.application;
     uint64_t began_ns = runner_clock_ns(runner);
     to->size = sizeof *to;
     to->totals = (struct application_totals){0};
+
     runner_enter(runner, CALL_REPORT);
     if (runner->runtime->report != NULL && !runner->setup.without_report) runner->runtime->report(runner->machine, to);
     runner_enter(runner, CALL_NONE);
+
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
     runner->board->application_step = APPLICATION_READY;
@@ -882,12 +1025,16 @@ bool runner_work(struct runner *runner)
     if (runner->started && has_entries(runner)) apply_run(runner);
     if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
     if (!runner->started || runner->stopped) return false;
+
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
     more |= queries_answer_some(runner);
     if (runner->large_step.is_pending) more |= large_step_pass_chunk(runner);
     if (runner->unannounced > 0) announce(runner);
+
     more |= runner->channel.queries.broken; /* the next step reports the fault */
+
+    /* Without space for output, retrying would spin. The node wakes this thread after draining the mailbox. */
     return more || (!runner->run.out_of_space && has_entries(runner));
 }
 
@@ -917,14 +1064,17 @@ struct reply runner_ask(struct runner *runner, const struct query_record *query,
     static uint8_t place[ANSWER_BYTES_MAX];
     struct step_run *step = &runner->step;
     struct reply reply = {0};
+
     if (query->kind != COMMAND_CALL) {
         run_query(runner, query, bytes, count, place, &reply);
         if (query->kind == KIND_SHOW && reply.error == 0 && reply.code == 0)
             reply.body_bytes = show_response_set_position(place + sizeof(struct answer_record), reply.body_bytes, 0);
         return reply;
     }
+
     runner_step_run(runner, query->client, bytes, count);
     step->is_pending = false;
+
     const struct lockstep_bytes body =
         step->result.status != 0 ? step->result.text
                                  : (struct lockstep_bytes){buffer_bytes(&step->responses), step->complete_bytes};
@@ -938,6 +1088,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
 {
     struct runner *runner = calloc(1, sizeof *runner);
     if (runner == NULL) return LOCKSTEP_ENOMEM;
+
     runner->board = memory;
     runner->setup = runner->board->setup;
     runner->channel = channel_at(memory, &runner->setup);
@@ -948,10 +1099,12 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     pthread_mutex_init(&runner->lines_lock, NULL);
     runner->cluster_id = runner->setup.cluster_id;
     runner->format_level = runner->setup.format_level;
+
     runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next, .peek = apply_peek};
     runner->run.runner = runner;
     runner->replies =
         (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer, .event = runner_events_add};
+
     const struct machine_constants *constants = &runner->setup.constants;
     runner->services = (struct lockstep_host){.size = sizeof runner->services,
                                               .abi = LOCKSTEP_MACHINE_ABI,
@@ -963,18 +1116,22 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .secret = constants->secret,
                                               .progress = machine_progress,
                                               .cluster_id = machine_cluster_id};
+
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
                            &runner->sessions);
-    if (rc == 0)
-        *ret = runner;
-    else
+    if (rc != 0) {
         runner_close(runner);
-    return rc;
+        return rc;
+    }
+
+    *ret = runner;
+    return 0;
 }
 
 void runner_close(struct runner *runner)
 {
     if (runner == NULL) return;
+
     runner_snapshot_close(runner);
     if (runner->opened) runner->table.close(runner->machine);
     runner_calls_close(runner);

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner.h - runs a machine: restores a snapshot, applies entries, answers queries, takes snapshots.
- * A runner knows only its machine and its channel (channel.h). In the server it has a process of its own (X1); tests
- * and the kit call it directly. A runner starts once and never recovers: after a fault the node starts another one (X2).
- * Threads: the machine's thread calls runner_work(), the writer's thread runner_write().
+/* runner.h - runs a state machine: restores a snapshot, applies entries, answers queries and takes snapshots.
+ *
+ * A runner knows only its state machine and its channel (channel.h). In the server, each runner has a dedicated
+ * process (X1); tests and the kit call the runner directly. A runner starts once and never recovers: after a fault,
+ * the node starts another one (X2).
+ *
+ * Threads: the state machine thread calls runner_work(), and the snapshot writer thread calls runner_write().
  * Rules, worded in README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
@@ -13,22 +16,29 @@ struct runner;
 
 enum runner_thread { RUNNER_MACHINE, RUNNER_WRITER, RUNNER_THREADS };
 
-/* Both threads call these functions. */
+/* Services of the hosting process. Both threads call these functions, unless noted otherwise. */
 struct runner_env {
     void *context;
     void (*wake_node)(void *context);
     void (*wake)(void *context, enum runner_thread thread);
+
     /* Sleep until this thread is woken. Called only if a snapshot or one command's events fill their mailbox. */
     void (*wait)(void *context, enum runner_thread thread);
+
     /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL.
      * sessions_bytes  the memory that the runner itself needs for this snapshot; 0 at the end */
     void (*snapshotting)(void *context, bool active, uint64_t sessions_bytes);
-    /* A monotonic clock, to measure queries and the time of applying. May be NULL. */
+
+    /* A monotonic clock that times queries and runs. May be NULL. */
     uint64_t (*now_ns)(void *context);
-    /* X11: whether the machine could allocate twice as much again as it holds. Only on its thread. May be NULL. */
+
+    /* Whether there is enough free memory to triple the current usage (X11). State machine thread only. May be NULL. */
     bool (*has_memory)(void *context);
-    /* X14: whether the machine holds much more memory than at the first such call. Only on its thread. May be NULL. */
+
+    /* Whether memory usage has grown substantially since the first call (X14). State machine thread only. May be
+     * NULL. */
     bool (*has_grown)(void *context);
+
     /* J9: the address of this offset in a read-only mapping of data.mdb. Only on the machine's thread. May be NULL. */
     const uint8_t *(*log_at)(void *context, uint64_t offset);
 };
@@ -66,7 +76,7 @@ struct runner_configuration {
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
 };
 
-/* So many bytes of a snapshot are enough for runner_snapshot_peek(). */
+/* runner_snapshot_peek() never needs more than this many bytes of a snapshot. */
 enum { RUNNER_PEEK_BYTES = 256 + CONFIGURATION_BYTES_MAX };
 /* Read the last entry and the checked configuration from the beginning of a snapshot, without a machine. Any thread.
  * ECORRUPT; EFOREIGN: the snapshot is not of the machine with this name; EVERSION. */

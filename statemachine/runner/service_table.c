@@ -69,7 +69,9 @@ static int service_encode_unserved(const struct lockstep_service *service, uint8
             !service_put_text(row.advice, sizeof row.advice - 1, from->advice))
             return SERVICE_FAIL("its service may have %d rows in `unserved`, with texts of at most %zu bytes",
                                 LOCKSTEP_UNSERVED_MAX, sizeof row.advice - 1);
-        memcpy(to + (*count)++ * sizeof row, &row, sizeof row);
+
+        memcpy(to + *count * sizeof row, &row, sizeof row);
+        (*count)++;
     }
     return 0;
 }
@@ -77,9 +79,11 @@ static int service_encode_unserved(const struct lockstep_service *service, uint8
 size_t service_table_encode(const struct lockstep_service *service, uint8_t *to, char *why, size_t why_capacity)
 {
     if (service_check_sizes(service, why, why_capacity) != 0) return 0;
+
     struct encoded_table head = {(uint16_t)service->method_count, 0, (uint32_t)service->descriptors.count};
     uint8_t *const unserved = to + sizeof head + head.method_count * sizeof(struct encoded_method);
     if (service_encode_unserved(service, unserved, &head.unserved_count, why, why_capacity) != 0) return 0;
+
     memcpy(to, &head, sizeof head);
     to += sizeof head;
     for (uint32_t i = 0; i < head.method_count; i++, to += sizeof(struct encoded_method)) {
@@ -93,6 +97,7 @@ size_t service_table_encode(const struct lockstep_service *service, uint8_t *to,
         }
         memcpy(to, &row, sizeof row);
     }
+
     memcpy(to + head.unserved_count * sizeof(struct service_unserved), service->descriptors.at, head.descriptors_bytes);
     return service_encoded_bytes(head);
 }
@@ -169,7 +174,7 @@ bool service_path_is_reserved(struct lockstep_bytes path)
     return service_list_has(SERVICE_RESERVED_HTTP_PATHS, path);
 }
 
-/* `table` has the earlier methods. */
+/* Check that a path is well-formed, not reserved, and not used by a method that is already in `table`. */
 static int service_check_path(const struct service_table *table, const struct service_method *method,
                               struct lockstep_bytes path, char *why, size_t why_capacity)
 {
@@ -180,9 +185,9 @@ static int service_check_path(const struct service_table *table, const struct se
         mistake = "belongs to lockstep; choose another";
     else if (service_table_find(table, path, true) != NULL)
         mistake = "is in the table twice; remove one";
-    return mistake == NULL
-               ? 0
-               : SERVICE_FAIL("the path \"%.*s\" of its method %s %s", (int)path.count, text, method->path, mistake);
+    if (mistake == NULL) return 0;
+
+    return SERVICE_FAIL("the path \"%.*s\" of its method %s %s", (int)path.count, text, method->path, mistake);
 }
 
 /* --- reading --- */
@@ -201,19 +206,23 @@ static struct lockstep_bytes service_find_type(struct word set, struct word meth
 /* Fill in what the descriptors say about a method. */
 static int service_describe(struct word set, struct service_method *method, char *why, size_t why_capacity)
 {
+    /* Turn the path "/package.Service/Method" into the symbol "package.Service.Method". */
     char symbol[sizeof method->path];
     strcpy(symbol, method->path + 1);
     char *slash = strchr(symbol, '/');
     if (slash != NULL) *slash = '.';
+
     struct descriptor found = descriptors_find_symbol(set, word_of(symbol));
     if (found.kind != DESCRIBES_METHOD || slash != strrchr(symbol, '.') || slash == NULL)
         return SERVICE_FAIL("its method %s is not in the descriptors; write /PACKAGE.SERVICE/METHOD as in the .proto",
                             method->path);
+
     method->streams_requests = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_REQUESTS) != 0;
     method->streams_responses = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_RESPONSES) != 0;
     const struct word rule =
         descriptor_field(descriptor_field(found.element, DESCRIPTOR_METHOD_OPTIONS), DESCRIPTOR_OPTIONS_HTTP_RULE);
     method->http_rule = (struct lockstep_bytes){rule.text, rule.bytes};
+
     method->request_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_REQUEST);
     method->response_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_RESPONSE);
     if (method->request_type.count == 0 || method->response_type.count == 0)
@@ -243,25 +252,33 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
     struct service_method *method = &table->methods[table->method_count];
     struct encoded_method row;
     memcpy(&row, encoded, sizeof row);
+
+    /* Reduce the variants of a command to one kind with flags, so that callers test only for
+     * LOCKSTEP_METHOD_COMMAND. */
     method->needs_operate = row.kind == LOCKSTEP_METHOD_OPERATOR_COMMAND;
     method->is_pipelined = row.kind == LOCKSTEP_METHOD_PIPELINED_COMMAND;
     method->kind = (enum lockstep_method_kind)row.kind;
     if (method->needs_operate || method->is_pipelined) method->kind = LOCKSTEP_METHOD_COMMAND;
+
     text_printable(method->path, sizeof method->path, row.path, strnlen(row.path, sizeof row.path));
     text_printable(method->http_paths, sizeof method->http_paths, row.http_paths,
                    strnlen(row.http_paths, sizeof row.http_paths));
     method->path_bytes = strlen(method->path);
     method->path_hash = XXH3_64bits(method->path, method->path_bytes) | 1;
+
     int rc = service_check_path(table, method, lockstep_text(method->path), why, why_capacity);
     const char *list = method->http_paths;
     for (struct lockstep_bytes path; rc == 0 && service_next_path(&list, &path);)
         rc = service_check_path(table, method, path, why, why_capacity);
-    if (rc == 0)
-        rc =
-            service_describe((struct word){table->descriptors.at, table->descriptors.count}, method, why, why_capacity);
     if (rc != 0) return rc;
+
+    const struct word descriptors = {table->descriptors.at, table->descriptors.count};
+    rc = service_describe(descriptors, method, why, why_capacity);
+    if (rc != 0) return rc;
+
     const char *mistake = service_kind_mistake(method);
     if (mistake != NULL) return SERVICE_FAIL("its method %s %s", method->path, mistake);
+
     method->request_validator =
         validator_of_type(table->validator, (struct word){method->request_type.at, method->request_type.count});
     table->method_count++;
@@ -275,6 +292,7 @@ static struct service_table *service_table_allocate(struct encoded_table head, c
     const size_t validator_at = roundup(descriptors_at + head.descriptors_bytes, sizeof(uint64_t));
     char *first = calloc(1, validator_at);
     if (first == NULL) return NULL;
+
     /* Only the copy is measured, because the runner could change the original meanwhile. */
     struct word set = {memcpy(first + descriptors_at, descriptors, head.descriptors_bytes), head.descriptors_bytes};
     struct service_table *table = realloc(first, validator_at + validator_bytes(set));
@@ -282,6 +300,7 @@ static struct service_table *service_table_allocate(struct encoded_table head, c
         free(first);
         return NULL;
     }
+
     set.text = (char *)table + descriptors_at;
     table->descriptors = (struct lockstep_bytes){set.text, set.bytes};
     table->validator = validator_make(set, (char *)table + validator_at);
@@ -304,27 +323,33 @@ int service_table_read(const uint8_t *bytes, size_t count, struct service_table 
         head.unserved_count > LOCKSTEP_UNSERVED_MAX || head.descriptors_bytes > LOCKSTEP_DESCRIPTORS_BYTES_MAX ||
         service_encoded_bytes(head) != count)
         return SERVICE_FAIL("the table of its service is corrupt; look for wild writes with `lockstep machine test`");
+
     struct service_table *table = service_table_allocate(head, bytes + count - head.descriptors_bytes);
-    if (table == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "no memory for its service; free some");
+    if (table == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory while loading its service");
     table->hash = XXH3_64bits(bytes, count);
+
     const uint8_t *unserved = bytes + sizeof head + head.method_count * sizeof(struct encoded_method);
     for (size_t i = 0; i < head.unserved_count; i++)
         service_read_unserved(unserved + i * sizeof *table->unserved, &table->unserved[i]);
+
     int rc = 0;
     for (size_t i = 0; rc == 0 && i < head.method_count; i++)
         rc = service_add(table, bytes + sizeof head + i * sizeof(struct encoded_method), why, why_capacity);
-    if (rc == 0)
-        *ret = table;
-    else
+    if (rc != 0) {
         free(table);
-    return rc;
+        return rc;
+    }
+
+    *ret = table;
+    return 0;
 }
 
 int service_table_make(const struct lockstep_service *service, struct service_table **ret, char *why,
                        size_t why_capacity)
 {
     uint8_t *bytes = malloc(SERVICE_TABLE_BYTES_MAX);
-    if (bytes == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "no memory for its service; free some");
+    if (bytes == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory while loading its service");
+
     size_t count = service_table_encode(service, bytes, why, why_capacity);
     int rc = count > 0 ? service_table_read(bytes, count, ret, why, why_capacity) : LOCKSTEP_EINVAL;
     free(bytes);
@@ -350,20 +375,27 @@ static const char *service_example_value(struct word field)
 void service_table_example(const struct service_table *table, char *to, size_t capacity)
 {
     enum { EXAMPLE_FIELDS_MAX = 2 };
+
+    /* Prefer the first command, and fall back to the first method. */
     const struct service_method *method = table->methods;
     for (size_t i = table->method_count; i-- > 0;)
         if (table->methods[i].kind == LOCKSTEP_METHOD_COMMAND) method = &table->methods[i];
+
     const struct word request =
         descriptors_find_symbol((struct word){table->descriptors.at, table->descriptors.count},
                                 (struct word){method->request_type.at, method->request_type.count})
             .element;
     struct lockstep_wire wire = lockstep_wire_of(request.text, request.bytes);
     struct word field;
+
     snprintf(to, capacity, "%s {", method->path);
     for (int count = 0; count < EXAMPLE_FIELDS_MAX && descriptor_next(&wire, DESCRIPTOR_MESSAGE_FIELD, &field);) {
         const struct word name = descriptor_field(field, DESCRIPTOR_NAME);
         const char *value = service_example_value(field);
-        if (value != NULL) text_append(to, capacity, "%s\"%.*s\":%s", count++ > 0 ? "," : "", WORD_WHOLE(name), value);
+        if (value == NULL) continue;
+
+        text_append(to, capacity, "%s\"%.*s\":%s", count > 0 ? "," : "", WORD_WHOLE(name), value);
+        count++;
     }
     text_append(to, capacity, "}");
 }
@@ -373,9 +405,12 @@ void service_table_list_unserved(const struct service_table *table, char *list, 
     const struct word set = {table->descriptors.at, table->descriptors.count};
     for (const struct service_method *row = table->methods; row < table->methods + table->method_count; row++) {
         size_t prefix_bytes = (size_t)(strrchr(row->path, '/') + 1 - row->path); /* of "/bank.v1.Bank/" */
+
+        /* Handle each service once, at its first method. */
         const struct service_method *first = table->methods;
         while (strncmp(first->path, row->path, prefix_bytes) != 0) first++;
         if (first != row) continue;
+
         const struct word symbol = {row->path + 1, prefix_bytes - 2};
         const struct word element = descriptors_find_symbol(set, symbol).element;
         struct lockstep_wire wire = lockstep_wire_of(element.text, element.bytes);
@@ -384,6 +419,7 @@ void service_table_list_unserved(const struct service_table *table, char *list, 
             char path[2 * sizeof row->path];
             snprintf(path, sizeof path, "%.*s%.*s", (int)prefix_bytes, row->path, WORD_WHOLE(name));
             if (service_table_find(table, lockstep_text(path), false) != NULL) continue;
+
             text_printable(path, sizeof path, name.text, name.bytes);
             text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", path);
         }

@@ -66,7 +66,7 @@ struct tally {
 
 struct session {
     uint64_t id;     /* 0 = the slot is free */
-    uint64_t weight; /* of the id and the owner, for the hash */
+    uint64_t weight; /* a hash of the id and the owner; see session_hash_add() */
     struct session_owner owner;
     uint64_t touched_ns;
     uint64_t highest;  /* highest seq seen; 0 = none yet */
@@ -91,7 +91,7 @@ struct kept_reply {
 };
 static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
 
-/* An array as it was when the state was frozen. Items are copied before their first change. */
+/* A copy-on-write view of an array as it was when the state was frozen. */
 struct before {
     const uint8_t *now;
     uint8_t *then; /* copies of the changed items, at the same places */
@@ -108,7 +108,7 @@ struct frozen {
     uint8_t last_more;  /* `more` of the last reply, which later commands may raise */
     uint64_t reply_count;
     uint64_t needless_end;  /* the offset of the first needed reply, or `end` */
-    log_position keys_from; /* the replies of keys before this position are needless */
+    log_position keys_from; /* replies to keys before this position are no longer needed */
     uint8_t *bytes, *session_to, *reply_to;
 };
 
@@ -130,8 +130,8 @@ struct sessions {
     struct kept_reply *last_reply; /* the reply at the ring's end; NULL = there is none */
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
-    struct lockstep_hash hash; /* of all sessions but that in the slot `unhashed` */
-    uint32_t unhashed;         /* the slot that has changed last, or NONE. So a batch of one session costs no hashing */
+    struct lockstep_hash hash; /* of all sessions except the one in the slot `unhashed` */
+    uint32_t unhashed;         /* the slot that changed last, or NONE; see slot_leave_hash() */
     struct frozen *frozen;     /* NULL = the state is not frozen */
     struct tally *tallies;     /* numbered from 1; tally 0 stays empty */
     uint32_t *tally_buckets;
@@ -164,10 +164,14 @@ static void before_close(struct before *before)
     free(before->copied);
 }
 
+/* Save the group that contains `item`, unless already saved. Items beyond the frozen count, including NONE, need no
+ * copy. */
 static void before_change(struct before *before, uint32_t item)
 {
     if (item >= before->count || before->copied[item / COPIED_ITEMS]) return;
-    uint32_t first = item - item % COPIED_ITEMS, left = before->count - first;
+
+    uint32_t first = item - item % COPIED_ITEMS;
+    uint32_t left = before->count - first;
     size_t at = first * before->item_bytes;
     memcpy(before->then + at, before->now + at, (left < COPIED_ITEMS ? left : COPIED_ITEMS) * before->item_bytes);
     before->copied[item / COPIED_ITEMS] = true;
@@ -199,24 +203,35 @@ static void bucket_changes(const struct sessions *s, const uint32_t *bucket)
     if (s->frozen != NULL) before_change(&s->frozen->buckets, (uint32_t)(bucket - s->buckets));
 }
 
+static bool session_limits_are_valid(const struct session_limits *limits)
+{
+    if (limits->window == 0 || limits->window > SESSIONS_WINDOW_MAX) return false;
+    if (limits->sessions_max == 0 || limits->sessions_max > SESSIONS_MAX) return false;
+    if (limits->expiry_ns == 0 || limits->expiry_ns > UINT64_MAX / 4) return false;
+    if (limits->keys_max > KEYS_MAX) return false;
+
+    bool is_power_of_two = (limits->replies_bytes & (limits->replies_bytes - 1)) == 0;
+    return is_power_of_two && limits->replies_bytes >= SESSIONS_REPLIES_BYTES_MIN;
+}
+
 int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret)
 {
-    if (limits->window == 0 || limits->window > SESSIONS_WINDOW_MAX || limits->sessions_max == 0 ||
-        limits->sessions_max > SESSIONS_MAX || limits->expiry_ns == 0 || limits->expiry_ns > UINT64_MAX / 4 ||
-        limits->keys_max > KEYS_MAX || limits->replies_bytes < SESSIONS_REPLIES_BYTES_MIN ||
-        (limits->replies_bytes & (limits->replies_bytes - 1)) != 0)
-        return LOCKSTEP_EINVAL;
+    if (!session_limits_are_valid(limits)) return LOCKSTEP_EINVAL;
+
     struct sessions *s = calloc(1, sizeof *s);
     if (s == NULL) return LOCKSTEP_ENOMEM;
+
     uint64_t buckets = 1;
     while (buckets < limits->sessions_max) buckets *= 2;
     uint64_t reply_buckets = limits->replies_bytes / REPLY_BUCKET_BYTES;
+
     s->limits = *limits;
     s->hash_key = hash_key;
     s->free = s->oldest = s->newest = s->unhashed = NONE;
     s->bucket_mask = (uint32_t)(buckets - 1);
     s->reply_bucket_mask = reply_buckets - 1;
     s->first = s->end = FIRST_OFFSET;
+
     s->slots = calloc(limits->sessions_max, sizeof *s->slots);
     s->buckets = calloc(buckets, sizeof *s->buckets);
     s->replies = calloc(1, limits->replies_bytes);
@@ -229,6 +244,7 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
         sessions_close(s);
         return LOCKSTEP_ENOMEM;
     }
+
     *ret = s;
     return 0;
 }
@@ -236,6 +252,7 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
 void sessions_close(struct sessions *sessions)
 {
     if (sessions == NULL) return;
+
     sessions_frozen_free(sessions->frozen);
     free(sessions->slots);
     free(sessions->buckets);
@@ -271,19 +288,24 @@ static void tally_raise(struct sessions *s, const struct session_owner *owner)
 {
     uint32_t *link = tally_link_of(s, owner);
     if (*link == 0) {
+        /* Reuse a free tally if there is one. Tally 0 stays zeroed, so popping an empty free list leaves the list
+         * empty. */
         *link = s->tally_free != 0 ? s->tally_free : ++s->tallies_used;
         lk_assert(*link <= s->limits.sessions_max);
         s->tally_free = s->tallies[s->tally_free].next;
         s->tallies[*link] = (struct tally){.owner = *owner};
     }
+
     s->tallies[*link].count++;
 }
 
 static void tally_lower(struct sessions *s, const struct session_owner *owner)
 {
-    uint32_t *link = tally_link_of(s, owner), number = *link;
+    uint32_t *link = tally_link_of(s, owner);
+    uint32_t number = *link;
     lk_assert(number != 0);
     if (--s->tallies[number].count != 0) return;
+
     *link = s->tallies[number].next;
     s->tallies[number].next = s->tally_free;
     s->tally_free = number;
@@ -310,7 +332,8 @@ static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
 static inline uint32_t session_slot_of(const struct sessions *s, uint64_t id)
 {
     if (s->newest != NONE && s->slots[s->newest].id == id) return s->newest; /* a batch is mostly of one session */
-    uint32_t slot = *session_bucket_of(s, id) - 1;                           /* an empty bucket, 0, becomes NONE */
+
+    uint32_t slot = *session_bucket_of(s, id) - 1; /* an empty bucket, 0, becomes NONE */
     while (slot != NONE && s->slots[slot].id != id) slot = s->slots[slot].next;
     return slot;
 }
@@ -329,14 +352,17 @@ static void session_hash_add(struct lockstep_hash *sum, const struct session *se
 {
     uint64_t inner = session->touched_ns + session->highest * UINT64_C(0x9e3779b97f4a7c15) +
                      session->seen_sum * UINT64_C(0xc2b2ae3d27d4eb4f) + 1;
+
     sum->low += (uint64_t)sign * session->weight * inner;
     sum->high += (uint64_t)sign * (session->weight ^ UINT64_C(0x165667b19e3779f9)) * (inner ^ inner >> 32);
 }
 
-/* Call this before the time or the seqs of a session change. */
+/* Call this before the time or the seqs of a session change. The session is subtracted from the running hash, and
+ * only added back when another session changes. Consecutive commands of one session therefore need no hashing. */
 static inline void slot_leave_hash(struct sessions *s, uint32_t slot)
 {
     if (slot == s->unhashed) return;
+
     if (s->unhashed != NONE) session_hash_add(&s->hash, &s->slots[s->unhashed], 1);
     session_hash_add(&s->hash, &s->slots[slot], -1);
     s->unhashed = slot;
@@ -346,6 +372,7 @@ static void session_list_add(struct sessions *s, uint32_t slot)
 {
     slot_changes(s, slot);
     slot_changes(s, s->newest);
+
     s->slots[slot].older = s->newest;
     s->slots[slot].newer = NONE;
     if (s->newest != NONE)
@@ -364,6 +391,7 @@ static void session_list_take(struct sessions *s, uint32_t slot)
         s->slots[session->older].newer = session->newer;
     else
         s->oldest = session->newer;
+
     if (session->newer != NONE)
         s->slots[session->newer].older = session->older;
     else
@@ -381,24 +409,30 @@ static uint32_t slot_take(struct sessions *s, uint64_t id, const struct session_
         slot = s->used++;
     else
         return NONE;
+
     uint32_t *bucket = session_bucket_of(s, id);
     slot_changes(s, slot);
     bucket_changes(s, bucket);
     s->slots[slot] = (struct session){
         .id = id, .weight = XXH3_64bits_withSeed(owner, sizeof *owner, id) | 1, .owner = *owner, .next = *bucket - 1};
     *bucket = slot + 1;
+
     session_list_add(s, slot);
     s->count++;
     tally_raise(s, owner);
     return slot;
 }
 
-static void slot_give(struct sessions *s, uint32_t slot)
+/* End a session. Its replies stay in the ring until they are overwritten. */
+static void session_remove(struct sessions *s, uint32_t slot)
 {
     struct session *session = &s->slots[slot];
+
+    /* Subtract the session from the hash, and make sure that it is never added back. */
     slot_leave_hash(s, slot);
     s->unhashed = NONE;
     session_list_take(s, slot);
+
     uint32_t *bucket = session_bucket_of(s, session->id);
     slot_changes(s, slot);
     bucket_changes(s, bucket);
@@ -410,6 +444,7 @@ static void slot_give(struct sessions *s, uint32_t slot)
         slot_changes(s, before);
         s->slots[before].next = session->next;
     }
+
     tally_lower(s, &session->owner);
     session->id = 0;
     session->next = s->free;
@@ -417,13 +452,14 @@ static void slot_give(struct sessions *s, uint32_t slot)
     s->count--;
 }
 
-/* Afterwards the caller may change the session's seqs. */
+/* Renew the session and move it to the end of the expiry list. Afterwards the caller may change the session's seqs. */
 static inline void touch(struct sessions *s, uint32_t slot)
 {
     slot_leave_hash(s, slot);
     slot_changes(s, slot);
     s->slots[slot].touched_ns = s->now_ns;
     if (s->newest == slot) return;
+
     session_list_take(s, slot);
     session_list_add(s, slot);
 }
@@ -431,6 +467,7 @@ static inline void touch(struct sessions *s, uint32_t slot)
 uint64_t sessions_due_ns(const struct sessions *sessions)
 {
     if (sessions->count == 0) return UINT64_MAX;
+
     uint64_t touched_ns = sessions->slots[sessions->oldest].touched_ns;
     if (touched_ns < sessions->floor_ns) touched_ns = sessions->floor_ns;
     return touched_ns + sessions->limits.expiry_ns;
@@ -464,7 +501,7 @@ uint64_t sessions_resumed_ns(const struct sessions *sessions)
     return sessions->floor_ns;
 }
 
-/* M12: no session was touched later than now. The list keeps its order. */
+/* Log time has moved backwards (M12). Clamp all later timestamps, which preserves the order of the expiry list. */
 static void sessions_rewind(struct sessions *s, uint64_t time_ns)
 {
     for (uint32_t slot = s->newest; slot != NONE && s->slots[slot].touched_ns > time_ns; slot = s->slots[slot].older) {
@@ -477,19 +514,24 @@ static void sessions_rewind(struct sessions *s, uint64_t time_ns)
 
 void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns)
 {
+    /* Keys do not age during an outage, because no client could retry then. */
     if (time_ns > sessions->now_ns && !touches_all) keys_pass_time(sessions->keys, time_ns - sessions->now_ns);
     if (time_ns < sessions->now_ns) sessions_rewind(sessions, time_ns);
     sessions->now_ns = time_ns;
+
+    /* Raising the floor renews every session in constant time. */
     if (touches_all) sessions->floor_ns = time_ns;
-    while (sessions_due_ns(sessions) <= time_ns) slot_give(sessions, sessions->oldest);
+    while (sessions_due_ns(sessions) <= time_ns) session_remove(sessions, sessions->oldest);
 }
 
 int sessions_begin(struct sessions *sessions, uint64_t id, const char *client, const char *address)
 {
     if (id == 0 || session_is_key(id) || session_slot_of(sessions, id) != NONE) return LOCKSTEP_EINVAL;
+
     const struct session_owner owner = session_owner_of(client, address);
     uint32_t slot = slot_take(sessions, id, &owner);
     if (slot == NONE) return LOCKSTEP_EFULL;
+
     sessions->slots[slot].touched_ns = sessions->now_ns;
     session_hash_add(&sessions->hash, &sessions->slots[slot], 1);
     return 0;
@@ -507,13 +549,13 @@ int sessions_end(struct sessions *sessions, uint64_t id, const char *client)
 {
     uint32_t slot = session_slot_for(sessions, id, client);
     if (slot == NONE) return LOCKSTEP_ENOTFOUND;
-    slot_give(sessions, slot);
+    session_remove(sessions, slot);
     return 0;
 }
 
 void sessions_end_all(struct sessions *sessions)
 {
-    while (sessions->count > 0) slot_give(sessions, sessions->oldest);
+    while (sessions->count > 0) session_remove(sessions, sessions->oldest);
 }
 
 /* --- seqs --- */
@@ -550,17 +592,21 @@ static void forget_seq(struct session *session, uint64_t seq)
 /* E2: a higher seq moves the window. Clear the bits that leave it. */
 static void session_raise_highest(const struct sessions *s, struct session *session, uint64_t seq)
 {
-    uint64_t window = s->limits.window, before = session->highest;
+    uint64_t window = s->limits.window;
+    uint64_t before = session->highest;
     session->highest = seq;
+
+    /* The new window does not overlap the old one. */
     if (seq - before >= window) {
         memset(session->seen, 0, sizeof session->seen);
         memset(session->skipped, 0, sizeof session->skipped);
         session->seen_sum = 0;
         return;
     }
+
     if (seq <= window) return;
-    for (uint64_t gone = before > window ? before - window + 1 : 1; gone <= seq - window; gone++)
-        forget_seq(session, gone);
+    uint64_t oldest = before > window ? before - window + 1 : 1;
+    for (uint64_t gone = oldest; gone <= seq - window; gone++) forget_seq(session, gone);
 }
 
 /* --- replies --- */
@@ -570,7 +616,7 @@ static uint64_t *reply_bucket_of(const struct sessions *s, uint64_t session, uin
     return &s->reply_buckets[scramble(session_id_hash(s, session) + seq / REPLY_GROUP_SEQS) & s->reply_bucket_mask];
 }
 
-static uint8_t *at(const struct sessions *s, uint64_t offset)
+static uint8_t *reply_ring_at(const struct sessions *s, uint64_t offset)
 {
     return s->replies + (offset & (s->limits.replies_bytes - 1));
 }
@@ -588,19 +634,24 @@ static bool is_kept(const struct sessions *s, uint64_t bytes)
 static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to);
 
 /* Move the ring's end to `end`. Replies that are then too old no longer exist. */
-static void advance(struct sessions *s, uint64_t end)
+static void reply_ring_advance(struct sessions *s, uint64_t end)
 {
+    /* A snapshot in progress must copy the oldest replies before they are overwritten. */
     if (s->frozen != NULL && end > s->limits.replies_bytes) frozen_replies(s, s->frozen, end - s->limits.replies_bytes);
+
     s->end = end;
     s->last_reply = NULL;
+
     while (end - s->first > s->limits.replies_bytes) {
+        /* Read only the first word for now: a filler can be shorter than a header. */
         struct kept_reply reply;
-        memcpy(&reply.older, at(s, s->first), sizeof reply.older);
+        memcpy(&reply.older, reply_ring_at(s, s->first), sizeof reply.older);
         if ((reply.older & FILL) != 0) {
             s->first += reply.older & ~FILL;
             continue;
         }
-        memcpy(&reply, at(s, s->first), sizeof reply);
+
+        memcpy(&reply, reply_ring_at(s, s->first), sizeof reply);
         s->first += reply_capacity(reply.bytes);
     }
     lk_assert(s->first <= end);
@@ -614,8 +665,8 @@ static void fill_to(struct sessions *s, uint64_t end)
         uint64_t capacity = s->limits.replies_bytes - (from & (s->limits.replies_bytes - 1));
         uint64_t bytes = end - from < capacity ? end - from : capacity;
         uint64_t word = FILL | bytes;
-        advance(s, from + bytes);
-        memcpy(at(s, from), &word, sizeof word);
+        reply_ring_advance(s, from + bytes);
+        memcpy(reply_ring_at(s, from), &word, sizeof word);
         from += bytes;
     }
 }
@@ -633,22 +684,27 @@ static void reply_put(struct sessions *s, struct kept_reply *header, const uint8
     uint64_t offset = reply_place_of(s, header->bytes);
     uint64_t *bucket = reply_bucket_of(s, header->session, header->seq);
     fill_to(s, offset);
-    advance(s, offset + reply_capacity(header->bytes));
-    prefetch_to_write(at(s, offset));
+    reply_ring_advance(s, offset + reply_capacity(header->bytes));
+    prefetch_to_write(reply_ring_at(s, offset));
+
     header->older = *bucket;
     *bucket = offset;
-    s->last_reply = memcpy(at(s, offset), header, sizeof *header);
-    if (header->bytes > 0) memcpy(at(s, offset) + sizeof *header, bytes, header->bytes);
+    s->last_reply = memcpy(reply_ring_at(s, offset), header, sizeof *header);
+    if (header->bytes > 0) memcpy(reply_ring_at(s, offset) + sizeof *header, bytes, header->bytes);
 }
 
 /* Let the last record cover this answer, too. false = the answer needs a record of its own. */
 static bool reply_extend(struct kept_reply *last, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     if (last == NULL || last->session != session || last->bytes != 0 || answer->body_bytes != 0) return false;
+
     const uint64_t count = last->more + 1u;
+
+    /* Lookups hash the group of a seq, so a record must not extend into the next group. */
     if (seq != last->seq + count || seq % REPLY_GROUP_SEQS == 0 || answer->position != last->position + count ||
         answer->index != last->index || answer->code != last->code)
         return false;
+
     last->more++;
     return true;
 }
@@ -659,14 +715,17 @@ static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq,
     uint64_t offset = *reply_bucket_of(s, session, seq);
     struct kept_reply reply;
     for (; offset >= s->first; offset = reply.older) {
-        memcpy(&reply, at(s, offset), sizeof reply);
+        memcpy(&reply, reply_ring_at(s, offset), sizeof reply);
+
+        /* If seq precedes the record, the unsigned difference wraps around and fails this test too. */
         if (reply.session != session || seq - reply.seq > reply.more) continue;
+
         *ret = (struct reply){
             .error = reply.code < 0 ? reply.code : 0,
             .code = reply.code < 0 ? 0 : reply.code,
             .index = reply.index,
             .position = reply.position + (seq - reply.seq),
-            .body = at(s, offset) + sizeof reply,
+            .body = reply_ring_at(s, offset) + sizeof reply,
             .body_bytes = reply.bytes,
         };
         return true;
@@ -676,7 +735,7 @@ static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq,
 
 /* --- commands --- */
 
-/* true: the command was seen, or can no longer be applied, and *ret is the answer. */
+/* Returns true if the command was already seen or can no longer be applied. *ret is then the answer. */
 static bool find_seq(const struct sessions *s, const struct session *session, uint64_t seq, struct reply *ret)
 {
     *ret = (struct reply){0};
@@ -698,6 +757,7 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
         *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
         return false;
     }
+
     struct session *known = &sessions->slots[slot];
     bool is_new = !find_seq(sessions, known, seq, ret);
     touch(sessions, slot);
@@ -714,6 +774,7 @@ bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void 
     const struct key *key = keys_find(sessions->keys, id);
     sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
     if (key == NULL && keys_make_space(sessions->keys)) return true;
+
     if (key == NULL || key->request_hash != sessions->request_hash) {
         *ret = (struct reply){.error = key == NULL ? LOCKSTEP_EFULL : LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
     } else if (!reply_find(sessions, id.session, id.seq, ret) || ret->position != key->position) {
@@ -732,8 +793,10 @@ bool sessions_have_key(const struct sessions *sessions, struct key_id id)
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     lk_assert(answer->error == 0 || answer->error == LOCKSTEP_ESKIPPED);
-    sessions->skipped_count += answer->error != 0;
+
+    if (answer->error != 0) sessions->skipped_count++;
     if (session == 0) return;
+
     int32_t code = answer->error != 0 ? answer->error : answer->code;
     if (session_is_key(session)) {
         keys_add(sessions->keys, (struct key){.id = {session, seq},
@@ -746,6 +809,7 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
     } else if (reply_extend(sessions->last_reply, session, seq, answer)) {
         return;
     }
+
     lk_assert(answer->body_bytes <= LOCKSTEP_REPLY_BYTES_MAX);
     struct kept_reply header = {
         .session = session,
@@ -800,6 +864,7 @@ int sessions_freeze(struct sessions *sessions)
     lk_assert(sessions->frozen == NULL);
     struct frozen *frozen = calloc(1, sizeof *frozen);
     if (frozen == NULL) return LOCKSTEP_ENOMEM;
+
     struct state_header header = {
         .magic = STATE_MAGIC,
         .version = FORMAT_WRITTEN(SESSIONS, FORMAT_LEVEL_MIN),
@@ -814,6 +879,7 @@ int sessions_freeze(struct sessions *sessions)
         .keys_max = sessions->limits.keys_max,
         .skipped_count = sessions->skipped_count,
     };
+
     uint64_t sessions_bytes = sizeof header + header.count * sizeof(struct state_session);
     uint64_t keys_bytes = keys_state_bytes(keys_count(sessions->keys));
     /* an upper bound; the system provides each page on first use */
@@ -824,6 +890,7 @@ int sessions_freeze(struct sessions *sessions)
         sessions_frozen_free(frozen);
         return LOCKSTEP_ENOMEM;
     }
+
     memcpy(frozen->bytes, &header, sizeof header);
     frozen->session_to = frozen->bytes + sizeof header;
     keys_freeze(sessions->keys, frozen->bytes + sessions_bytes);
@@ -865,23 +932,28 @@ static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint
     while (frozen->next < to && frozen->next < frozen->end) {
         struct kept_reply reply;
         uint64_t offset = frozen->next;
-        prefetch_to_read(at(s, offset));
-        memcpy(&reply.older, at(s, offset), sizeof reply.older);
+        prefetch_to_read(reply_ring_at(s, offset));
+        memcpy(&reply.older, reply_ring_at(s, offset), sizeof reply.older);
         if ((reply.older & FILL) != 0) {
             frozen->next += reply.older & ~FILL;
             continue;
         }
-        memcpy(&reply, at(s, offset), sizeof reply);
+
+        memcpy(&reply, reply_ring_at(s, offset), sizeof reply);
         uint64_t bytes = reply.bytes, capacity = reply_capacity(bytes);
         frozen->next += capacity;
+
+        /* Commands applied since the freeze may have extended the last record in place. */
         if (frozen->next == frozen->end) reply.more = frozen->last_more;
         if (!frozen_needs(s, frozen, &reply)) continue;
+
         reply.older = offset;
         memcpy(frozen->reply_to, &reply, sizeof reply);
         memset(frozen->reply_to + capacity - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
-        memcpy(frozen->reply_to + sizeof reply, at(s, offset) + sizeof reply, bytes);
+        memcpy(frozen->reply_to + sizeof reply, reply_ring_at(s, offset) + sizeof reply, bytes);
         frozen->reply_to += capacity;
-        if (frozen->reply_count++ == 0) frozen->needless_end = offset;
+        if (frozen->reply_count == 0) frozen->needless_end = offset;
+        frozen->reply_count++;
     }
 }
 
@@ -890,6 +962,7 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
     struct frozen *frozen = sessions->frozen;
     for (; frozen->slot != NONE; bytes -= sizeof(struct state_session)) {
         if (bytes < sizeof(struct state_session)) return false;
+
         const struct session *session = frozen_session(frozen, frozen->slot);
         struct state_session state = {
             .id = session->id, .touched_ns = session->touched_ns, .highest = session->highest, .owner = session->owner};
@@ -899,6 +972,7 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
         frozen->session_to += sizeof state;
         frozen->slot = session->newer;
     }
+
     if (!keys_freeze_step(sessions->keys, &bytes)) return false;
     frozen_replies(sessions, frozen, frozen->next + bytes);
     return frozen->next == frozen->end;
@@ -908,11 +982,16 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
 static void replies_forget(struct sessions *s, uint64_t end)
 {
     const uintptr_t page_mask = (uintptr_t)getpagesize() - 1;
-    for (uint64_t bytes; s->first < end; s->first += bytes) {
-        uint8_t *from = at(s, s->first);
-        bytes = MIN(end - s->first, (uint64_t)(s->replies + s->limits.replies_bytes - from));
+
+    /* The range takes two iterations if it wraps around the end of the ring. */
+    while (s->first < end) {
+        uint8_t *from = reply_ring_at(s, s->first);
+        const uint64_t bytes = MIN(end - s->first, (uint64_t)(s->replies + s->limits.replies_bytes - from));
+
+        /* Release whole pages only, because the pages at either edge may hold live replies. */
         const uint64_t skipped = -(uintptr_t)from & page_mask;
         if (bytes > skipped) (void)madvise(from + skipped, (bytes - skipped) & ~page_mask, MADV_DONTNEED);
+        s->first += bytes;
     }
 }
 
@@ -920,31 +999,38 @@ uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
 {
     struct frozen *frozen = sessions->frozen;
     lk_assert(frozen->slot == NONE && frozen->next == frozen->end);
+
     uint8_t *bytes = frozen->bytes;
     memcpy(bytes + offsetof(struct state_header, reply_count), &frozen->reply_count, sizeof frozen->reply_count);
     *ret_bytes = (uint64_t)(frozen->reply_to - bytes);
     replies_forget(sessions, frozen->needless_end);
+
     frozen->bytes = NULL;
     sessions_frozen_free(frozen);
     sessions->frozen = NULL;
     return bytes;
 }
 
+/* Validate and insert one session from a snapshot. Sessions must arrive in the order of their last touch. */
 static int session_read(struct sessions *s, const uint8_t *from)
 {
     struct state_session state;
     memcpy(&state, from, sizeof state);
+
     uint64_t newest_ns = s->newest != NONE ? s->slots[s->newest].touched_ns : 0;
     if (state.id == 0 || session_is_key(state.id) || session_slot_of(s, state.id) != NONE) return LOCKSTEP_ECORRUPT;
     if (state.touched_ns < newest_ns || state.touched_ns > s->now_ns) return LOCKSTEP_ECORRUPT;
     for (unsigned i = 0; i < SEEN_WORDS; i++)
         if ((state.skipped[i] & ~state.seen[i]) != 0) return LOCKSTEP_ECORRUPT;
     if (state.owner.name[sizeof state.owner.name - 1] != 0) return LOCKSTEP_ECORRUPT;
+
     uint32_t slot = slot_take(s, state.id, &state.owner);
     if (slot == NONE) return LOCKSTEP_ECORRUPT;
     struct session *session = &s->slots[slot];
     session->touched_ns = state.touched_ns;
     session->highest = state.highest;
+
+    /* Rebuild seen_sum from the window. If the window holds fewer bits than the whole bitmap, a stray bit is set. */
     uint64_t seen = 0, found = 0;
     for (unsigned i = 0; i < SEEN_WORDS; i++) seen += (uint64_t)__builtin_popcountll(state.seen[i]);
     memcpy(session->seen, state.seen, sizeof state.seen);
@@ -954,6 +1040,7 @@ static int session_read(struct sessions *s, const uint8_t *from)
         session->seen_sum += scramble(seq);
         found++;
     }
+
     session_hash_add(&s->hash, session, 1);
     return seen == found && (state.highest == 0 || is_seen(session, state.highest)) ? 0 : LOCKSTEP_ECORRUPT;
 }
@@ -965,6 +1052,7 @@ static bool reply_is_known(const struct sessions *s, const struct kept_reply *re
         const struct key *key = keys_find(s->keys, (struct key_id){reply->session, reply->seq});
         return key != NULL && key->position == reply->position && key->code == reply->code && reply->more == 0;
     }
+
     uint32_t slot = session_slot_of(s, reply->session);
     if (slot == NONE) return false;
     const struct session *session = &s->slots[slot];
@@ -973,17 +1061,21 @@ static bool reply_is_known(const struct sessions *s, const struct kept_reply *re
            !is_below_window(s, session, last) && is_seen(session, last);
 }
 
-/* Read a reply from a snapshot. ret  the number of bytes read; 0 = corrupt */
+/* Restore a reply at its original offset, so that all replicas overwrite it at the same point. Returns the number of
+ * bytes read, or 0 if the reply is corrupt. */
 static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t bytes, uint64_t end)
 {
     struct kept_reply reply;
     if (bytes < sizeof reply) return 0;
     memcpy(&reply, from, sizeof reply);
-    uint64_t offset = reply.older, capacity = reply_capacity(reply.bytes);
+
+    uint64_t offset = reply.older;
+    uint64_t capacity = reply_capacity(reply.bytes);
     if (!reply_is_known(s, &reply) || capacity > bytes || !is_kept(s, reply.bytes)) return 0;
     if (offset < s->end || offset % 8 != 0 || offset >= end || end - offset < capacity ||
         end - offset > s->limits.replies_bytes)
         return 0;
+
     if (s->first == s->end) s->first = s->end = offset; /* the first reply: the ring begins here */
     fill_to(s, offset);
     if (reply_place_of(s, reply.bytes) != offset) return 0;
@@ -991,7 +1083,7 @@ static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t byt
     return capacity;
 }
 
-static void empty(struct sessions *s)
+static void sessions_reset(struct sessions *s)
 {
     sessions_end_all(s);
     keys_clear(s->keys);
@@ -1006,10 +1098,12 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     const struct session_limits *limits = &sessions->limits;
     struct state_header header;
     lk_assert(sessions->count == 0 && sessions->end == FIRST_OFFSET);
+
     if (bytes < sizeof header) return LOCKSTEP_ECORRUPT;
     memcpy(&header, from, sizeof header);
     if (header.magic != STATE_MAGIC) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(SESSIONS, header.version)) return LOCKSTEP_EVERSION;
+
     if (header.window != limits->window || header.sessions_max != limits->sessions_max ||
         header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns ||
         header.keys_max != limits->keys_max)
@@ -1017,20 +1111,24 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     if (header.count > limits->sessions_max || header.floor_ns > header.now_ns || header.now_ns > UINT64_MAX / 4 ||
         header.end < FIRST_OFFSET || header.end > FILL / 2 || header.end % 8 != 0)
         return LOCKSTEP_ECORRUPT;
+
     from += sizeof header;
     bytes -= sizeof header;
     if (bytes / sizeof(struct state_session) < header.count) return LOCKSTEP_ECORRUPT;
     sessions->now_ns = header.now_ns;
     sessions->floor_ns = header.floor_ns;
     sessions->skipped_count = header.skipped_count;
+
     for (uint32_t i = 0; i < header.count; i++) {
         if (session_read(sessions, from) != 0) goto corrupt;
         from += sizeof(struct state_session);
         bytes -= sizeof(struct state_session);
     }
+
     if (keys_read(sessions->keys, from, bytes) != 0) goto corrupt;
     from += keys_state_bytes(keys_count(sessions->keys));
     bytes -= keys_state_bytes(keys_count(sessions->keys));
+
     for (uint64_t i = 0; i < header.reply_count; i++) {
         uint64_t took = reply_read(sessions, from, bytes, header.end);
         if (took == 0) goto corrupt;
@@ -1038,12 +1136,16 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
         bytes -= took;
     }
     if (bytes != 0) goto corrupt;
+
+    /* The snapshot omits replies that nobody can request. The ring must still end at the same offset as on other
+     * replicas. */
     if (sessions->first == sessions->end)
         sessions->first = sessions->end = header.end;
     else
         fill_to(sessions, header.end);
     return 0;
+
 corrupt:
-    empty(sessions);
+    sessions_reset(sessions);
     return LOCKSTEP_ECORRUPT;
 }

@@ -65,7 +65,7 @@ void sessions_close(struct sessions *sessions); /* takes NULL */
 
 /* Call this at the beginning of each entry. Log time becomes time_ns, and expired sessions end. A second call for the
  * same entry changes nothing.
- * touches_all  touch every session first, so that none expires. A time that falls does so, too. */
+ * touches_all  touch every session first, so that none expires. Log time that moves backwards has the same effect. */
 void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns);
 /* The log time of the last entry that touched all sessions; 0 = there was none. */
 uint64_t sessions_resumed_ns(const struct sessions *sessions);

@@ -63,6 +63,7 @@ static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
 {
     uint64_t interval = LOG_PER_SNAPSHOT * bytes;
     uint64_t most = runner->setup.log_bytes_max;
+
     if (interval < runner->setup.snapshot_after_bytes) interval = runner->setup.snapshot_after_bytes;
     if (most != 0 && interval > most) interval = most;
     runner->board->snapshot_interval = interval;
@@ -82,6 +83,7 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     struct configuration configuration;
     int rc = configuration_read(body, count, &configuration);
     if (rc != 0) return rc;
+
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
     runner->format_level = configuration.format_level;
@@ -94,6 +96,7 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
 bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry)
 {
     base_set(runner, entry_base_after(header));
+
     int rc = 0;
     if (header->type == ENTRY_CONFIGURATION)
         rc = apply_configuration(runner, header->index, entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
@@ -101,14 +104,19 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
         runner_stop(runner, CAUSE_LOG, rc, "its configuration cannot be read");
         return true;
     }
+
     runner->bytes_since += header->bytes;
     if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
+
     /* A snapshot from before a rewind of log time may be later than this entry. It counts as old, too. */
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
+
+    /* Also bound the time that a replay would take, because a few small commands can be expensive to apply (N1). */
     const struct channel_board *board = runner->board;
     uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner->run.spent_ns;
     bool is_overdue = board->snapshot_overdue_ns != 0 && unsaved_ns >= board->snapshot_overdue_ns;
+
     bool is_due =
         header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
     bool precedes_suspect =
@@ -122,14 +130,19 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
 static enum state_purpose purpose_take(struct runner *runner)
 {
     uint32_t wanted = runner->board->snapshot_wanted;
-    bool possible = wanted == STATE_FOR_SUCCESSOR || (!runner->run.in_entry && runner->base.index != 0 &&
-                                                      runner->setup.first_position <= runner->base.next_position);
+    bool is_between_entries =
+        !runner->run.in_entry && runner->base.index != 0 && runner->setup.first_position <= runner->base.next_position;
+    bool possible = wanted == STATE_FOR_SUCCESSOR || is_between_entries;
+
+    /* The node may replace its request concurrently. Clear only the request that was read. */
     if (wanted != STATE_UNWANTED && possible &&
         atomic_compare_exchange_strong(&runner->board->snapshot_wanted, &wanted, STATE_UNWANTED))
         return (enum state_purpose)wanted;
+
     return runner->snapshot_due ? STATE_FOR_STORAGE : STATE_UNWANTED;
 }
 
+/* Pass the frozen state to the writer thread. */
 static void frozen_hand_over(struct runner *runner)
 {
     tsan_release(&runner->frozen);
@@ -153,12 +166,14 @@ static int spooler_write(struct lockstep_writer *writer, const void *bytes, size
     struct spooler *spooler = (struct spooler *)(void *)writer;
     struct runner *runner = spooler->runner;
     if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
+
     if (runner->setup.memory_bytes != 0 && count > runner->setup.memory_bytes - spooler->bytes)
         spooler->failure = "snapshot_write() writes more than runner.memory; raise that setting, and restart the node";
     else if (!spool_add(&runner->spool, bytes, count))
         spooler->failure = "no memory is left for the bytes of snapshot_write(); give the node's host more memory";
     if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
-    /* X9: the call is late only when no bytes move. */
+
+    /* Restart the node's call timeout every 64 KiB, so that only a stalled snapshot_write() times out (X9). */
     if (spooler->bytes % RUN_BYTES_MAX + count >= RUN_BYTES_MAX) runner_enter(runner, CALL_SNAPSHOT);
     spooler->bytes += count;
     return 0;
@@ -169,9 +184,10 @@ static const char *spool_machine(struct runner *runner)
 {
     struct spooler spooler = {.face = {.size = sizeof spooler.face, .write = spooler_write}, .runner = runner};
     uint64_t began_ns = runner_clock_ns(runner);
+
     runner->env.wake_node(runner->env.context); /* the answers of the last run need not wait */
     int rc = runner->table.snapshot_write(runner->machine, NULL, &spooler.face);
-    runner->frozen_is.begin.spool_ns = runner_clock_ns(runner) - began_ns;
+    runner->frozen_info.begin.spool_ns = runner_clock_ns(runner) - began_ns;
     return spooler.failure == NULL && rc != 0 ? SNAPSHOT_WRITE_FAILED : spooler.failure;
 }
 
@@ -187,12 +203,14 @@ void runner_snapshot_set_limit(struct runner *runner)
 {
     runner->has_pause_limit = runner->board->paused_index != 0;
     if (runner->env.snapshotting != NULL)
-        runner->env.snapshotting(runner->env.context, true, runner->frozen_is.sessions_bytes);
+        runner->env.snapshotting(runner->env.context, true, runner->frozen_info.sessions_bytes);
 }
 
+/* Start a snapshot at the current position. */
 static void freeze(struct runner *runner, enum state_purpose purpose)
 {
     runner->snapshot_due = false;
+
     if (purpose == STATE_FOR_STORAGE) { /* if this snapshot fails, the next try is a whole interval later */
         runner->bytes_since = 0;
         runner->snapshot_ns = runner->base.time_ns;
@@ -200,49 +218,58 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
         if (runner->board->snapshot_pauses || runner->base.index == runner->setup.snapshot_index)
             runner->board->paused_index = runner->base.index;
     }
-    runner->frozen_is.begin =
+
+    /* The writer thread runs while commands continue, so give it a copy of everything that goes into the header. */
+    runner->frozen_info.begin =
         (struct state_begin){.base = runner->base, .base_crc = runner->base_crc, .purpose = purpose};
-    runner->frozen_is.bytes = 0;
-    runner->frozen_is.configuration = runner->configuration;
-    runner->frozen_is.format_level = runner->format_level;
-    runner->frozen_is.reply_hash = runner->reply_hash;
-    runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
-    runner->frozen_is.state_hash = runner_state_hash(runner);
-    runner->frozen_is.sessions_bytes = sessions_freeze_bytes(runner->sessions);
+    runner->frozen_info.bytes = 0;
+    runner->frozen_info.configuration = runner->configuration;
+    runner->frozen_info.format_level = runner->format_level;
+    runner->frozen_info.reply_hash = runner->reply_hash;
+    runner->frozen_info.sessions_hash = sessions_hash(runner->sessions);
+    runner->frozen_info.state_hash = runner_state_hash(runner);
+    runner->frozen_info.sessions_bytes = sessions_freeze_bytes(runner->sessions);
+
     runner_snapshot_set_limit(runner);
     runner_enter(runner, CALL_SNAPSHOT);
     const char *failure = freeze_machine(runner);
     runner_enter(runner, CALL_NONE);
     if (failure == NULL && sessions_freeze(runner->sessions) != 0) failure = "no memory is left to copy the sessions";
-    runner->frozen_is.failure = failure;
+    runner->frozen_info.failure = failure;
     if (failure == NULL) {
         runner->frozen = FROZEN_FREEZING;
         return;
     }
+
     runner_log(runner, "no snapshot at index %" PRIu64 ": %s", runner->base.index, failure);
     frozen_hand_over(runner); /* the writer tells the node */
 }
 
-/* Copy a part of the sessions, between two runs. */
+/* Copy part of the sessions between two runs. The amount grows with the length of the last run, so that slow
+ * commands do not starve the snapshot. */
 static void freeze_step(struct runner *runner)
 {
     uint64_t bytes = runner->run.spent_ns / FREEZE_RUN_NS_PER_BYTE;
     if (!sessions_freeze_step(runner->sessions, bytes > FREEZE_STEP_BYTES ? bytes : FREEZE_STEP_BYTES)) return;
+
     runner->frozen_sessions = sessions_thaw(runner->sessions, &runner->frozen_sessions_bytes);
     frozen_hand_over(runner);
 }
 
-static void let_go(struct runner *runner)
+/* Release the frozen state, once the writer thread is finished with it or the runner closes. */
+static void frozen_release(struct runner *runner)
 {
     bool was_frozen = runner->machine_is_frozen;
     runner->machine_is_frozen = false;
+
     runner_enter(runner, CALL_SNAPSHOT);
     if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
     runner_enter(runner, CALL_NONE);
+
     spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
     runner->has_pause_limit = false;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
-    if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
+    if (runner->frozen_info.bytes != 0) snapshot_bytes_set(runner, runner->frozen_info.bytes);
     runner->frozen = FROZEN_NONE;
 }
 
@@ -251,10 +278,12 @@ bool runner_snapshot_step(struct runner *runner)
     /* acquire: pairs with the release in runner_write(). The writer no longer uses the frozen state. */
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) == FROZEN_WRITTEN) {
         tsan_acquire(&runner->frozen);
-        let_go(runner);
+        frozen_release(runner);
     }
+
     enum state_purpose purpose = runner->frozen == FROZEN_NONE ? purpose_take(runner) : STATE_UNWANTED;
     if (purpose != STATE_UNWANTED) freeze(runner, purpose);
+
     if (runner->frozen != FROZEN_FREEZING) return false;
     freeze_step(runner);
     return true;
@@ -262,7 +291,7 @@ bool runner_snapshot_step(struct runner *runner)
 
 void runner_snapshot_close(struct runner *runner)
 {
-    let_go(runner);
+    frozen_release(runner);
     free(runner->frozen_sessions); /* not NULL if the snapshot was never written */
 }
 
@@ -278,9 +307,11 @@ struct sink {
 };
 static_assert((int)RUN_BYTES_MAX <= (int)CHANNEL_STATE_BYTES_MAX, "a run fits into a record");
 
+/* Send a record to the node, waiting for space. writer_steps is even during the wait, so that the node does not
+ * count the wait against the state machine (X9). */
 static void state_put(struct runner *runner, enum record_type type, const void *bytes, size_t count)
 {
-    runner->board->writer_steps++; /* X9: the time that the node takes is not the machine's */
+    runner->board->writer_steps++;
     while (!mailbox_put(&runner->channel.state, type, bytes, count))
         runner->env.wait(runner->env.context, RUNNER_WRITER);
     runner->board->writer_steps++;
@@ -306,11 +337,13 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
     struct sink *sink = (struct sink *)(void *)writer;
     const uint8_t *from = bytes;
     while (count > 0) {
-        size_t capacity = sizeof sink->bytes - sink->held, now = count < capacity ? count : capacity;
-        memcpy(sink->bytes + sink->held, from, now);
-        sink->held += (uint32_t)now;
-        from += now;
-        count -= now;
+        size_t capacity = sizeof sink->bytes - sink->held;
+        size_t copied = count < capacity ? count : capacity;
+        memcpy(sink->bytes + sink->held, from, copied);
+        sink->held += (uint32_t)copied;
+        from += copied;
+        count -= copied;
+
         if (sink->held == sizeof sink->bytes) sink_run(sink);
     }
     return 0;
@@ -332,11 +365,11 @@ static void section_end(struct sink *sink)
 /* Returns the result of the machine's snapshot_write. */
 static int state_write(struct runner *runner, struct sink *sink)
 {
-    const struct entry_base *base = &runner->frozen_is.begin.base;
-    const struct runner_configuration *configuration = &runner->frozen_is.configuration;
+    const struct entry_base *base = &runner->frozen_info.begin.base;
+    const struct runner_configuration *configuration = &runner->frozen_info.configuration;
     struct head head = {
         .magic = MAGIC,
-        .version = FORMAT_WRITTEN(SNAPSHOT_STATE, runner->frozen_is.format_level),
+        .version = FORMAT_WRITTEN(SNAPSHOT_STATE, runner->frozen_info.format_level),
         .flags = runner->table.hash != NULL ? FLAG_HASH : 0,
         .index = base->index,
         .term = base->term,
@@ -345,29 +378,33 @@ static int state_write(struct runner *runner, struct sink *sink)
         .entry_crc = base->crc,
         .parts_crc =
             crc32c_extend(configuration_crc(configuration), runner->frozen_sessions, runner->frozen_sessions_bytes),
-        .state_hash = runner->frozen_is.state_hash,
-        .sessions_hash = runner->frozen_is.sessions_hash,
-        .reply_hash = runner->frozen_is.reply_hash,
+        .state_hash = runner->frozen_info.state_hash,
+        .sessions_hash = runner->frozen_info.sessions_hash,
+        .reply_hash = runner->frozen_info.reply_hash,
     };
     snprintf(head.machine, sizeof head.machine, "%s", runner->table.name);
     head.crc = state_head_crc(&head);
     sink_out(sink, &head, sizeof head);
+
     section_begin(sink, SECTION_CONFIGURATION);
     sink_write(&sink->face, &configuration->index, sizeof configuration->index);
     sink_write(&sink->face, configuration->bytes, configuration->count);
     section_end(sink);
+
     section_begin(sink, SECTION_SESSIONS);
     sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
     section_end(sink);
+
     section_begin(sink, SECTION_MACHINE);
-    spool_drain(&runner->spool, &sink->face);
-    int rc = runner->machine_is_frozen
-                 ? runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face)
-                 : 0;
-    if (rc != 0) return rc;
+    spool_drain(&runner->spool, &sink->face); /* empty if the state machine has frozen its state */
+    if (runner->machine_is_frozen) {
+        int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
+        if (rc != 0) return rc;
+    }
     section_end(sink);
+
     section_begin(sink, SECTION_END);
-    runner->frozen_is.bytes = sink->written;
+    runner->frozen_info.bytes = sink->written;
     return 0;
 }
 
@@ -376,16 +413,19 @@ void runner_write(struct runner *runner)
     /* acquire: pairs with the release in frozen_hand_over() */
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
     tsan_acquire(&runner->frozen);
+
     struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}, .runner = runner};
     runner->board->writer_steps++;
-    state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_is.begin, sizeof runner->frozen_is.begin);
-    const char *failure = runner->frozen_is.failure;
+    state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_info.begin, sizeof runner->frozen_info.begin);
+
+    const char *failure = runner->frozen_info.failure;
     if (failure == NULL && state_write(runner, &sink) != 0) failure = SNAPSHOT_WRITE_FAILED;
     if (failure == NULL)
         state_put(runner, RECORD_STATE_END, NULL, 0);
     else
         state_put(runner, RECORD_STATE_ABORT, failure, strlen(failure));
     runner->board->writer_steps++;
+
     free(runner->frozen_sessions);
     runner->frozen_sessions = NULL;
     tsan_release(&runner->frozen);
@@ -395,14 +435,15 @@ void runner_write(struct runner *runner)
 
 /* --- reading a snapshot ------------------------------------------------------------------------------------------- */
 
+/* Reads a snapshot through two layers of framing: the records of the inbox, and the runs of a section. */
 struct source {
     struct lockstep_reader face; /* must be first: the machine gets a pointer to this member */
     struct runner *runner;       /* more bytes come from this runner's inbox; NULL = no more bytes come */
     const uint8_t *at;
-    size_t left;
-    int error;
+    size_t left; /* unread bytes of the current record */
+    int error;   /* sticky: after an error, all reads fail */
     uint64_t taken;
-    uint32_t run_left;
+    uint32_t run_left;                /* unread bytes of the current run */
     bool ended;                       /* the run of 0 bytes was read */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the machine's reason for an error */
 };
@@ -413,12 +454,16 @@ static bool source_refill(struct source *source)
     struct runner *runner = source->runner;
     struct mailbox_record record = {.type = RECORD_STATE_END};
     if (runner == NULL) return false;
+
     struct mailbox *inbox = &runner->channel.inbox;
     if (mailbox_release(inbox)) runner->env.wake_node(runner->env.context);
-    runner_enter(runner, CALL_NONE); /* X9: the time that the node takes is not the machine's */
+
+    /* Waiting for the node must not count against the state machine's call timeout (X9). */
+    runner_enter(runner, CALL_NONE);
     while (!mailbox_peek(inbox, &record) && !inbox->broken) runner->env.wait(runner->env.context, RUNNER_MACHINE);
     runner_enter(runner, CALL_RESTORE);
     if (inbox->broken) return false;
+
     mailbox_pass(inbox);
     source->at = record.bytes;
     source->left = record.count;
@@ -441,6 +486,7 @@ static bool source_take(struct source *source, void *to, size_t count)
             source->error = LOCKSTEP_ECORRUPT;
             break;
         }
+
         size_t step = count < source->left ? count : source->left;
         source_copy(source, at, step);
         at += step;
@@ -449,14 +495,20 @@ static bool source_take(struct source *source, void *to, size_t count)
     return source->error == 0;
 }
 
+/* Implements lockstep_reader.read. Reads at most to the end of the current run; 0 bytes means the end of the
+ * section. */
 static int source_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     struct source *source = (struct source *)(void *)reader;
-    if (capacity < source->left && capacity < source->run_left && source->error == 0) { /* most reads are short */
-        source->run_left -= (uint32_t)(*ret_count = capacity);
+
+    /* Fast path: most reads are short, and cross the end of neither a record nor a run. */
+    if (capacity < source->left && capacity < source->run_left && source->error == 0) {
+        *ret_count = capacity;
+        source->run_left -= (uint32_t)capacity;
         source_copy(source, to, capacity);
         return 0;
     }
+
     *ret_count = 0;
     if (source->run_left == 0 && !source->ended && capacity > 0) {
         if (!source_take(source, &source->run_left, sizeof source->run_left)) return source->error;
@@ -464,6 +516,7 @@ static int source_read(struct lockstep_reader *reader, void *to, size_t capacity
         source->ended = source->run_left == 0;
     }
     if (source->error != 0 || source->ended) return source->error;
+
     size_t count = capacity < source->run_left ? capacity : source->run_left;
     if (!source_take(source, to, count)) return source->error;
     source->run_left -= (uint32_t)count;
@@ -481,10 +534,12 @@ static bool section_open(struct source *source, enum section kind)
 {
     uint32_t words[2];
     if (!source_take(source, words, sizeof words)) return false;
+
     if (words[0] > SECTION_MACHINE)
         source->error = LOCKSTEP_EVERSION;
     else if (words[0] != kind || words[1] != 0)
         source->error = LOCKSTEP_ECORRUPT;
+
     source->run_left = 0;
     source->ended = false;
     return source->error == 0;
@@ -505,6 +560,7 @@ static bool section_bytes(struct source *source, void *to, size_t capacity, size
 {
     size_t count = 0;
     *ret_count = 0;
+
     do {
         if (source_read(&source->face, (uint8_t *)to + *ret_count, capacity - *ret_count, &count) != 0) return false;
         *ret_count += count;
@@ -522,6 +578,7 @@ static bool read_configuration(struct source *source, struct runner_configuratio
         source->error = LOCKSTEP_ECORRUPT;
         return false;
     }
+
     memcpy(&ret->index, bytes, sizeof ret->index);
     ret->count = (uint32_t)(count - sizeof ret->index);
     memcpy(ret->bytes, bytes + sizeof ret->index, ret->count);
@@ -534,16 +591,20 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
     uint8_t *bytes = NULL;
     size_t held = 0, capacity = 0, count = 0;
     if (!section_open(source, SECTION_SESSIONS)) return false;
+
     do {
         if (held == capacity) {
             capacity = capacity == 0 ? RUN_BYTES_MAX : 2 * capacity;
             uint8_t *more = realloc(bytes, capacity);
-            if (more == NULL) source->error = LOCKSTEP_ENOMEM;
-            if (more != NULL) bytes = more;
+            if (more == NULL)
+                source->error = LOCKSTEP_ENOMEM;
+            else
+                bytes = more;
         }
         if (source->error == 0) (void)source_read(&source->face, bytes + held, capacity - held, &count);
         held += count;
     } while (source->error == 0 && count > 0);
+
     if (section_close(source) && crc32c_extend(crc, bytes, held) != parts_crc) source->error = LOCKSTEP_ECORRUPT;
     if (source->error == 0) source->error = sessions_read(sessions, bytes, held);
     free(bytes);
@@ -590,38 +651,50 @@ int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine
     struct head head;
     int rc = read_state_head(&source, machine, &head);
     if (rc != 0) return rc;
+
     *ret_base = state_head_base(&head);
     if (!read_configuration(&source, ret_configuration)) return source.error;
     if (ret_configuration->index > head.index) return LOCKSTEP_ECORRUPT;
-    return ret_configuration->index != 0
-               ? configuration_read(ret_configuration->bytes, ret_configuration->count, &checked)
-               : 0;
+    if (ret_configuration->index == 0) return 0;
+
+    return configuration_read(ret_configuration->bytes, ret_configuration->count, &checked);
 }
 
+/* Restore all sections. *ret_why always describes the stage in progress, and so explains any error.
+ *
+ * The configuration must come before the sessions, because applying a configuration with a new cluster id ends all
+ * sessions. */
 static int read_state(struct runner *runner, struct source *source, const char **ret_why)
 {
     struct runner_configuration configuration;
     struct head head;
-    *ret_why = "there is a fault in its head";
+
+    *ret_why = "its header is invalid";
     int rc = read_state_head(source, runner->table.name, &head);
     if (rc != 0) return rc;
     base_set(runner, state_head_base(&head));
     runner->snapshot_ns = head.time_ns;
     runner->reply_hash = head.reply_hash;
-    *ret_why = "there is a fault in its configuration";
+
+    *ret_why = "its configuration is invalid";
     if (!read_configuration(source, &configuration)) return source->error;
     if (configuration.index != 0)
         rc = apply_configuration(runner, configuration.index, configuration.bytes, configuration.count);
     if (rc != 0) return rc;
-    *ret_why = "there is a fault in its sessions";
+
+    *ret_why = "its sessions are invalid";
     if (!read_sessions(source, runner->sessions, configuration_crc(&configuration), head.parts_crc))
         return source->error;
     if (!hashes_equal(sessions_hash(runner->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
+
     *ret_why = "restore() must read exactly the bytes that snapshot_write() wrote";
     if (!read_machine(runner, source)) return source->error;
-    *ret_why = "there is a fault at its end";
+
+    *ret_why = "its end marker is invalid";
     if (!section_open(source, SECTION_END)) return source->error;
     if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
+
+    /* Another version may hash the same state differently, so the hashes are not compared after a conversion (N4). */
     *ret_why = "the restored state has another hash() than the state that was written";
     bool comparable = runner->table.hash != NULL && (head.flags & FLAG_HASH) != 0 && !runner->setup.converts;
     if (comparable) runner->board->flags |= RUNNER_HASH_COMPARED;
@@ -636,9 +709,11 @@ void runner_restore(struct runner *runner)
                                      .explain = source_explain,
                                      .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts},
                             .runner = runner};
+
     const char *why = "";
     int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;
     if (rc != 0) runner_stop(runner, CAUSE_STATE, rc, why);
+
     runner_enter(runner, CALL_NONE);
     (void)mailbox_release(&runner->channel.inbox); /* the end of the start wakes the node anyway */
     snapshot_bytes_set(runner, source.taken);

@@ -16,7 +16,11 @@ static bool spool_grow(struct spool *spool)
 {
     struct spool_chunk *chunk = mmap(NULL, sizeof *chunk, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (chunk == MAP_FAILED) return false;
-    *(spool->last != NULL ? &spool->last->next : &spool->first) = chunk;
+
+    if (spool->last != NULL)
+        spool->last->next = chunk;
+    else
+        spool->first = chunk;
     spool->last = chunk;
     return true;
 }
@@ -24,22 +28,28 @@ static bool spool_grow(struct spool *spool)
 bool spool_add(struct spool *spool, const void *bytes, size_t count)
 {
     for (const uint8_t *from = bytes; count > 0;) {
-        if ((spool->last == NULL || spool->last->count == SPOOL_CHUNK_BYTES) && !spool_grow(spool)) return false;
+        bool is_full = spool->last == NULL || spool->last->count == SPOOL_CHUNK_BYTES;
+        if (is_full && !spool_grow(spool)) return false;
+
         struct spool_chunk *chunk = spool->last;
-        size_t capacity = SPOOL_CHUNK_BYTES - chunk->count, now = count < capacity ? count : capacity;
-        memcpy(chunk->bytes + chunk->count, from, now);
-        chunk->count += now;
-        from += now;
-        count -= now;
+        size_t capacity = SPOOL_CHUNK_BYTES - chunk->count;
+        size_t copied = count < capacity ? count : capacity;
+        memcpy(chunk->bytes + chunk->count, from, copied);
+        chunk->count += copied;
+        from += copied;
+        count -= copied;
     }
     return true;
 }
 
 void spool_drain(struct spool *spool, struct lockstep_writer *to)
 {
-    for (struct spool_chunk *chunk; (chunk = spool->first) != NULL; (void)munmap(chunk, sizeof *chunk)) {
+    while (spool->first != NULL) {
+        struct spool_chunk *chunk = spool->first;
         if (to != NULL) (void)to->write(to, chunk->bytes, chunk->count);
+
         spool->first = chunk->next;
+        (void)munmap(chunk, sizeof *chunk);
     }
     spool->last = NULL;
 }

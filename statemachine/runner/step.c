@@ -46,9 +46,11 @@ bool step_write(const struct step *step, struct buffer *to)
                                    step->rest_bytes,
                                    (uint32_t)step->cursor.count,
                                    (uint32_t)step->node.count};
+
     size_t count = step->path.count + 1 + sizeof head + step->cursor.count + step->node.count + step->request.count;
     uint8_t *at = buffer_claim(to, count);
     if (at == NULL) return false;
+
     at = step_put(at, step->path);
     *at++ = 0;
     at = step_put(at, (struct lockstep_bytes){&head, sizeof head});
@@ -66,6 +68,7 @@ bool step_read(const uint8_t *bytes, size_t count, struct step *ret)
     if (call.request_bytes < sizeof head) return false;
     memcpy(&head, call.request, sizeof head);
     if ((size_t)head.cursor_bytes + head.node_bytes > call.request_bytes - sizeof head) return false;
+
     const uint8_t *at = call.request + sizeof head;
     *ret = (struct step){.path = {call.path, call.path_bytes},
                          .has_request = head.has_request != 0,
@@ -92,6 +95,7 @@ size_t step_chunk_write(const struct step_chunk *chunk, uint8_t *to)
                                     .status = chunk->status,
                                     .is_refusal = chunk->is_refusal,
                                     .next = (uint8_t)chunk->next};
+
     uint8_t *at = step_put(to, (struct lockstep_bytes){&head, sizeof head});
     at = step_put(at, chunk->responses);
     at = step_put(at, chunk->cursor);
@@ -104,12 +108,15 @@ bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret)
     struct chunk_head head;
     if (count < sizeof head) return false;
     memcpy(&head, bytes, sizeof head);
+
+    /* The chunk comes from the runner's process, so validate every length before use (X1). */
     size_t other_bytes = sizeof head + head.cursor_bytes + head.filter_bytes + head.text_bytes;
-    if (head.cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX || head.filter_bytes > PREFIX_FILTER_BYTES_MAX ||
-        head.text_bytes > STEP_TEXT_BYTES_MAX || other_bytes > count || head.total_bytes > LOCKSTEP_STEP_BYTES_MAX ||
-        head.offset + (count - other_bytes) > head.total_bytes || head.next > STEP_NEXT_POSTPONED ||
-        head.position >= UINT64_MAX / 2 || head.rest_bytes > LOCKSTEP_RESPONSE_BYTES_MAX)
-        return false;
+    if (head.cursor_bytes > LOCKSTEP_CURSOR_BYTES_MAX || head.filter_bytes > PREFIX_FILTER_BYTES_MAX) return false;
+    if (head.text_bytes > STEP_TEXT_BYTES_MAX || other_bytes > count) return false;
+    if (head.total_bytes > LOCKSTEP_STEP_BYTES_MAX || head.rest_bytes > LOCKSTEP_RESPONSE_BYTES_MAX) return false;
+    if (head.offset + (count - other_bytes) > head.total_bytes) return false;
+    if (head.next > STEP_NEXT_POSTPONED || head.position >= UINT64_MAX / 2) return false;
+
     const uint8_t *at = bytes + sizeof head;
     *ret = (struct step_chunk){.offset = head.offset,
                                .total_bytes = head.total_bytes,

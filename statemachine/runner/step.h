@@ -32,6 +32,7 @@ struct step {
     uint64_t origin; /* from the previous step's chunk; 0 = this is the first step */
 };
 
+/* When the API server should run the next step of the call. */
 enum step_next {
     STEP_NEXT_NONE,
     STEP_NEXT_WITH_REQUEST,
@@ -51,7 +52,7 @@ struct step_chunk {
     struct lockstep_bytes cursor;
     struct lockstep_bytes filter; /* with STEP_NEXT_AFTER_EVENT: of the prefixes (prefix_filter.h) */
     struct lockstep_bytes text;   /* with STEP_NEXT_AFTER_EVENT: the prefix that they have in common */
-    uint64_t origin;              /* stands for the machine's version and the cluster's id; never 0 */
+    uint64_t origin;              /* identifies the plugin version and the cluster id; never 0 */
     log_position position;        /* the step has seen all commands up to this one */
 };
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* hash_avx2.c - see tree.h. xxHash once more, for which gcc may use AVX2. */
+/* hash_avx2.c - a second build of xxHash, in which gcc may use AVX2. See tree_hash_avx2() in tree.h. */
 #if defined(__x86_64__) && !defined(__clang__)
 #pragma GCC target("avx2")
 #pragma GCC optimize("peel-loops")

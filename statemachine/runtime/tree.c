@@ -51,13 +51,14 @@ struct tree {
     uint64_t epoch;                 /* the number of freezes */
     struct pair *spare;             /* the small pair that was released last, or NULL */
     struct buffer retired;          /* pointers to nodes and pairs that have left the tree, the oldest first */
-    size_t thawed_count;            /* so many of the oldest belong to no frozen state */
+    size_t thawed_count;            /* how many of the oldest retired pointers can be freed */
 };
 
 /* --- pairs and keys --- */
 
-/* There are only 16 sizes between two powers of two. With exact sizes, a value that grows by a few bytes would never fit into
- * the hole that it has left. Small pairs between such holes would then let the heap grow without end, within any quota. */
+/* Round a size up to one of 16 size classes per power of two. With exact sizes, a value that grows by a few bytes
+ * would never fit into the hole left by its predecessor. Small pairs between such holes would then let the heap grow
+ * without bound, despite the quota. */
 static size_t pair_capacity(size_t bytes)
 {
     const size_t step_mask = UINT64_MAX >> __builtin_clzll(bytes) >> 5;
@@ -76,6 +77,7 @@ struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t valu
     struct pair *pair = tree->spare;
     if (pair == NULL || pair_capacity(pair_bytes(pair)) != pair_capacity(sizeof *pair + key_bytes + value_bytes))
         return pair_allocate(key_bytes, value_bytes);
+
     tree->spare = NULL;
     *pair = (struct pair){(uint32_t)key_bytes, (uint32_t)value_bytes};
     return pair;
@@ -95,7 +97,7 @@ __attribute__((noinline)) static uint64_t pair_hash_long(const struct pair *pair
     return XXH3_64bits(pair, bytes);
 }
 
-/* Inlined, XXH3 has its secret as constants. */
+/* Flattening lets the compiler treat XXH3's secret as constants. */
 __attribute__((flatten)) static uint64_t pair_hash(const struct pair *pair)
 {
     const size_t bytes = pair_bytes(pair);
@@ -109,7 +111,7 @@ void tree_totals_add(struct tree_totals *totals, const struct pair *pair)
     totals->hash += pair_hash(pair);
 }
 
-/* MS5: the pair is hashed again. A stored hash would hide that the machine has written into the pair. */
+/* Hash the pair again instead of storing its hash. A stored hash would conceal a stray write into the pair (MS5). */
 static void tree_totals_subtract(struct tree_totals *totals, const struct pair *pair)
 {
     totals->count--;
@@ -122,11 +124,13 @@ static inline uint64_t key_head(struct lockstep_bytes key, size_t offset)
 {
     const uint8_t *bytes = key.at;
     uint64_t head = 0;
+
     if (key.count >= sizeof head && offset < key.count) { /* near the key's end, read its last 8 bytes and shift */
         size_t start = MIN(offset, key.count - sizeof head);
         memcpy(&head, bytes + start, sizeof head);
         return be64toh(head) << 8 * (offset - start);
     }
+
     for (size_t i = offset; i < key.count; i++) head |= (uint64_t)bytes[i] << (56 - 8 * (i - offset));
     return head;
 }
@@ -146,12 +150,15 @@ static inline uint64_t word_difference(const uint8_t *a, const uint8_t *b, size_
 static inline int tree_node_compare_prefix(const struct tree_node *node, struct lockstep_bytes key)
 {
     const size_t bytes = node->prefix_bytes;
-    if (bytes <= 16 && key.count >= MAX(bytes, 8)) { /* two words tell a match */
+
+    /* Fast path: one word, or two overlapping words, confirm a match with a short prefix without calling memcmp(). */
+    if (bytes <= 16 && key.count >= MAX(bytes, 8)) {
         const uint64_t first = word_difference(key.at, node->prefix, 0);
         if (bytes < 8 ? be64toh(first) <= UINT64_MAX >> 8 * bytes
                       : (first | word_difference(key.at, node->prefix, bytes - 8)) == 0)
             return 0;
     }
+
     return tree_compare_keys((struct lockstep_bytes){key.at, MIN(key.count, node->prefix_bytes)},
                              (struct lockstep_bytes){node->prefix, node->prefix_bytes});
 }
@@ -167,24 +174,32 @@ static inline unsigned tree_node_rank_head(const struct tree_node *node, uint64_
     return 4 * groups + (heads[0] < head) + (heads[1] < head) + (heads[2] < head) + (heads[3] < head);
 }
 
-/* The number of the node's keys that come before `key`. *ret_is_equal: the key in the next slot is `key`. */
+/* Return the number of the node's keys that sort before `key`. *ret_is_equal tells whether the slot with that index
+ * holds `key`. */
 __attribute__((always_inline)) static inline unsigned tree_node_search(const struct tree_node *node,
                                                                        struct lockstep_bytes key, bool *ret_is_equal)
 {
 #pragma GCC unroll 16
     for (size_t at = CACHE_LINE_BYTES; at < sizeof *node; at += CACHE_LINE_BYTES)
         __builtin_prefetch((const char *)node + at);
+
     *ret_is_equal = false;
     int order = tree_node_compare_prefix(node, key);
     if (order != 0) return order < 0 ? 0 : node->count;
+
+    /* Narrow the search to the slots with the same head, without touching any pair. */
     uint64_t head = key_head(key, node->prefix_bytes);
-    unsigned low = tree_node_rank_head(node, head), high = low;
+    unsigned low = tree_node_rank_head(node, head);
+    unsigned high = low;
     while (high < node->count && node->heads[high] == head) high++;
-    while (low < high) { /* only the whole keys tell equal heads apart */
+
+    /* Among equal heads, compare whole keys. If one key ends within its head, the lengths alone decide. */
+    while (low < high) {
         unsigned middle = (low + high) / 2;
         const struct lockstep_bytes other = pair_key(node->pairs[middle]);
         const bool ends_in_head = MIN(other.count, key.count) <= node->prefix_bytes + sizeof head;
         order = ends_in_head ? (other.count > key.count) - (other.count < key.count) : tree_compare_keys(other, key);
+
         *ret_is_equal = order == 0;
         if (order == 0) return middle;
         if (order < 0)
@@ -237,7 +252,8 @@ struct tree_place {
     uint64_t rank;
 };
 
-/* counts  false = leave the rank out, which would read the siblings of each node on the path */
+/* Find the neighbours of a bound. The rank is only valid if `counts` is set, because computing it reads the siblings
+ * of each node on the path. */
 static struct tree_place tree_locate(const struct tree *tree, struct tree_bound bound, bool counts)
 {
     struct tree_place place = {0};
@@ -245,6 +261,7 @@ static struct tree_place tree_locate(const struct tree *tree, struct tree_bound 
         unsigned before = tree_node_count_before(node, bound.key, bound.is_after);
         if (before < node->count) place.after = node->pairs[before];
         if (before == 0) return place;
+
         if (node->is_leaf) return (struct tree_place){node->pairs[before - 1], place.after, place.rank + before};
         for (unsigned i = 0; counts && i < before - 1; i++) place.rank += node->children[i]->total;
         node = node->children[before - 1];
@@ -272,8 +289,11 @@ static void tree_span_of(const struct lockstep_range *range, struct tree_span *r
     while (count > 0 && ++ret->prefix_end[count - 1] == 0) count--;
     ret->high = (struct lockstep_bytes){ret->prefix_end, count};
     tree_span_limit(ret, range->to);
+
     ret->low.key = tree_compare_keys(range->prefix, range->from) > 0 ? range->prefix : range->from;
     ret->low.is_after = false;
+
+    /* Resume after the key that the iteration returned last. */
     if (range->reverse)
         tree_span_limit(ret, range->key);
     else if (tree_compare_keys(range->key, ret->low.key) >= 0)
@@ -297,6 +317,7 @@ const struct pair *tree_next(const struct tree *tree, const struct lockstep_rang
                                       : tree_last(tree);
         return pair != NULL && tree_compare_keys(pair_key(pair), span.low.key) >= 0 ? pair : NULL;
     }
+
     const struct pair *pair = tree_locate(tree, span.low, false).after;
     return pair != NULL && (span.high.count == 0 || tree_compare_keys(pair_key(pair), span.high) < 0) ? pair : NULL;
 }
@@ -305,6 +326,7 @@ uint64_t tree_count(const struct tree *tree, const struct lockstep_range *range)
 {
     struct tree_span span;
     tree_span_of(range, &span);
+
     uint64_t low = tree_locate(tree, span.low, true).rank;
     uint64_t high =
         span.high.count > 0 ? tree_locate(tree, (struct tree_bound){span.high, false}, true).rank : tree->root->total;
@@ -332,6 +354,7 @@ static bool tree_retire(struct tree *tree, void *memory)
     return buffer_append(&tree->retired, &memory, sizeof memory);
 }
 
+/* Free the `count` oldest retired allocations. */
 static void tree_free_retired(struct tree *tree, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
@@ -339,8 +362,10 @@ static void tree_free_retired(struct tree *tree, size_t count)
         memcpy(&memory, buffer_bytes(&tree->retired) + i * sizeof memory, sizeof memory);
         free(memory);
     }
+
     buffer_consume(&tree->retired, count * sizeof(void *));
     tree->thawed_count -= count;
+
     if (buffer_count(&tree->retired) > 0) return;
     buffer_close(&tree->retired);
     buffer_open(&tree->retired, SIZE_MAX / 4);
@@ -354,9 +379,11 @@ static struct tree_node *tree_node_copy(struct tree *tree, struct tree_node **li
         free(copy);
         return NULL;
     }
+
     memcpy(copy, node, tree_node_bytes(node->is_leaf));
     copy->epoch = tree->epoch;
-    return *link = copy;
+    *link = copy;
+    return copy;
 }
 
 /* Make *link point to a node that may be written, and return that node. NULL = out of memory. */
@@ -368,7 +395,11 @@ static inline struct tree_node *tree_node_own(struct tree *tree, struct tree_nod
 bool tree_release(struct tree *tree, struct pair *pair)
 {
     if (pair == NULL) return true;
+
+    /* The snapshot writer may still read a pair that belongs to the frozen state. */
     if (tree->frozen != NULL && tree_node_find(tree->frozen, pair_key(pair)) == pair) return tree_retire(tree, pair);
+
+    /* Keep the latest small pair for tree_allocate_pair() to reuse. */
     struct pair *unwanted = pair;
     if (pair_bytes(pair) <= SPARE_BYTES_MAX) {
         unwanted = tree->spare;
@@ -383,11 +414,16 @@ bool tree_release(struct tree *tree, struct pair *pair)
 /* Compute the prefix and all heads from the pairs. */
 static void tree_node_index(struct tree_node *node)
 {
-    const struct pair *first = node->pairs[0], *last = node->pairs[node->count - 1];
-    size_t shared = 0, most = MIN(MIN(first->key_bytes, last->key_bytes), PREFIX_BYTES_MAX);
+    const struct pair *first = node->pairs[0];
+    const struct pair *last = node->pairs[node->count - 1];
+
+    /* The keys are sorted, so a prefix shared by the first and the last key is shared by all. */
+    size_t shared = 0;
+    size_t most = MIN(MIN(first->key_bytes, last->key_bytes), PREFIX_BYTES_MAX);
     while (shared < most && first->bytes[shared] == last->bytes[shared]) shared++;
     memcpy(node->prefix, first->bytes, shared);
     node->prefix_bytes = (uint8_t)shared;
+
     for (unsigned i = 0; i < SLOTS_MAX; i++)
         node->heads[i] = i < node->count ? key_head(pair_key(node->pairs[i]), shared) : UINT64_MAX;
 }
@@ -395,6 +431,8 @@ static void tree_node_index(struct tree_node *node)
 static void tree_node_set(struct tree_node *node, unsigned slot, struct pair *pair)
 {
     node->pairs[slot] = pair;
+
+    /* Only a new first or last key can shorten the shared prefix. */
     bool is_outermost = slot == 0 || slot == node->count - 1u;
     if (is_outermost && tree_node_compare_prefix(node, pair_key(pair)) != 0)
         tree_node_index(node);
@@ -413,13 +451,16 @@ static void tree_slots_copy(struct tree_node *to, unsigned to_slot, const struct
 
 static void tree_slot_insert(struct tree_node *node, unsigned slot, struct pair *pair)
 {
-    tree_slots_copy(node, slot + 1, node, slot, node->count++ - slot);
+    const unsigned moved_count = node->count - slot;
+    node->count++;
+    tree_slots_copy(node, slot + 1, node, slot, moved_count);
     tree_node_set(node, slot, pair);
 }
 
 static void tree_slot_remove(struct tree_node *node, unsigned slot)
 {
-    tree_slots_copy(node, slot, node, slot + 1, --node->count - slot);
+    node->count--;
+    tree_slots_copy(node, slot, node, slot + 1, node->count - slot);
     node->heads[node->count] = UINT64_MAX;
 }
 
@@ -435,6 +476,7 @@ static void tree_nodes_share(struct tree_node *left, struct tree_node *right, un
 {
     unsigned right_count = left->count + right->count - left_count;
     uint64_t total = left->total + right->total;
+
     if (left_count < left->count) {
         tree_slots_copy(right, left->count - left_count, right, 0, right->count);
         tree_slots_copy(right, 0, left, left_count, left->count - left_count);
@@ -442,6 +484,7 @@ static void tree_nodes_share(struct tree_node *left, struct tree_node *right, un
         tree_slots_copy(left, left->count, right, 0, left_count - left->count);
         tree_slots_copy(right, 0, right, left_count - left->count, right_count);
     }
+
     left->count = (uint8_t)left_count;
     right->count = (uint8_t)right_count;
     right->total = tree_node_sum(right);
@@ -450,7 +493,8 @@ static void tree_nodes_share(struct tree_node *left, struct tree_node *right, un
     if (right_count > 0) tree_node_index(right);
 }
 
-/* Split a full child into itself and the empty node `right`. Rising keys leave the left node three quarters full. */
+/* Split a full child, moving its upper slots into the empty node `right`. If the new key comes after all others, the
+ * left node stays three quarters full, so that ascending inserts waste less memory. */
 static void tree_child_split(struct tree_node *node, unsigned slot, struct tree_node *right, struct lockstep_bytes key)
 {
     struct tree_node *left = node->children[slot];
@@ -467,8 +511,10 @@ static bool tree_child_refill(struct tree *tree, struct tree_node *node, unsigne
     struct tree_node *left = tree_node_own(tree, &node->children[slot]);
     struct tree_node *right = tree_node_own(tree, &node->children[slot + 1]);
     if (left == NULL || right == NULL) return false;
+
     unsigned count = left->count + right->count;
     tree_nodes_share(left, right, count <= SLOTS_MAX - SLOTS_MIN ? count : count / 2);
+
     if (right->count > 0) {
         tree_node_set(node, slot + 1, right->pairs[0]);
     } else {
@@ -480,7 +526,7 @@ static bool tree_child_refill(struct tree *tree, struct tree_node *node, unsigne
 
 /* --- changing the tree --- */
 
-/* The root may be written, and is not full. */
+/* Insert or replace a pair. The root must be writable and not full. */
 static bool tree_insert(struct tree *tree, struct pair *pair, struct pair **ret_old)
 {
     const struct lockstep_bytes key = pair_key(pair);
@@ -491,45 +537,60 @@ static bool tree_insert(struct tree *tree, struct pair *pair, struct pair **ret_
     struct tree_node *node = tree->root;
     unsigned slot;
     bool is_equal;
+
+    /* Descend to the leaf. Splitting each full child on the way guarantees that a parent always has a free slot. */
     for (;;) {
         slot = tree_node_search(node, key, &is_equal);
         if (node->is_leaf) break;
-        slot -= !is_equal && slot > 0;
+
+        if (!is_equal && slot > 0) slot--;
         struct tree_node *child = tree_node_own(tree, &node->children[slot]);
         if (child == NULL) return false;
         if (child->count == SLOTS_MAX) {
             struct tree_node *right = tree_node_allocate(tree, child->is_leaf);
             if (right == NULL) return false;
             tree_child_split(node, slot, right, key);
-            continue;
+            continue; /* the key may now belong to the new sibling */
         }
+
         step->node = node;
-        step++->slot = slot;
+        step->slot = slot;
+        step++;
         node = child;
     }
+
     *ret_old = is_equal ? node->pairs[slot] : NULL;
     if (is_equal)
         node->pairs[slot] = pair;
     else
         tree_slot_insert(node, slot, pair);
-    node->total += !is_equal;
-    for (bool is_first = slot == 0; step > path && (is_first || !is_equal); is_first &= step->slot == 0) {
+
+    /* Walk back up. A new key counts in every ancestor. An inner slot also points to the first pair of its subtree,
+     * so that pointer changes for as long as the pair is the first one. */
+    const unsigned added = is_equal ? 0 : 1;
+    bool is_first = slot == 0;
+    node->total += added;
+    while (step > path && (is_first || !is_equal)) {
         step--;
         if (is_first) tree_node_set(step->node, step->slot, pair);
-        step->node->total += !is_equal;
+        step->node->total += added;
+        is_first &= step->slot == 0;
     }
+
     return true;
 }
 
 /* Split a full root under a new root. */
 static bool tree_grow(struct tree *tree, struct lockstep_bytes key)
 {
-    struct tree_node *root = tree_node_allocate(tree, false), *right = tree_node_allocate(tree, tree->root->is_leaf);
+    struct tree_node *root = tree_node_allocate(tree, false);
+    struct tree_node *right = tree_node_allocate(tree, tree->root->is_leaf);
     if (root == NULL || right == NULL) {
         free(root);
         free(right);
         return false;
     }
+
     tree_slot_insert(root, 0, tree->root->pairs[0]);
     root->children[0] = tree->root;
     root->total = tree->root->total;
@@ -544,9 +605,11 @@ bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old)
     /* Free at least as many bytes as the pair takes, so that the remains of several frozen states cannot pile up. */
     if (tree->thawed_count > 0)
         tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE + pair_bytes(pair) / ALLOCATION_BYTES_MIN));
+
     if (tree_node_own(tree, &tree->root) == NULL) return false;
     if (tree->root->count == SLOTS_MAX && !tree_grow(tree, pair_key(pair))) return false;
     if (!tree_insert(tree, pair, ret_old)) return false;
+
     tree_totals_add(&tree->totals, pair);
     if (*ret_old != NULL) tree_totals_subtract(&tree->totals, *ret_old);
     return true;
@@ -557,8 +620,10 @@ bool tree_append(struct tree *tree, struct pair *pair)
     struct tree_node *leaf = tree->root;
     struct pair *none;
     lk_assert(tree->frozen == NULL);
+
     while (!leaf->is_leaf) leaf = leaf->children[leaf->count - 1];
     if (leaf->count == SLOTS_MAX) return tree_put(tree, pair, &none);
+
     for (struct tree_node *node = tree->root; node != leaf; node = node->children[node->count - 1]) node->total++;
     tree_slot_insert(leaf, leaf->count, pair);
     leaf->total++;
@@ -566,7 +631,7 @@ bool tree_append(struct tree *tree, struct pair *pair)
     return true;
 }
 
-/* The node may be written, and can spare a slot. */
+/* Remove a key from a subtree. The node must be writable, and able to lose a slot without becoming too small. */
 static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct lockstep_bytes key,
                              struct pair **ret_old)
 {
@@ -577,15 +642,19 @@ static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct l
         if (is_equal) tree_slot_remove(node, slot);
     } else {
         unsigned slot = tree_node_route(node, key);
+
+        /* Refill a minimal child before descending, so that the removal never propagates upwards. */
         if (node->children[slot]->count == SLOTS_MIN) {
             if (!tree_child_refill(tree, node, slot)) return false;
             slot = tree_node_route(node, key);
         }
+
         struct tree_node *child = tree_node_own(tree, &node->children[slot]);
         if (child == NULL || !tree_node_remove(tree, child, key, ret_old)) return false;
         if (node->pairs[slot] != child->pairs[0]) tree_node_set(node, slot, child->pairs[0]);
     }
-    node->total -= *ret_old != NULL;
+
+    if (*ret_old != NULL) node->total--;
     return true;
 }
 
@@ -594,11 +663,15 @@ bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret
     if (tree->thawed_count > 0) tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE));
     struct tree_node *root = tree_node_own(tree, &tree->root);
     if (root == NULL) return false;
+
     bool is_done = tree_node_remove(tree, root, key, ret_old);
+
+    /* A merge may have left the root with a single child, even if the removal then ran out of memory. */
     if (!root->is_leaf && root->count == 1) {
         tree->root = root->children[0];
         free(root);
     }
+
     if (is_done && *ret_old != NULL) tree_totals_subtract(&tree->totals, *ret_old);
     return is_done;
 }
@@ -608,6 +681,8 @@ bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret
 bool tree_freeze(struct tree *tree)
 {
     if (tree->frozen != NULL) return false;
+
+    /* The new epoch makes every existing node copy-on-write. */
     tree->frozen = tree->root;
     tree->epoch++;
     return true;
@@ -616,10 +691,13 @@ bool tree_freeze(struct tree *tree)
 void tree_thaw(struct tree *tree)
 {
     tree->frozen = NULL;
+
+    /* Freeing everything here would stall commands, so later changes free the retired memory bit by bit. */
     tree->thawed_count = buffer_count(&tree->retired) / sizeof(void *);
 }
 
-/* Nearly every pair and leaf is a cache miss, so a node asks for all that lies below it at once. */
+/* Visit the pairs of a subtree in order. Nearly every pair and leaf is a cache miss, so each node first prefetches
+ * all of its children. */
 static int tree_node_each(const struct tree_node *node, int (*visit)(void *context, const struct pair *pair),
                           void *context)
 {
@@ -630,6 +708,7 @@ static int tree_node_each(const struct tree_node *node, int (*visit)(void *conte
         if (!node->is_leaf) __builtin_prefetch(node->children[i]);
         for (size_t at = 0; at < bytes; at += CACHE_LINE_BYTES) __builtin_prefetch(below + at);
     }
+
     for (unsigned i = 0; rc == 0 && i < node->count; i++)
         rc = node->is_leaf ? visit(context, node->pairs[i]) : tree_node_each(node->children[i], visit, context);
     return rc;
@@ -646,6 +725,7 @@ struct tree *tree_open(void)
 {
     struct tree *tree = calloc(1, sizeof *tree);
     if (tree == NULL) return NULL;
+
     buffer_open(&tree->retired, SIZE_MAX / 4);
     tree->root = tree_node_allocate(tree, true);
     if (tree->root != NULL) return tree;
@@ -667,6 +747,7 @@ static void tree_node_free(struct tree_node *node)
 void tree_close(struct tree *tree)
 {
     if (tree == NULL) return;
+
     tree_thaw(tree);
     tree_free_retired(tree, tree->thawed_count);
     buffer_close(&tree->retired);
@@ -688,6 +769,7 @@ static unsigned tree_node_check(const struct tree_node *node, unsigned count_min
     lk_assert(node->count <= SLOTS_MAX);
     lk_assert(node->total == tree_node_sum(node));
     for (unsigned i = node->count; i < SLOTS_MAX; i++) lk_assert(node->heads[i] == UINT64_MAX);
+
     for (unsigned i = 0; i < node->count; i++) {
         struct lockstep_bytes key = pair_key(node->pairs[i]);
         lk_assert(tree_node_compare_prefix(node, key) == 0);

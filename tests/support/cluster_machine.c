@@ -27,8 +27,8 @@ static enum cluster_version version_with(const struct cluster *cluster, const st
 static void machine_forge(const struct member *m)
 {
     struct runner *runner = sim_process_runner();
-    struct state_begin *begin = &runner->frozen_is.begin;
-    struct runner_configuration *named = &runner->frozen_is.configuration;
+    struct state_begin *begin = &runner->frozen_info.begin;
+    struct runner_configuration *named = &runner->frozen_info.configuration;
     begin->base.term += m->fault.how == CLUSTER_FORGES_TERM;
     begin->base.index -= m->fault.how == CLUSTER_FORGES_EARLIER_INDEX;
     begin->base.index += m->fault.how == CLUSTER_FORGES_LATER_INDEX ? 1000000 : 0;
