@@ -107,7 +107,8 @@ static void print_flags(const struct cli_flag *flags)
 
 static void command_json(const struct command *command)
 {
-    Output__Help *output = OUTPUT(Help, .name = command->name, .words = command->words, .text = command->text);
+    Output__Help *output = OUTPUT(Help, .name = command->name, .words = command->words, .text = command->text,
+                                  .details = command->details);
     for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
         OUTPUT_ADD(output, flags, OUTPUT(Flag, .name = flag->name, .value = flag->value, .text = flag->text));
     output_print(output);
@@ -203,10 +204,7 @@ static int help_run(struct cli *cli)
         return EXIT_OK;
     }
     if (cli->word_count == 1 && strcmp(cli->words[0], "settings") == 0) {
-        if (cli->json)
-            return cli_fail(cli, EXIT_USAGE, "help", "use 'lockstep config check --show -o json'",
-                            "the list of settings is not JSON");
-        manual_print_settings(false);
+        manual_print_settings(cli->json ? MANUAL_JSON : MANUAL_TEXT);
         return EXIT_OK;
     }
     if (cli->word_count == 1 && strcmp(cli->words[0], "kv") == 0) {

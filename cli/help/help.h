@@ -21,7 +21,9 @@ extern const char help_kv[];
 /* Print lockstep(1) and lockstep.toml(5) in roff. */
 void manual_print_program(void);
 void manual_print_file(void);
-/* Print the reference of all settings: as a section of lockstep.toml(5), or as plain text. */
-void manual_print_settings(bool is_roff);
+
+/* Print the reference of all settings: as plain text, as a section of lockstep.toml(5), or as one JSON object each. */
+enum manual_format { MANUAL_TEXT, MANUAL_ROFF, MANUAL_JSON };
+void manual_print_settings(enum manual_format format);
 
 #endif

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "cli/common/explain.h"
+#include "cli/common/output.h"
 #include "cli/help/help.h"
 #include "cli/common/prose.h"
 #include "server/server.h"
@@ -135,17 +136,32 @@ void manual_print_program(void)
 
 /* --- lockstep.toml(5) --- */
 
-static void manual_table(bool is_roff, const char *name, size_t bytes)
+struct settings_writer {
+    enum manual_format format;
+    char prefix[32]; /* the current table's name and a dot; "" before the first table */
+};
+
+static void manual_table(struct settings_writer *writer, const char *name, size_t bytes)
 {
-    printf(is_roff ? ".SS [%.*s]\n" : "\n[%.*s]\n", (int)bytes, name);
+    snprintf(writer->prefix, sizeof writer->prefix, "%.*s.", (int)bytes, name);
+    if (writer->format == MANUAL_JSON) return;
+
+    printf(writer->format == MANUAL_ROFF ? ".SS [%.*s]\n" : "\n[%.*s]\n", (int)bytes, name);
 }
 
 /* value, range  "" = none */
-static void manual_key(bool is_roff, const char *key, const char *value, const char *text, const char *range)
+static void manual_key(const struct settings_writer *writer, const char *key, const char *value, const char *text,
+                       const char *range)
 {
     char line[256];
+    if (writer->format == MANUAL_JSON) {
+        snprintf(line, sizeof line, "%s%s", writer->prefix, key);
+        output_print(OUTPUT(SettingHelp, .key = line, .default_value = value, .text = text, .range = range));
+        return;
+    }
+
     snprintf(line, sizeof line, "%s%s%s", key, value[0] != 0 ? " = " : "", value);
-    if (is_roff) {
+    if (writer->format == MANUAL_ROFF) {
         roff_item(line, NULL, text);
         if (range[0] != 0) roff_put(".br\nValues: ", range);
         return;
@@ -155,37 +171,37 @@ static void manual_key(bool is_roff, const char *key, const char *value, const c
     if (range[0] != 0) printf("      Values: %s\n", range);
 }
 
-void manual_print_settings(bool is_roff)
+void manual_print_settings(enum manual_format format)
 {
     static const char intro[] = "Each key is shown with its default. These keys come before the first table:";
     struct server_setting setting, previous = {.key = ""};
-    if (is_roff)
-        roff_section("SETTINGS", intro);
-    else
-        puts(intro);
+    struct settings_writer writer = {.format = format};
+    if (format == MANUAL_ROFF) roff_section("SETTINGS", intro);
+    if (format == MANUAL_TEXT) puts(intro);
+
     for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
         const char *dot = strchr(setting.key, '.'), *key = dot != NULL ? dot + 1 : setting.key;
         if (dot != NULL && strncmp(setting.key, previous.key, (size_t)(key - setting.key)) != 0)
-            manual_table(is_roff, setting.key, (size_t)(dot - setting.key));
+            manual_table(&writer, setting.key, (size_t)(dot - setting.key));
         if (setting.is_of_node && !previous.is_of_node) {
-            manual_table(is_roff, "node.NAME", strlen("node.NAME"));
-            manual_key(is_roff, "client", "", "The HOST:PORT at which clients reach the node. Required.", "");
-            manual_key(is_roff, "peer", "", "The HOST:PORT at which the other members reach the node. Required.", "");
+            manual_table(&writer, "node.NAME", strlen("node.NAME"));
+            manual_key(&writer, "client", "", "The HOST:PORT at which clients reach the node. Required.", "");
+            manual_key(&writer, "peer", "", "The HOST:PORT at which the other members reach the node. Required.", "");
         }
-        manual_key(is_roff, key, setting.default_value, setting.text, setting.range);
+        manual_key(&writer, key, setting.default_value, setting.text, setting.range);
     }
-    manual_table(is_roff, "access", strlen("access"));
+    manual_table(&writer, "access", strlen("access"));
     manual_key(
-        is_roff, "NAME", "",
+        &writer, "NAME", "",
         "The permissions of the client whose certificate has this name, as a list such as [\"read\", \"write\"]. "
         "Choose from monitor, read, write, tail, operate, recover, backup, deploy, read:TYPE, write:TYPE, "
         "work:QUEUE, read:/SERVICE/METHOD and write:/SERVICE/METHOD, where METHOD may be *. No permission includes "
         "another, and a client that is not listed has none. Needs [tls]. "
         "There is no flag or variable for this table.",
         "");
-    manual_table(is_roff, "access.NAME", strlen("access.NAME"));
-    manual_key(is_roff, "permissions", "", "The same list, for a client that also has a certificate_name.", "");
-    manual_key(is_roff, "certificate_name", "",
+    manual_table(&writer, "access.NAME", strlen("access.NAME"));
+    manual_key(&writer, "permissions", "", "The same list, for a client that also has a certificate_name.", "");
+    manual_key(&writer, "certificate_name", "",
                "The name that an external CA writes into this client's certificate, in place of the lockstep:// URI: "
                "URI:, DNS: or CN: followed by the whole name, such as \"URI:spiffe://example.org/billing\", or a list "
                "of such names. [node.NAME] takes this key, too. Changes apply without a restart.",
@@ -204,7 +220,7 @@ void manual_print_file(void)
         "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
         "file. A running node reads certificates and [access] again; other changes need a restart.\n"
         "'lockstep config check' checks a file, and 'lockstep config check --show' prints each value with its origin.");
-    manual_print_settings(true);
+    manual_print_settings(MANUAL_ROFF);
     roff_section("EXAMPLE", "  cluster = \"demo\"\n"
                             "  machine = \"kv\"\n"
                             "\n"

@@ -34,11 +34,8 @@ def command_line(program):
         yield from (f"flag {command['name']} --{flag['name']}" for flag in command["flags"] or ())
     for code in map(json.loads, output(program, "explain", "-o", "json").splitlines()):
         yield f"{code['kind']} {code['code']}" + (f" = {code['exit_code']}" if code["kind"] == "exit" else "")
-    table = ""
-    for heading, key in re.findall(r"^(?:\[([\w.]+)\]|  (\w+)(?: = .*)?)$", output(program, "help", "settings"), re.M):
-        table = heading + "." if heading else table
-        if key:
-            yield f"setting {table}{key}"
+    for setting in map(json.loads, output(program, "help", "settings", "-o", "json").splitlines()):
+        yield f"setting {setting['key']}"
 
 
 def metrics():
