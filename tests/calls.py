@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """calls.py BUILD: checks the calls between the files of the product, by the symbols of their objects.
 
-No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ or server/api/ calls a layer above its own. Prints every cycle,
-the largest first. First it shows itself that both rules still bite.
+No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ or server/api/ calls a layer above
+its own. Prints every cycle, the largest first. First it shows itself that both rules still bite.
 """
 
 import json
@@ -12,7 +12,7 @@ import subprocess
 import sys
 
 sys.dont_write_bytecode = True
-from include_table import API_LAYERS, NODE_LAYERS
+from include_table import API_LAYERS, NODE_LAYERS  # noqa: E402 (the line above must come first)
 
 CYCLE_FILES_MAX = 7
 LAYERS = {"server/node/": NODE_LAYERS, "server/api/": API_LAYERS}
@@ -82,7 +82,10 @@ def violations(calls):
                 yield f"{file} calls upwards, {', '.join(names)} of {called}; move the function down, or raise an event"
     for cycle in cycles(calls):
         if len(cycle) > CYCLE_FILES_MAX:
-            yield f"{len(cycle)} files form one cycle of calls, more than {CYCLE_FILES_MAX}; move what they share to a file below them"
+            yield (
+                f"{len(cycle)} files form one cycle of calls, more than {CYCLE_FILES_MAX}; "
+                "move what they share to a file below them"
+            )
 
 
 def self_test():

@@ -8,10 +8,12 @@
   4.  Each folder has a README.md.
   5.  Text is clean: UTF-8, LF, no blanks at line ends, a licence line in sources.
   6.  No file speaks of a machine's paths or of work left for later.
-  7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
+  7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one
+      place.
   8.  The files and functions that docs/tour.md names are there.
   9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
-  10. A numbered rule is worded once, as **R6 short-name** in at most RULE_WORDS_MAX words, and each label that the product or a README cites has a rule.
+  10. A numbered rule is worded once, as **R6 short-name** in at most RULE_WORDS_MAX words, and each label that the
+      product or a README cites has a rule.
   11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
   12. No file uses a word of RETIRED where the field has a standard term.
 
@@ -195,7 +197,8 @@ C_LIBRARY = set(
     stdint stdio stdlib stdnoreturn string time""".split()
 )
 SYSTEM = C_LIBRARY | set(
-    """dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search semaphore
+    """dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search
+    semaphore
     setjmp spawn strings syslog termios ucontext unistd execinfo""".split()
 )
 SYSTEM_FOLDERS = ("sys/", "linux/", "net/", "netinet/", "arpa/", "bits/")
@@ -217,7 +220,8 @@ NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
 
-# Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its words.
+# Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its
+# words.
 LATER, HOMES_OF_USERS = (
     ("TO" + "DO", "FIX" + "ME", "XX" + "X"),
     [f"/{name}/" for name in ("home", "root", "Users", "work")],
@@ -535,10 +539,16 @@ def self_test():
     spdx = "/* SPDX-License-Identifier: Apache-2.0 */\n"
     clean = {f"{folder.split('/')[0]}/README.md": "what lives here\n" for folder in FOLDERS}
     for path, lines in {
-        "raft/raft.c": '#include "raft/raft.h"\n#include "base/ids.h"\n#include "lockstep/errors.h"\n#include <stdint.h>\n',
-        "server/loop.c": '#include "server/node/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n',
+        "raft/raft.c": (
+            '#include "raft/raft.h"\n#include "base/ids.h"\n#include "lockstep/errors.h"\n#include <stdint.h>\n'
+        ),
+        "server/loop.c": (
+            '#include "server/node/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n'
+        ),
         "server/node/node.c": '#include "transport/transport.h"\n#include <string.h>\n',
-        "server/node/apply/machine.c": '#include "server/node/common/common.h"\n#include "server/node/replication/replication.h"\n',
+        "server/node/apply/machine.c": (
+            '#include "server/node/common/common.h"\n#include "server/node/replication/replication.h"\n'
+        ),
         "storage/kv.c": '#include "proto/log/entry.h"\n#include <lmdb.h>\n#include <sys/uio.h>\n',
         "sdk/include/lockstep/machine.h": '#include "lockstep/errors.h"\n#include <stdint.h>\n',
         "statemachine/machines/kv.c": '#include "lockstep/machine.h"\n#include <string.h>\n',

@@ -49,7 +49,10 @@ def links(path, text):
 
 
 def check(tree):
-    """tree: {path: text} of all files and folders; only Markdown files and EXAMPLE need their text. Yields the violations."""
+    """tree: {path: text} of all files and folders; only Markdown files and EXAMPLE need their text.
+
+    Yields the violations.
+    """
     indexed = {target for _, target, _ in links(INDEX, tree[INDEX])}
     for path in sorted(path for path in tree if path.endswith(".md")):
         for number, target, anchor in links(path, tree[path]):

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""stall.py COMMAND...: runs the command on a host that stalls, as virtual machines do. Every few seconds, the command and all
-its children are frozen for up to 2.8 s, which is less than the election timeout of a steady cluster. Needs root and cgroup v2.
-LOCKSTEP_SEED repeats the times."""
+"""stall.py COMMAND...: runs the command on a host that stalls, as virtual machines do.
+
+Every few seconds, the command and all its children are frozen for up to 2.8 s, which is less than the election timeout
+of a steady cluster. Needs root and cgroup v2. LOCKSTEP_SEED repeats the times.
+"""
 
 import os
 import pathlib

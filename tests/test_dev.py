@@ -156,7 +156,10 @@ class Dev(FakeHost):
         self.assertRegex(output, r"failed: build: two: skipped: this test needs root\n\d+ passed, 1 failed\n$")
 
     def test_the_last_lines_name_each_failed_case_and_its_error(self):
-        stack = 'ok\nERROR: test_a (x)\n-----\nTraceback:\n  File "test_b.py", line 7, in test_a\n  File "c.py", line 9\nKeyError: 3\n\nRan 2\n'
+        stack = (
+            'ok\nERROR: test_a (x)\n-----\nTraceback:\n  File "test_b.py", line 7, in test_a\n'
+            '  File "c.py", line 9\nKeyError: 3\n\nRan 2\n'
+        )
         output = self.dev(
             "test",
             results=[

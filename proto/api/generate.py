@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """generate.py HEADER TABLES lockstep.proto FILE.proto... - writes the structs for pb.h, and the tables for pb.c.
 
-Of the first file only the messages of the C client are taken. protoc checks the same files, so this reads only their usual layout: a
-field on each line. A string is JSON if its comment begins with that word.
+Of the first file only the messages of the C client are taken. protoc checks the same files, so this reads only their
+usual layout: a field on each line. A string is JSON if its comment begins with that word.
 """
 
 import re

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rows of `./dev bench etcd --troubles`, which provoke the troubles of etcd's operators. Each function takes Servers, and returns figures."""
+"""The rows of `./dev bench etcd --troubles`, which provoke the troubles of etcd's operators.
+
+Each function takes Servers, and returns figures.
+"""
 
 import concurrent.futures
 import os
@@ -115,7 +118,8 @@ def measure_lists(servers, keys, limit):
 
 
 def measure_corruption(servers, is_compared, seconds):
-    """Change a value in a follower's store. is_compared: a transaction then depends on the value, and so has another outcome there."""
+    """Change a value in a follower's store. is_compared: a transaction then depends on the value, and so has another
+    outcome there."""
     right, wrong = (os.urandom(16).hex().encode() for _ in range(2))
     endpoint, follower = next(pair for pair in zip(servers.members, servers.clients) if pair[0] != servers.leader)
     leader = servers.clients[list(servers.members).index(servers.leader)]

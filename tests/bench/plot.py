@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Draws the comparison of two systems as an SVG. The colours suit a light and a dark page, so the picture has no background."""
+"""Draws the comparison of two systems as an SVG.
+
+The colours suit a light and a dark page, so the picture has no background.
+"""
 
 from servers import number_text
 
@@ -38,6 +41,7 @@ def draw(names, rows, footer):
         bar(number * 100, bottom - 8, BAR_HEIGHT, COLOURS[number], name)
     text(0, bottom + 26, footer, ' font-size="12"')
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 32}" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" '
+        f'viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 32}" '
         f'font-family="system-ui, sans-serif" font-size="13" fill="{TEXT_COLOUR}">\n' + "\n".join(shapes) + "\n</svg>\n"
     )

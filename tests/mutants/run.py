@@ -2,9 +2,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Plants small deliberate bugs, and shows that the tests of CI find each of them.
 
-A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders. A finder
-is the name of a test of meson, and runs with the command, environment and length that it has in CI. Each finder first runs on
-the unchanged tree, because a finder that fails there proves nothing. The copies of the tree stay in build/mutants.
+A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders. A
+finder is the name of a test of meson, and runs with the command, environment and length that it has in CI. Each finder
+first runs on the unchanged tree, because a finder that fails there proves nothing. The copies of the tree stay in
+build/mutants.
 """
 
 import argparse
@@ -281,7 +282,10 @@ def main():
     survivors = [mutant.name for mutant, found in zip(mutants, findings) if not found]
     if not options.names and hunt(copies, [Mutant(HARMLESS)], None) != [None]:
         raise RuntimeError("a change that is no bug was found")
-    summary = f"{len(mutants) - len(survivors)} of {len(mutants)} mutants were found in {(time.monotonic() - begun) / 60:.0f} minutes"
+    summary = (
+        f"{len(mutants) - len(survivors)} of {len(mutants)} mutants were found "
+        f"in {(time.monotonic() - begun) / 60:.0f} minutes"
+    )
     print(summary + (f"; these survive: {' '.join(survivors)}" if survivors else ""))
     if options.record and not survivors:
         record(mutants, findings, summary)

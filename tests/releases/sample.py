@@ -5,8 +5,8 @@
     sample.py COMMIT          records the release of this commit in releases.json, with the hashes of its samples
     sample.py COMMIT FOLDER   only makes the samples, and keeps them in FOLDER
 
-The samples are not in the tree, because they are binary. So their commands are fixed, and no recorded hash depends on a clock
-or on a cluster's secret.
+The samples are not in the tree, because they are binary. So their commands are fixed, and no recorded hash depends on a
+clock or on a cluster's secret.
 """
 
 import hashlib
@@ -53,7 +53,10 @@ def serve(program, cluster):
 
 
 def final_hashes(program, cluster, name):
-    """`answers` covers the state as clients see it, and the idempotency keys. The other two are the node's own hashes."""
+    """`answers` covers the state as clients see it, and the idempotency keys.
+
+    The other two are the node's own hashes.
+    """
     (view,) = cluster.wait_hashes()
     answers = "".join(lockstep(program, cluster, *words) for words in MACHINES[name][2])
     return {

@@ -3,7 +3,8 @@
 """Lists all that a user's script or program may depend on, and compares that with the folder surface/,
 which has a file for each kind of line.
 
-    surface.py BUILD            fails if the list is out of date, or if a line has disappeared that the changelog does not name
+    surface.py BUILD            fails if the list is out of date, or if a line has disappeared that the changelog does
+                                not name
     surface.py BUILD --update   writes the list, unless such a line has disappeared
 
 A line is `KIND NAME`, or `KIND NAME = DETAILS`. The changelog names a line by `NAME`, with the backticks.
@@ -103,8 +104,10 @@ def listed():
 
 
 def promised():
-    """The lines of the list and of the last release, and the part of the changelog that is newer than that release. A source archive
-    has no history."""
+    """The lines of the list and of the last release, and the part of the changelog that is newer than that release.
+
+    A source archive has no history.
+    """
     lines, changes = listed(), (TREE / "CHANGELOG.md").read_text()
     for release in json.loads((HERE / "releases.json").read_text())[-1:]:
         changes = changes.partition(f"\n## {release['version']} ")[0]
@@ -128,8 +131,8 @@ def main():
     now, (before, changes) = generate(pathlib.Path(sys.argv[1])), promised()
     if gone := unannounced(before, now, changes):
         sys.exit(
-            "These lines have disappeared. Bring each back, or name it in CHANGELOG.md as `NAME`, and say what users must do:\n  "
-            + "\n  ".join(gone)
+            "These lines have disappeared. Bring each back, or name it in CHANGELOG.md as `NAME`, "
+            "and say what users must do:\n  " + "\n  ".join(gone)
         )
     if "--update" in sys.argv:
         for kind in {line.split()[0] for line in now | before}:

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN STAMP FILE..., with the files in the order of NAMES
+"""Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN STAMP FILE..., with the files in the order of
+NAMES
 
 gRPC's own services become the packages `health` and `reflection`, because a package `grpc` would hide grpcio.
 """

@@ -177,7 +177,7 @@ class Debugger(CrashCase):
     def test_a_failure_of_the_test_is_repeated_under_gdb(self):
         self.file("lines").write_text("fine\nread\n")
         out = self.machine("test crashing.so lines --gdb --length 4", 1, "continue\n")
-        self.assertRegex(out, rf"FAILED  crashes(.*\n)*.*SIGSEGV.*\n(.*\n)*.* at \./crashing\.c:")
+        self.assertRegex(out, r"FAILED  crashes(.*\n)*.*SIGSEGV.*\n(.*\n)*.* at \./crashing\.c:")
 
     def test_gdb_needs_to_be_installed_and_needs_the_terminal(self):
         self.assertIn("put the lines into a file", self.machine("run crashing.so --gdb", 2))

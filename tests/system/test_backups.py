@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Backups of a running cluster, with real processes. tests/unit/server/node/requests/test_backups.c has the rules; these tests add the command line,
-the client port, and kill -9. How much a continuous backup lacks at its end is measured and printed, not asserted."""
+"""Backups of a running cluster, with real processes. tests/unit/server/node/requests/test_backups.c has the rules;
+these tests add the command line, the client port, and kill -9. How much a continuous backup lacks at its end is
+measured and printed, not asserted."""
 
 import datetime
 import json
@@ -197,7 +198,8 @@ class Continuous(BackupCase):
         end, applied = self.reached(), [command for command in load.commands if command.outcome == APPLIED]
         lost = [command.ended for command in applied if command.position > end]
         say(
-            f"{len(applied)} commands; the backup lacks the last {len(lost)}, of {max(lost, default=0) - min(lost, default=0):.2f} s"
+            f"{len(applied)} commands; the backup lacks the last {len(lost)}, "
+            f"of {max(lost, default=0) - min(lost, default=0):.2f} s"
         )
         self.assertIn(f"--until {end}", self.lockstep("backup", "verify", self.folder, "--until", str(end + 1), code=5))
         for position in (skipped, *(self.random.randint(1, end) for _ in range(5))):

@@ -65,7 +65,8 @@ class DuringBootstrap(Clusters):
 
 
 class AfterBootstrap(Clusters):
-    """An emptied node never bootstraps a second cluster beside the running one, regardless of its configuration file."""
+    """An emptied node never bootstraps a second cluster beside the running one, regardless of its configuration
+    file."""
 
     def assert_waits(self, node, *words):
         """The node refuses commands, and gives the operator instructions in log lines, status and /readyz."""

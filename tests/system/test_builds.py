@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""U9, U10, U13, U14: upgrades of lockstep itself, with two real programs (harness/programs.py), as docs/upgrading.md describes them.
-The old program's command line and packages make the load."""
+"""U9, U10, U13, U14: upgrades of lockstep itself, with two real programs (harness/programs.py), as docs/upgrading.md
+describes them. The old program's command line and packages make the load."""
 
 import contextlib
 import datetime
@@ -79,7 +79,8 @@ def contents(folder):
 
 
 class Upgrade(Case):
-    """A subclass sets `clusters`, and has goes_on(), which waits for the load, and while_mixed(), which may add to the load."""
+    """A subclass sets `clusters`, and has goes_on(), which waits for the load, and while_mixed(), which may add to the
+    load."""
 
     def setUp(self):
         self.old, self.new = programs.upgrade()
@@ -110,7 +111,10 @@ class Upgrade(Case):
         pass
 
     def wait_compared_and_ready(self, node):
-        """Another thread writes the log, so a line may appear after /readyz has answered. Its time tells what came first."""
+        """Another thread writes the log, so a line may appear after /readyz has answered.
+
+        Its time tells what came first.
+        """
         until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(60), node.tail)
         ready = datetime.datetime.now(datetime.timezone.utc)
         line = until(
@@ -211,7 +215,8 @@ KV_CLIENT = """
 import lockstep, sys
 client = lockstep.Client(sys.argv[1], timeout=300)
 for number, _ in enumerate(sys.stdin, 1):
-    first, again, older = (client.propose("incr keyed 1", idempotency_key=f"key-{key}").reply for key in (number, number, number // 2 + 1))
+    first, again, older = (client.propose("incr keyed 1", idempotency_key=f"key-{key}").reply
+                           for key in (number, number, number // 2 + 1))
     try:
         client.propose("create keyed 0")
     except lockstep.Refused as refused:
@@ -320,7 +325,8 @@ def refusal(*words):
 for number, _ in enumerate(sys.stdin, 1):
     assert refusal(f"order/{number}", "place", {"cents": 0}) == 1
     for key in (number, number // 2 + 1):
-        assert client.ask(f"order/{key}", "place", {"customer": key % 7, "cents": key}, idempotency_key=f"key-{key}").phase == "placed"
+        assert client.ask(f"order/{key}", "place", {"customer": key % 7, "cents": key},
+                          idempotency_key=f"key-{key}").phase == "placed"
     refusal(f"order/{number // 2}", "ship")
     print(number, flush=True)
 """
@@ -405,7 +411,8 @@ class Shop(Upgrade):
 
 class Samples(Case):
     def check(self, made_by, read_by):
-        """Returns the hashes of the samples, after `read_by` has reached them from the backup and from the directory."""
+        """Returns the hashes of the samples, after `read_by` has reached them from the backup and from the
+        directory."""
         hashes = {}
         for name in sample.MACHINES:
             folder = pathlib.Path(self.directory, made_by.facts["commit"], name)

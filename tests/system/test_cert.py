@@ -55,7 +55,9 @@ class Certificates(Case):
         self.assertEqual(self.cert("revoke", "tls/a.pem")["revoked"], 1)
         for name, code in (("a", 2), ("b", 0)):
             self.run_here(
-                *f"openssl verify -x509_strict -crl_check -CAfile tls/ca.pem -CRLfile tls/ca.crl tls/{name}.pem".split(),
+                *(
+                    f"openssl verify -x509_strict -crl_check -CAfile tls/ca.pem -CRLfile tls/ca.crl tls/{name}.pem"
+                ).split(),
                 code=code,
             )
 
@@ -65,7 +67,8 @@ class Certificates(Case):
 
         def make(name, signer, *extensions):
             openssl(
-                f"req -x509 -config empty -newkey ed25519 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name.rstrip('23')} "
+                f"req -x509 -config empty -newkey ed25519 -nodes -keyout {name}.key "
+                f"-out {name}.pem -subj /CN={name.rstrip('23')} "
                 + (f"-CA {signer}.pem -CAkey {signer}.key " if signer else "")
                 + " ".join("-addext " + e for e in extensions)
             )

@@ -5,7 +5,6 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import time
@@ -248,7 +247,8 @@ class WithCluster(SharedCase):
 
 class WithTrouble(Case):
     def test_an_unknown_outcome_exits_6_and_names_the_line(self):
-        """The node dies after the second line was sent, so a client without a session cannot learn that line's outcome."""
+        """The node dies after the second line was sent, so a client without a session cannot learn that line's
+        outcome."""
         node = self.cluster(nodes=1).start().leader()
         with subprocess.Popen(
             [LOCKSTEP, "propose", "-", "--no-session", "--to", node.client_endpoint, *LONG_TIMEOUT],

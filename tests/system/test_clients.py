@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The behaviours that every client package has; clients/README.md says how they are run. TLS is in test_tls_clients.py, the gaps of
-watches in test_watch.py, and a command that breaks the machine in test_machine.py."""
+"""The behaviours that every client package has; clients/README.md says how they are run.
+
+TLS is in test_tls_clients.py, the gaps of watches in test_watch.py, and a command that breaks the machine in
+test_machine.py.
+"""
 
 import contextlib
 import itertools
@@ -380,7 +383,10 @@ class Workers(SharedCluster):
         return self.call("jobs", "ListJobs", jobs_pb2.ListJobsRequest(queue=client.own)).jobs
 
     def take_away(self, method, request):
-        """End a lease in the worker's name. A repetition is refused, and so is the call if the lease has ended by itself."""
+        """End a lease in the worker's name.
+
+        A repetition is refused, and so is the call if the lease has ended by itself.
+        """
         try:
             self.call("jobs", method, request)
         except grpc.RpcError as error:
@@ -701,7 +707,10 @@ class FakeNode(rpc.LockstepServicer):
 
 
 class Relay:
-    """Passes connections on to an endpoint. After forget(), the present connections stay open and silent, as behind a router that has lost them."""
+    """Passes connections on to an endpoint.
+
+    After forget(), the present connections stay open and silent, as behind a router that has lost them.
+    """
 
     def __init__(self, target):
         self.listener, self.target, self.sockets, self.forgotten = (

@@ -38,7 +38,10 @@ class Reach(MachineCase):
         for node, reach in ((confined, CONFINED), (free, FREE)):
             self.wait(lambda: len(findings(node.output.read_text())) >= 2)  # the file is described, and then it runs
             self.assertEqual(set(findings(node.output.read_text())), {reach})
-        status = lambda: " ".join(self.lockstep("status", to=confined.client_endpoint).split())
+
+        def status():
+            return " ".join(self.lockstep("status", to=confined.client_endpoint).split())
+
         self.nodes.settled()
         self.wait(lambda: "The machine is not confined, because runner.confinement is off on n2." in status())
         self.assertIn(

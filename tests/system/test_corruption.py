@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Corrupts the files of one of three nodes. A start must repair the corruption from the peers or report it, and never serve
-corrupt data. LOCKSTEP_FULL=1 runs a thousand cases. A start must also refuse an older copy of the whole directory.
-A running node must survive corruption of its data.mdb, or name it and exit with 7."""
+"""Corrupts the files of one of three nodes.
+
+A start must repair the corruption from the peers or report it, and never serve corrupt data. LOCKSTEP_FULL=1 runs a
+thousand cases. A start must also refuse an older copy of the whole directory. A running node must survive corruption of
+its data.mdb, or name it and exit with 7.
+"""
 
 import contextlib
 import shutil

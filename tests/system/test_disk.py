@@ -173,6 +173,7 @@ class SmallDisks(DiskCase):
         cluster.wait_equal()
         away.kill()
         leader, n = cluster.leader(), 0
+        index = 0
         while n < 30 or min(node.metric("base_index") for node in cluster.running()) < index:
             written = leader.write(b"put key%d %s" % (n, self.random.randbytes(200_000).hex().encode()))
             n += 1
@@ -192,7 +193,10 @@ class SmallDisks(DiskCase):
         until(lambda: away.readyz()[0] == 200, settings.timeout(30), lambda: f"{away.readyz()}\n{away.tail()}")
 
     def test_a_log_that_finds_no_space_gets_a_snapshot_and_goes_on(self):
-        """The disk cannot even hold the entries that a snapshot would keep. The test writes twice the free space to a few keys."""
+        """The disk cannot even hold the entries that a snapshot would keep.
+
+        The test writes twice the free space to a few keys.
+        """
         cluster = self.make(1, {"n1": "size=68m"}, snapshot_after="128MiB")
         node = cluster.start().leader()
         values = [self.random.randbytes(30000).hex().encode() for _ in range(100)]

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One cluster under load for an hour, with a fault every few seconds. The load is a stream of increments, so the reply to the
-n-th increment must be n. Between the increments, writes keep a state of some megabytes changing."""
+"""One cluster under load for an hour, with a fault every few seconds.
+
+The load is a stream of increments, so the reply to the n-th increment must be n. Between the increments, writes keep a
+state of some megabytes changing.
+"""
 
 import collections
 import concurrent.futures

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Entities with real processes: the program's commands, and the faults that only a cluster can show. The entities are those of
-pumps.c. tests/unit/entities has the rules of a single machine."""
+"""Entities with real processes: the program's commands, and the faults that only a cluster can show.
+
+The entities are those of pumps.c. tests/unit/entities has the rules of a single machine.
+"""
 
 import json
 import pathlib
@@ -205,7 +207,10 @@ class Commands(EntityCase):
 
     def test_a_program_gets_its_job_as_input_and_as_variables(self):
         self.lockstep("ask", "pump/input", "service", "parts=1,2", 'note=$(x) "y"')
-        program = "(cat; printenv JOB_ID JOB_ATTEMPT JOB_ENTITY JOB_MESSAGE FIELD_parts FIELD_note JOB_FIELDS) >seen; echo set level=3"
+        program = (
+            "(cat; printenv JOB_ID JOB_ATTEMPT JOB_ENTITY JOB_MESSAGE FIELD_parts "
+            "FIELD_note JOB_FIELDS) >seen; echo set level=3"
+        )
         job = self.json("work", "input", "--drain", "--exec", program, directory=self.directory)
         *seen, fields = pathlib.Path(self.directory, "seen").read_text().splitlines()
         self.assertEqual(

@@ -176,8 +176,11 @@ class Libraries(Case):
         self.nodes = self.cluster(machine="etcd-api", sections=STEADY).start()
 
     def lose_the_leader(self, connect, watch, time_to_live):
-        """The Python libraries know one address. So the program at the lost node goes on with a client for another node.
-        watch(client, prefix, **options) returns a queue of the changes, each as key and revision."""
+        """The Python libraries know one address.
+
+        So the program at the lost node goes on with a client for another node. watch(client, prefix, **options) returns
+        a queue of the changes, each as key and revision.
+        """
         leader = self.nodes.ready()
         lost, kept, other = map(connect, [leader, *self.nodes.followers(leader)])
         lock = kept.lock("job", ttl=600)

@@ -353,7 +353,10 @@ class Comparison(Case):
             self.same(body, *({**answer, "message": None} for answer in answers))
 
     def compare_expiry(self):
-        """A lease deletes its keys in one revision. If the host stalls, the lease expires early and is granted again."""
+        """A lease deletes its keys in one revision.
+
+        If the host stalls, the lease expires early and is granted again.
+        """
         txn = {"success": [{"request_put": {"key": key, "lease": 77}} for key in (b"brief2", b"brief3", b"brief1")]}
         for server in self.servers:
             until(

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`lockstep export etcd`, judged by a real etcd that is restored from the snapshot. At full length, that is etcd 3.5."""
+"""`lockstep export etcd`, judged by a real etcd that is restored from the snapshot.
+
+At full length, that is etcd 3.5.
+"""
 
 import json
 import pathlib

@@ -158,7 +158,8 @@ class Faults(Case):
     rounds = settings.by_length(1, 1, 4)
 
     def hold(self):
-        """Keep a fault until the other nodes work again, and sometimes until a node without a leader ends its streams."""
+        """Keep a fault until the other nodes work again, and sometimes until a node without a leader ends its
+        streams."""
         self.clients.wait_for_writes()
         time.sleep(self.random.choice(settings.by_length([0], [0], [0, 0, 0, 0.3, 1, 4])))
 
@@ -205,7 +206,8 @@ class Faults(Case):
         last_revision = self.clients.finish()
         say(f"{len(faults)} faults; " + judge(self.clients.calls, self.clients.watches, last_revision))
         say(
-            f"streams that were resumed: {collections.Counter(text[:60] for text in self.clients.resumed).most_common(8)}"
+            "streams that were resumed: "
+            f"{collections.Counter(text[:60] for text in self.clients.resumed).most_common(8)}"
         )
         self.nodes.wait_hashes()
         self.check_the_checker(self.clients.calls, self.clients.watches[0], last_revision)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`lockstep import etcd` from a real etcd, and the benchmark beside etcd at its smallest scale. At full length, the source is etcd 3.5,
-limited to TLS 1.2 like its early releases."""
+"""`lockstep import etcd` from a real etcd, and the benchmark beside etcd at its smallest scale.
+
+At full length, the source is etcd 3.5, limited to TLS 1.2 like its early releases.
+"""
 
 import concurrent.futures
 import json

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with TLS and client
-certificates. `./dev test long programs` runs these tests."""
+"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with
+TLS and client certificates. `./dev test long programs` runs these tests."""
 
 import base64
 import http.client
@@ -201,7 +201,10 @@ class KubernetesCase(Case):
         return popen
 
     def check_watch_through(self, *faults):
-        """Write during the faults. One watch sees every acknowledged write once and in order, and ends up equal to the list."""
+        """Write during the faults.
+
+        One watch sees every acknowledged write once and in order, and ends up equal to the list.
+        """
         watch, writer = Watch(self.api), Writer(self.api, self.random)
         self.addCleanup(writer.stopping.set)
         for fault in faults:
@@ -248,7 +251,10 @@ class GuideCluster(KubernetesCase):
 
 class Kubeadm(GuideCluster):
     def preflight(self, external):
-        """Return what the checks of `kubeadm init` say. The last check fails for lack of a container runtime, so no image is pulled."""
+        """Return what the checks of `kubeadm init` say.
+
+        The last check fails for lack of a container runtime, so no image is pulled.
+        """
         header = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
         version = self.shell(f"{conda.program('kubeadm')} version -o short").strip()
         (self.nodes.directory / "kubeadm.yaml").write_text(
@@ -309,7 +315,8 @@ class Kubernetes(GuideCluster):
     def check_deployment(self, name):
         """The controller manager elects itself with a Lease object, and its controllers make the Pods."""
         self.shell(
-            f"{conda.program('kubectl')} --kubeconfig=kubeconfig --cache-dir=cache create deployment {name} --image=none --replicas=3"
+            f"{conda.program('kubectl')} --kubeconfig=kubeconfig --cache-dir=cache "
+            f"create deployment {name} --image=none --replicas=3"
         )
         until(
             lambda: len(self.api.versions(f"{PODS}?labelSelector=app={name}")[0]) == 3,

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A Kubernetes API server with 1.5 GB of objects, which move from etcd-api to etcd and back. Prints how both stores bear the same data.
-`./dev test long large` runs this test. LOCKSTEP_OBJECTS_MB sets another size."""
+"""A Kubernetes API server with 1.5 GB of objects, which move from etcd-api to etcd and back.
+
+Prints how both stores bear the same data. `./dev test long large` runs this test. LOCKSTEP_OBJECTS_MB sets another
+size.
+"""
 
 import base64
 import concurrent.futures
@@ -50,7 +53,10 @@ def step(what):
 
 class Large(KubernetesCase):
     def start_nodes(self):
-        """Start a new cluster. Apart from the election timeout, the nodes have their defaults, and so take snapshots."""
+        """Start a new cluster.
+
+        Apart from the election timeout, the nodes have their defaults, and so take snapshots.
+        """
         self.nodes = self.cluster(machine="etcd-api")
         self.nodes.sections = STEADY
         self.nodes.write_config()
@@ -112,7 +118,10 @@ class Large(KubernetesCase):
         return [self.digest(path) for path in (EVENTS, *(path for path, *_ in COLLECTIONS))]
 
     def start_api_and_measure(self, store):
-        """Start the API server, which lists all objects at the store, and then list them at the API server. Returns the figures."""
+        """Start the API server, which lists all objects at the store, and then list them at the API server.
+
+        Returns the figures.
+        """
         probe = etcd.Probe(store.members())
         pids = sum(probe.members.values(), [])
         before, used, began = probe.memory(), sum(map(process.cpu_seconds, pids)), time.monotonic()
@@ -135,7 +144,10 @@ class Large(KubernetesCase):
         }
 
     def list_at_once_and_measure(self, store):
-        """Ask for all Secrets in one response, as the API server does when a compaction has overtaken its pages. Returns the figures."""
+        """Ask for all Secrets in one response, as the API server does when a compaction has overtaken its pages.
+
+        Returns the figures.
+        """
         probe, key = etcd.Probe(store.members()), b"/registry/secrets/large/"
         _, response = etcd.types("KV/Range")
         before, began = probe.memory()["memory"], time.monotonic()

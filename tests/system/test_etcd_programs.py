@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""grpcurl, Traefik, CoreDNS and Patroni, unchanged, on a cluster of etcd-api. `./dev test long programs` runs these tests."""
+"""grpcurl, Traefik, CoreDNS and Patroni, unchanged, on a cluster of etcd-api.
+
+`./dev test long programs` runs these tests.
+"""
 
 import contextlib
 import glob
@@ -212,7 +215,8 @@ class Patroni(ProgramCase):
     client = "patroni"
 
     def leader_key(self):
-        """Return the holder of Patroni's leader key, the revision at which the holder got it, and the holder's lease."""
+        """Return the holder of Patroni's leader key, the revision at which the holder got it, and the holder's
+        lease."""
         (pair,) = json.loads(self.etcdctl("get", "/service/shop/leader", "-w", "json"))["kvs"]
         return pair["value"], pair["mod_revision"], pair["lease"]
 

@@ -36,7 +36,8 @@ def steps(document, heading=None):
 
 
 def blurred(text):
-    """Leave out what differs from run to run: numbers with their units, the node that leads, and the widths of columns."""
+    """Leave out what differs from run to run: numbers with their units, the node that leads, and the widths of
+    columns."""
     varying = r"[0-9a-f]{16}|\([0-9a-f]{12}\)|[\d.]+-dev|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
     words = " ".join(re.sub(varying, "#", text.replace("\n* ", "\n")).split())
     return re.sub(
@@ -99,7 +100,10 @@ class GuideCase(Case):
         return 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
 
     def follow(self, shown_steps):
-        """Run each command in a shell. In the text, `...` stands for any output, and `> ` begins a line of input. Returns the last output."""
+        """Run each command in a shell.
+
+        In the text, `...` stands for any output, and `> ` begins a line of input. Returns the last output.
+        """
         ids, out = {}, ""  # the real id for each id of the text
         for command, shown in shown_steps:
             command = ID.sub(lambda match: ids.get(match[0], match[0]), command)
@@ -300,7 +304,8 @@ class TypeScript(GuideCase):
     document, varying = "docs/typescript.md", VARYING_WITH_UPGRADES
 
     def run_code(self, folder):
-        """Each block of TypeScript is the application, is a quotation from the template, or can be compiled after the machine."""
+        """Each block of TypeScript is the application, is a quotation from the template, or can be compiled after the
+        machine."""
         blocks, machine = code_blocks(self.document, "ts"), (folder / "seats.ts").read_text()
         (app,) = (block for block in blocks if "new Client" in block)
         (folder / "app.ts").write_text(app)
@@ -403,7 +408,8 @@ class Service(GuideCase):
         self.follow(
             [
                 (
-                    "sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; lockstep machine upgrade bank.so",
+                    "sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; "
+                    "lockstep machine upgrade bank.so",
                     "...warning: the machine lacks methods of its .proto file (Balance)...",
                 )
             ]

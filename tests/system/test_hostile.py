@@ -11,7 +11,7 @@ import urllib.request
 
 import grpc
 
-from harness import http2, peer, process, settings
+from harness import http2, peer, settings
 from harness.api import APPLIED, Client, pb
 from harness.case import Case, SharedCase, main, say
 from harness.cluster import Office, until
@@ -467,7 +467,8 @@ class ForgedPeers(SharedCase):
         until(
             lambda: self.leader.metric("frames_refused_total") == refused + 3,
             settings.timeout(20),
-            "only short messages and chunks beyond their end are refused; are the sizes in harness/peer.py those of this build?",
+            "only short messages and chunks beyond their end are refused; "
+            "are the sizes in harness/peer.py those of this build?",
         )
         self.assertEqual({file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}, files)
         self.follower.start()

@@ -73,7 +73,10 @@ class Hosts(Case):
         self.refuse(["--cluster", "elsewhere"], 'belongs to cluster "system"', 'belongs to cluster "elsewhere"')
 
     def refuse(self, flags, ours, theirs):
-        """Start n3 with the flags. A peer's claims appear only in the log; a refusal tells the peer nothing about the node."""
+        """Start n3 with the flags.
+
+        A peer's claims appear only in the log; a refusal tells the peer nothing about the node.
+        """
         cluster = self.cluster()
         *nodes, stranger = cluster.nodes
         stranger.start(flags)

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The usual HTTP clients of four languages, directly and through nginx and HAProxy with their default settings.
 
-Each program of http_clients/ makes the same visit to each entity among its arguments: it opens the stream of events, sends a
-message of 100 KB in chunks, repeats the message with its key, tries PUT, and reads the entity. It prints a line for each answer."""
+Each program of http_clients/ makes the same visit to each entity among its arguments: it opens the stream of events,
+sends a message of 100 KB in chunks, repeats the message with its key, tries PUT, and reads the entity. It prints a line
+for each answer."""
 
 import http.client
 import json

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Entities by HTTP, with the machine openapi/board.c: a generated client, the statuses, and events across the loss of a node."""
+"""Entities by HTTP, with the machine openapi/board.c: a generated client, the statuses, and events across the loss of a
+node."""
 
 import http.client
 import json

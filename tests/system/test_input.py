@@ -39,7 +39,8 @@ class BadConfiguration(Case):
         self.file = pathlib.Path(self.directory) / "lockstep.toml"
 
     def refuses(self, text, pattern, *arguments, environment=None, place=None, file=None, exit_code=2):
-        """Expect the exit code, `lockstep: file:line:column: problem`, the remedy on a second line, and no new files."""
+        """Expect the exit code, `lockstep: file:line:column: problem`, the remedy on a second line, and no new
+        files."""
         if text is not None:
             self.file.write_bytes(text if isinstance(text, bytes) else text.encode())
         before = picture(self.directory)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls by HTTP/1.1, as curl and Python's http.client see them. The service is that of tests/support/service_machine.c."""
+"""Calls by HTTP/1.1, as curl and Python's http.client see them.
+
+The service is that of tests/support/service_machine.c.
+"""
 
 import functools
 import http.client

@@ -67,7 +67,10 @@ class KillsOfFive(Kills, Case):
 
 
 class KillLoop:
-    """Kills random sets of nodes at random moments, also during a start. A small journal forces laps and relocations."""
+    """Kills random sets of nodes at random moments, also during a start.
+
+    A small journal forces laps and relocations.
+    """
 
     nodes = 1
 

@@ -37,7 +37,10 @@ class KitCase(Case):
         self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={shlex.quote(flags)}")
 
     def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None, lines=LINES):
-        """The machines call getenv(), so their symbols are skipped. A diagnosis is only probable, so seeds vary only at full length."""
+        """The machines call getenv(), so their symbols are skipped.
+
+        A diagnosis is only probable, so seeds vary only at full length.
+        """
         seed = seed or (self.seed() if settings.FULL else 1)
         return json.loads(
             self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json", code, lines, mistake)
@@ -750,7 +753,8 @@ class Services(KitCase):
         )
         self.assertEqual(
             re.sub(r"(?m)^> .*\n", "", self.machine("run my_shop.so", 0, lines)),
-            '{"name":"ann","cents":"5"}\n  * account/ann\nrefused (INVALID_ARGUMENT): the request is malformed\n{"name":"ann","cents":"5"}\n'
+            '{"name":"ann","cents":"5"}\n  * account/ann\nrefused (INVALID_ARGUMENT): '
+            'the request is malformed\n{"name":"ann","cents":"5"}\n'
             '{"name":"bob"}\nthe stream would wait for an event with the prefix "account/bob"\naccount/ann 5\n',
         )
         self.assertEqual(
@@ -861,7 +865,8 @@ class Services(KitCase):
             self.file(f"{name}.proto").write_text(f'syntax = "proto3";\n{text}')
         self.file("cart.c").write_text('#include "shop/v1/cart.pb-c.h"\n#include "my_shop.c"\n')
         self.machine(
-            "build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto more/tax/rate.proto more/bill.proto my_shop.proto '--flags=-O0 -I vendor'"
+            "build cart.c api/shop/v1/item.proto api/shop/v1/cart.proto more/tax/rate.proto "
+            "more/bill.proto my_shop.proto '--flags=-O0 -I vendor'"
         )
 
     def test_the_template_decodes_zeros_and_large_requests_but_not_with_endless_memory(self):

@@ -77,7 +77,10 @@ class Rendered(Case):
 
 
 class Counter:
-    """Increments a number 20 times a second, from a pod that knows only the Service. `answers` has the times and the values."""
+    """Increments a number 20 times a second, from a pod that knows only the Service.
+
+    `answers` has the times and the values.
+    """
 
     def __init__(self, kubernetes):
         command = ["kubectl", "exec", "--stdin", "shop", "--", "lockstep", "propose", "-", "--timeout", "10m"]
@@ -304,7 +307,8 @@ class Pods(Case):
         began, first = self.counter.answers[0]
         self.assertTrue(saved < first <= last + 2, (saved, first, last))  # the last increment may have had no answer
         say(
-            f"{'loss of all volumes, and a restore':40} longest pause {began - ended:5.0f} s; count {last}, restored {first - 1}"
+            f"{'loss of all volumes, and a restore':40} longest pause {began - ended:5.0f} s; "
+            f"count {last}, restored {first - 1}"
         )
         self.counter.wait()
 

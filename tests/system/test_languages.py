@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Managed machines in other languages: the banks of examples/bank, the crate in sdk/rust/, and what the kit makes of a runtime."""
+"""Managed machines in other languages: the banks of examples/bank, the crate in sdk/rust/, and what the kit makes of a
+runtime."""
 
 import json
 import os
@@ -13,7 +14,7 @@ import grpc
 from harness import process, settings
 from harness.case import main
 from test_calls import SUPPORT, Counter, Note
-from test_machine import BANK, MachineCase, build, is_bad, metric, metric_lines
+from test_machine import BANK, MachineCase, build, is_bad, metric_lines
 
 CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("sdk/rust", "sdk/include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
@@ -29,7 +30,8 @@ static int get(lockstep_state *state, lockstep_bytes request) { return lockstep_
 static const lockstep_method methods[] = {{.path = "/a.A/Get", .kind = LOCKSTEP_METHOD_QUERY, .handler = get}};
 static const unsigned char descriptors[] = {200};
 static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
-static int done(lockstep_state *state, const struct lockstep_job *job, lockstep_bytes answer) { return !*lockstep_job(state, job->queue, answer); }
+static int done(lockstep_state *state, const struct lockstep_job *job, lockstep_bytes answer)
+{ return !*lockstep_job(state, job->queue, answer); }
 LOCKSTEP_MANAGED("a", "1", .on_answer = done, .service = &service);
 """
 
@@ -162,7 +164,8 @@ class Banks(LanguageCase):
                 f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -I{INCLUDE} -fsyntax-only bank.cpp"
             )
             self.shell(
-                f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -Wshadow -I{INCLUDE} -fsyntax-only -xc++ -",
+                f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion "
+                f"-Wshadow -I{INCLUDE} -fsyntax-only -xc++ -",
                 source=SERVICE_IN_CPP,
             )
 
@@ -213,7 +216,8 @@ class Crate(LanguageCase):
         cls.shell(f"VERSION=1 {cls.RUSTC} -C strip=symbols {LANGUAGES}/exercise.rs -o exercise.so")
         cls.shell(f"VERSION=2 {cls.RUSTC} -C strip=debuginfo --cfg careless {LANGUAGES}/exercise.rs -o careless.so")
         cls.shell(
-            f"DESCRIPTORS={SUPPORT}/service_machine.pb {cls.RUSTC} -C strip=debuginfo {LANGUAGES}/counter.rs -o counter.so"
+            f"DESCRIPTORS={SUPPORT}/service_machine.pb {cls.RUSTC} -C "
+            f"strip=debuginfo {LANGUAGES}/counter.rs -o counter.so"
         )
 
     def test_the_structs_and_numbers_are_those_of_the_header(self):
@@ -242,7 +246,8 @@ class Crate(LanguageCase):
             + "}"
         )
         self.shell(
-            f"rustc --edition 2021 - -o facts && ./facts | cc -I{INCLUDE} -include lockstep/service.h -fsyntax-only -xc -",
+            f"rustc --edition 2021 - -o facts && ./facts | cc -I{INCLUDE} "
+            "-include lockstep/service.h -fsyntax-only -xc -",
             source=program,
         )
 
@@ -255,7 +260,8 @@ class Crate(LanguageCase):
             ("query: owner", "query: claim", "mismatched types"),
             (
                 "query: owner",
-                'service: lockstep_state::Service { descriptors: b"", methods: &[lockstep_state::Method::query("", claim)] }',
+                'service: lockstep_state::Service { descriptors: b"", methods: '
+                '&[lockstep_state::Method::query("", claim)] }',
                 "mismatched types",
             ),
             ("state: &State", "state: &'static State", "mismatched types"),
@@ -333,7 +339,8 @@ class Crate(LanguageCase):
         source = """int main(void) {
             struct lockstep_machine table = {.size = sizeof table};
             lockstep_machine.load(lockstep_machine.definition, &table, NULL, 0);
-            for (uint32_t i = 0; i < table.service->method_count; i++) printf("%u", table.service->methods[i].kind); }"""
+            for (uint32_t i = 0; i < table.service->method_count; i++)
+                printf("%u", table.service->methods[i].kind); }"""
         self.assertEqual(
             self.shell(
                 f"cc -I{INCLUDE} -include stdio.h -include lockstep/service.h -xc - -xnone counter.so "
@@ -424,7 +431,8 @@ class Go(LanguageCase):
             int language_work(void) { return (long)pthread_create + (long)nanosleep + (long)rand; }"""
         for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads"})):
             self.shell(
-                f"""cc -shared -Wl,-Bsymbolic -fPIC -I{settings.SOURCE} -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""",
+                f"""cc -shared -Wl,-Bsymbolic -fPIC -I{settings.SOURCE} -I{INCLUDE} """
+                f"""-DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""",
                 source=source,
             )
             self.assertEqual(set(self.diagnostics("shell.so", 1)), found)
@@ -436,13 +444,15 @@ class Go(LanguageCase):
                 """package main
                 import "C"
                 //export language_work
-                func language_work() C.int { for key := range map[C.int]int{1: 1, 2: 2, 3: 3, 4: 4} { return key }; return 0 }
+                func language_work() C.int {
+                    for key := range map[C.int]int{1: 1, 2: 2, 3: 3, 4: 4} { return key }; return 0 }
                 func main() {}""".replace("    ", "")
             )
             self.shell(f"cc -c -fPIC -I{settings.SOURCE} -I{INCLUDE} {LANGUAGES}/shell.c")
             for source in (LANGUAGES / "work.go", self.folder / "order.go"):
                 self.shell(
-                    f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o -o {source.stem}.so {source}"
+                    f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o "
+                    f"-o {source.stem}.so {source}"
                 )
             self.assertEqual(self.diagnostics("work.so"), {"go": "note"})
             self.machine("test work.so - --rounds 2 --length 20", "work\n")

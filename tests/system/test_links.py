@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Network partitions under real TCP connections, made with namespaces and DROP rules. Clients can always reach every node,
-so an isolated leader gets reads and commands while the other nodes have a new leader. tests/unit/scenario and tests/model/sim try
-the other shapes of partitions."""
+"""Network partitions under real TCP connections, made with namespaces and DROP rules.
+
+Clients can always reach every node, so an isolated leader gets reads and commands while the other nodes have a new
+leader. tests/unit/scenario and tests/model/sim try the other shapes of partitions.
+"""
 
 import time
 

@@ -156,8 +156,10 @@ class MachineCase(Case):
 
     @contextlib.contextmanager
     def under_load(self, what):
-        """Keep 64 commands in flight. Each must be answered, and applied once. The caller counts its own applied commands
-        in self.applied."""
+        """Keep 64 commands in flight.
+
+        Each must be answered, and applied once. The caller counts its own applied commands in self.applied.
+        """
         self.applied = self.count()
         load = self.background([settings.IN_FLIGHT, ",".join(self.nodes.endpoints())])
         self.assertEqual(load.stdout.readline(), "ready\n")
@@ -182,8 +184,10 @@ class MachineCase(Case):
 
 
 class SharedFaulty(MachineCase):
-    """The tests of a class share a cluster of faulty.c. The leader is steady, because a new leader would leave a skip to
-    the operator (X5)."""
+    """The tests of a class share a cluster of faulty.c.
+
+    The leader is steady, because a new leader would leave a skip to the operator (X5).
+    """
 
     size, durability, sections = 3, "fsync", {}
 
@@ -580,7 +584,8 @@ class Backups(MachineCase):
             self.assertIn("\n    faulty_restore at ", self.verify("--restore", code=7))
 
     def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6, U3
-        """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each machine change."""
+        """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each machine
+        change."""
         self.start(3, runner={"on_fault": "stop"})
         leader, self.node = self.node, self.nodes.followers(self.node)[0]
         second, third = (build(FAULTY, f"{self.directory}/{n}.so", f'-DVERSION="{n}"') for n in (2, 3))
@@ -857,7 +862,10 @@ class OtherComputers(BankCase):
                 and stored + leader.name in follower.output.read_text()
             )
         )
-        audited = lambda pattern: self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
+
+        def audited(pattern):
+            return self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
+
         audited(
             f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},"dry_run":false,"of_shard":false}}'
         )

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Managed machines as an operator meets them: the quota, `lockstep state`, the figures, and the mistakes of careless.c."""
+"""Managed machines as an operator meets them: the quota, `lockstep state`, the figures, and the mistakes of
+careless.c."""
 
 import base64
 import http.client

@@ -193,7 +193,8 @@ class Move(Members):
         command = f"lockstep member replace n4 --client {node.client_endpoint} --peer {node.peer_endpoint}"
         until(lambda: command in node.output.read_text(), settings.timeout(20), node.tail)
 
-        def at_the_old_address():  # The leader tries until just before the timeout, so a stall makes its answer too late.
+        # The leader tries until just before the timeout, so a stall makes its answer too late.
+        def at_the_old_address():
             result = cluster.member("replace", "n4", timeout=5)
             return result[0] != 6 and result
 

@@ -108,7 +108,10 @@ class Rules(Case):
 
 class Scraped(Case):
     def check_names(self, expression):
-        """Prometheus answers a misspelt name with an empty result, as it answers a quiet alert. So ask for each name."""
+        """Prometheus answers a misspelt name with an empty result, as it answers a quiet alert.
+
+        So ask for each name.
+        """
         self.prometheus.labels(expression)
         grouping = r"\b(?:by|on|group_left) \((.*?)\)"
         rest = re.sub(grouping + r"|\[.*?\]|\b(?:and|or|unless)\b", "", expression)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""clients/node as a package: its types, its own tests, and its README from its tarball. test_clients.py has its behaviour with a cluster."""
+"""clients/node as a package: its types, its own tests, and its README from its tarball. test_clients.py has its
+behaviour with a cluster."""
 
 import pathlib
 import re

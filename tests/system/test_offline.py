@@ -273,7 +273,8 @@ class Epochs(Offline):
         for node in (one, two):
             node.kill()
         say(
-            f"backup: {backup.stat().st_size} bytes, snapshot of entry {objects[0]['snapshot']}, last {objects[0]['last']}"
+            f"backup: {backup.stat().st_size} bytes, snapshot of entry {objects[0]['snapshot']}, "
+            f"last {objects[0]['last']}"
         )
 
         restore = ("backup", "restore", backup, "--config", cluster.config, "--node", "n1")

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test long` runs this file, because it
-needs Debian's servers and some minutes."""
+"""The packages of `./dev package`, in a new Debian root that systemd boots.
+
+`./dev test long` runs this file, because it needs Debian's servers and some minutes.
+"""
 
 import json
 import pathlib
@@ -315,7 +317,9 @@ class Installed(Case):
         self.assertIn(
             "reply=b'1'",
             self.sh(
-                """python3 -c 'import lockstep.v1.lockstep_pb2_grpc, lockstep.v1.admin_pb2_grpc, lockstep.v1.jobs_pb2_grpc, lockstep.v1.shards_pb2_grpc; print(lockstep.Client().propose("incr visits 1"))'"""
+                """python3 -c 'import lockstep.v1.lockstep_pb2_grpc, lockstep.v1.admin_pb2_grpc, """
+                """lockstep.v1.jobs_pb2_grpc, lockstep.v1.shards_pb2_grpc; """
+                """print(lockstep.Client().propose("incr visits 1"))'"""
             ),
         )
         (self.debian.root / "srv/ask.c").write_text(CLIENT)
@@ -371,11 +375,15 @@ class Installed(Case):
         self.sh("rm -r /etc/systemd/system/lockstep@.service.d")
 
     def run_shards(self):
-        """Two shards of one node each, with TLS, and a backup of the second. The relays run under the unit's restrictions."""
+        """Two shards of one node each, with TLS, and a backup of the second.
+
+        The relays run under the unit's restrictions.
+        """
         self.sh("systemctl stop lockstep@solo")
         shutil.copy(settings.SOURCE / "tests/system/runners.c", self.debian.root / "srv")
         self.sh(
-            "cd /etc/lockstep; lockstep machine build --native /srv/runners.c; lockstep cert client relay; chown lockstep: tls/{relay,ops}.key"
+            "cd /etc/lockstep; lockstep machine build --native /srv/runners.c; "
+            "lockstep cert client relay; chown lockstep: tls/{relay,ops}.key"
         )
         ops = "export LOCKSTEP_CA=tls/ca.pem LOCKSTEP_CERTIFICATE=tls/ops.pem LOCKSTEP_KEY=tls/ops.key; ".replace(
             "tls/", "/etc/lockstep/tls/"
@@ -439,7 +447,8 @@ int main(void)
     struct lockstep_client *client;
     struct lockstep_result result;
     char why[256];
-    return lockstep_client_open(&options, &client, why, sizeof why) || lockstep_propose_wait(client, &proposal, &result);
+    return lockstep_client_open(&options, &client, why, sizeof why) ||
+           lockstep_propose_wait(client, &proposal, &result);
 }
 """
 

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The page in Chromium, beside real clusters. At full length, leaves screenshots of every state in build/screenshots."""
+"""The page in Chromium, beside real clusters.
+
+At full length, leaves screenshots of every state in build/screenshots.
+"""
 
 import json
 import math
@@ -49,7 +52,10 @@ class PageCase(Case):
         return types.SimpleNamespace(**self.browser.do("view"))
 
     def see(self, condition, screenshot=None):
-        """Wait until the page's view meets the condition, and return that view. A view with a name must fit the screen."""
+        """Wait until the page's view meets the condition, and return that view.
+
+        A view with a name must fit the screen.
+        """
         seen = until(
             lambda: condition(view := self.view()) and view, settings.timeout(40), lambda: self.view().text, pause=0.3
         )

@@ -15,7 +15,10 @@ ROUNDS = settings.by_length(1, 1, 10)
 
 class Pauses(Case):
     def stop_leaders(self, lease_reads):
-        """Commands and reads wait in the stopped leader's sockets while the other nodes go on. V6 detects a stale read."""
+        """Commands and reads wait in the stopped leader's sockets while the other nodes go on.
+
+        V6 detects a stale read.
+        """
         cluster = self.cluster(sections={"raft": {"lease_reads": lease_reads}}).start()
         query = pb.QueryRequest(query=b"get " + REGISTER)
         with self.load(cluster) as load:

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Power cuts of real nodes under load. Crash images are made from recordings of the nodes' calls (tests/model/powercut).
-Images of a single node, which is also killed and restarted, are read offline. Images of three nodes at one instant are
-used to start the cluster. Every command acknowledged before the cut must be at the acknowledged position. This also
-checks J3: a restarted node must not vouch for data that the killed process left only in the cache."""
+"""Power cuts of real nodes under load.
+
+Crash images are made from recordings of the nodes' calls (tests/model/powercut). Images of a single node, which is also
+killed and restarted, are read offline. Images of three nodes at one instant are used to start the cluster. Every
+command acknowledged before the cut must be at the acknowledged position. This also checks J3: a restarted node must not
+vouch for data that the killed process left only in the cache.
+"""
 
 import copy
 import os

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Services that other projects have published: their .proto files build unchanged, and each method answers a client that
-knows only what reflection has told. The files come from the npm packages in published/."""
+"""Services that other projects have published: their .proto files build unchanged, and each method answers a client
+that knows only what reflection has told. The files come from the npm packages in published/."""
 
 import pathlib
 import re

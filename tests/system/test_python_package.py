@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""clients/python as a user gets it: installed by pip without a network, checked by mypy, and used as its README says."""
+"""clients/python as a user gets it: installed by pip without a network, checked by mypy, and used as its README
+says."""
 
 import pathlib
 import re
@@ -21,7 +22,8 @@ lockstep.Client().ask("order/1", "place", timeout="1")
 lockstep.Client().show("order/1").phase
 next(lockstep.Client().watch("order")).data
 """
-# The clients are made before a fork, share a package with the program's own stubs, serve several loops, and are never closed.
+# The clients are made before a fork, share a package with the program's own stubs, serve several loops, and are never
+# closed.
 LIFE = """
 import asyncio, contextlib, os, lockstep
 from lockstep.v1 import jobs_pb2
@@ -78,7 +80,8 @@ async def main():
 asyncio.run(main())
 print(signal.getsignal(signal.SIGTERM).name)
 """
-# As a server with workers: the client is used before a fork, and then in both processes. With gevent, all threads are greenlets.
+# As a server with workers: the client is used before a fork, and then in both processes. With gevent, all threads are
+# greenlets.
 FORKED = """
 import sys
 if sys.argv[1] == "gevent":
@@ -86,7 +89,8 @@ if sys.argv[1] == "gevent":
     gevent.monkey.patch_all()
 import asyncio, os, warnings, lockstep
 from concurrent import futures
-warnings.filterwarnings("ignore", "This process .* is multi-threaded, use of fork", DeprecationWarning)  # Python 3.12 and later
+# Python 3.12 and later
+warnings.filterwarnings("ignore", "This process .* is multi-threaded, use of fork", DeprecationWarning)
 client, prefix = lockstep.Client(timeout=60), f"order/{sys.argv[1]}/"
 def place(key):
     assert asyncio._get_running_loop() is None

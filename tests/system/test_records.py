@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Layouts against real compilers, and records against Python's json. tests/unit/entities/records.txt has the single cases."""
+"""Layouts against real compilers, and records against Python's json. tests/unit/entities/records.txt has the single
+cases."""
 
 import decimal
 import json
@@ -24,7 +25,8 @@ static int keep(struct lockstep_turn *turn, void *record, const void *message)
 }
 static const char *const phases[] = {"open", NULL};
 static const struct lockstep_rule rules[2] = {LOCKSTEP_ON(0, r, keep, 0)};
-static const struct lockstep_behaviour r = {.size = sizeof r, .type = "r", .record = &r_layout, .phases = phases, .rules = rules};
+static const struct lockstep_behaviour r = {
+    .size = sizeof r, .type = "r", .record = &r_layout, .phases = phases, .rules = rules};
 LOCKSTEP_ENTITIES("records", "1", &r);
 """
 ALL_KINDS = (

@@ -199,7 +199,8 @@ class Managed(ReplayCase):
         )
         self.assertRegex(
             out,
-            r"which was skipped because (.*\n)*not applied(.*\n)*the machine fails in this command: apply\(\) ended .*\n +debugged_apply at ",
+            r"which was skipped because (.*\n)*not applied(.*\n"
+            r")*the machine fails in this command: apply\(\) ended .*\n +debugged_apply at ",
         )
         self.assertIn("2 of 2 expectations held", out)
         self.assertRegex(
@@ -339,7 +340,8 @@ class OtherKinds(ReplayCase):
         out = self.replay("--key", "order/2")
         self.assertRegex(
             out,
-            rf"\d+  {TIME}  order/2 place customer=7 cents=5\n  before  \(absent\)\n  after   order/2  placed .*timer in 15m",
+            rf"\d+  {TIME}  order/2 place customer=7 cents=5\n  before  \(absent\)\n"
+            r"  after   order/2  placed .*timer in 15m",
         )
         (change,) = self.records("change", "--key", "customer/7")
         self.assertIn("ship", change["command"]["payload"])

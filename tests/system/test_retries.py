@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests are retried when they must be, and only then: nodes hide planned leader changes (SV4), and clients tell a slow node from a
-failed node (C11). With LOCKSTEP_FULL=1, the leader is transferred 100 times and restarted 100 times."""
+"""Requests are retried when they must be, and only then: nodes hide planned leader changes (SV4), and clients tell a
+slow node from a failed node (C11). With LOCKSTEP_FULL=1, the leader is transferred 100 times and restarted 100
+times."""
 
 import collections
 import contextlib
@@ -112,7 +113,8 @@ class LeaderChanges(Case):
             caller.close()
         errors = sum((caller.errors for caller in callers), collections.Counter())
         say(
-            f"{ROUNDS} transfers and {ROUNDS} restarts: {sum(caller.answered for caller in callers)} answers, {errors.total()} errors"
+            f"{ROUNDS} transfers and {ROUNDS} restarts: "
+            f"{sum(caller.answered for caller in callers)} answers, {errors.total()} errors"
         )
         self.assertEqual(errors, {})
         self.assertEqual(

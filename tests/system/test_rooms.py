@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""examples/rooms, started by its demo.ts, with two visitors in Chromium and a crowd. At full length, leaves screenshots in build/screenshots."""
+"""examples/rooms, started by its demo.ts, with two visitors in Chromium and a crowd.
+
+At full length, leaves screenshots in build/screenshots.
+"""
 
 import collections
 import datetime

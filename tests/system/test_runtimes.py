@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A machine's file contains its runtime: upgrades to a file with another runtime, and back.
-The other runtime is a copy of the file with another version text, another wording and, for some tests, another format."""
+The other runtime is a copy of the file with another version text, another wording and, for some tests, another
+format."""
 
 import concurrent.futures
 import re
@@ -34,7 +35,10 @@ def with_other_runtime(file, sentence=b"", formats=(0, 0)):
 
 class Runtimes(LanguageCase):
     def there_and_back(self, clusters, file, sentence, send):
-        """send(n) has one command applied and one refused by the runtime, and returns the refusal. Returns how often it ran."""
+        """send(n) has one command applied and one refused by the runtime, and returns the refusal.
+
+        Returns how often it ran.
+        """
         other, is_over, refusals = with_other_runtime(file, sentence.encode()), threading.Event(), []
 
         def load():
@@ -87,7 +91,8 @@ class Runtimes(LanguageCase):
             f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs"
         )
         self.shell(
-            "rustc --edition 2021 --crate-type cdylib --extern lockstep_state=liblockstep_state.rlib -C strip=debuginfo "
+            "rustc --edition 2021 --crate-type cdylib --extern "
+            "lockstep_state=liblockstep_state.rlib -C strip=debuginfo "
             f"{BANK.parent}/rust/bank.rs -o rust.so"
         )
         self.bank_there_and_back(self.folder / "rust.so")

@@ -6,7 +6,7 @@ import re
 import signal
 import socket
 
-from harness import process, settings
+from harness import settings
 from harness.case import Case, main
 from harness.waiting import until
 

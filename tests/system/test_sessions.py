@@ -121,7 +121,8 @@ class Installed(Case):
                 answers[i, seq].is_repeated = True
                 self.assertEqual(self.apply(sessions[i], seq, i), answers[i, seq])
             say(
-                f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, and answers {len(repeated)} commands as before"
+                f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, "
+                f"and answers {len(repeated)} commands as before"
             )
         for i, seq in enumerate(seqs):
             self.assertEqual(self.nodes.leader().read(b"get n%d" % i).reply, b"%d" % seq)
@@ -205,7 +206,10 @@ class Sessions(Case):
 
 
 class Incarnations(Case):
-    """A cluster begins a new incarnation while old clients still run. New sessions open at the old sessions' positions."""
+    """A cluster begins a new incarnation while old clients still run.
+
+    New sessions open at the old sessions' positions.
+    """
 
     OTHERS = 8
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client packages with several shards, of one node each. test_clients.py has the cases that need a node which misbehaves."""
+"""The client packages with several shards, of one node each. test_clients.py has the cases that need a node which
+misbehaves."""
 
 import itertools
 import pathlib
@@ -57,7 +58,8 @@ class ShardsCase(ClientsCase):
         return [(entity["address"], entity["record"]["count"]) for entity in itertools.islice(own, count)]
 
     def next_after(self, watch, field, known):
-        """The next phase or count in a watch of one entity, other than the known one, which comes again after a move (SV19)."""
+        """The next phase or count in a watch of one entity, other than the known one, which comes again after a move
+        (SV19)."""
         return next(
             value for entity in iter(watch.next, None) if (value := {**entity, **entity["record"]}[field]) != known
         )

@@ -353,7 +353,8 @@ class Forwarding(Case):
             self.assertNotEqual(self.outcome(lambda: bob_at_one.jobs.Finish(finish, CALL_SECONDS)), "OK")
             ada_at_two.jobs.Finish(finish, CALL_SECONDS)
 
-        # Only a relay can name a client. It gets no more than that client may do with entities and jobs, and is not passed on again.
+        # Only a relay can name a client. It gets no more than that client may do with entities and jobs, and is not
+        # passed on again.
         add = "/v1/entities/box/b%2Fposed/add"
         for node, identity in itertools.product((one, two), (eve, shards[1].identity)):
             self.assertIn(self.status_of(node, identity, add, "lockstep-for ada\n"), (0, 400))
@@ -406,7 +407,7 @@ class Local(Case):
             f"runner/{key}" for key in range(3, 99) if bucket_of(f"runner/{key}") // 512 != bucket_of("runner/2") // 512
         )
         self.assertEqual(run("propose", f"{sender} {PASS}")[0], 0)
-        for words in (words, [], None):  # again with the same flags, and then without any
+        for flags in (words, [], None):  # again with the same flags, and then without any
             wait_for_baton(run)
             rows = map(json.loads, run("shard", "list", "-o", "json")[1].splitlines())
             self.assertEqual(
@@ -414,8 +415,8 @@ class Local(Case):
             )
             local.terminate()
             self.assertEqual(local.wait(settings.timeout(30)), 0)
-            if words is not None:
-                local, run = self.start_local(*words)
+            if flags is not None:
+                local, run = self.start_local(*flags)
 
     def test_shards_are_made_and_continued(self):
         self.check()

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shards with real processes: the ticket shop under kill -9, the program's commands, HTTP, and backups. tests/model/shards has the rules.
-How long commands wait is measured and printed, not asserted."""
+"""Shards with real processes: the ticket shop under kill -9, the program's commands, HTTP, and backups.
+tests/model/shards has the rules. How long commands wait is measured and printed, not asserted."""
 
 import collections
 import contextlib
@@ -129,7 +129,8 @@ class TicketShop(ShardsCase):
         self.assertEqual(run.returncode, 0, told := run.stdout.read())
         self.sell_some()
         say(
-            f"shard {' '.join(words)}: {told.splitlines()[-1]}; with kills, a reservation took at most {max(self.waits):.2f} s"
+            f"shard {' '.join(words)}: {told.splitlines()[-1]}; "
+            f"with kills, a reservation took at most {max(self.waits):.2f} s"
         )
 
     def sell_some(self):
@@ -394,7 +395,10 @@ class Commands(ShardsCase):
 
 
 class AnyNode(ShardsCase):
-    """The tests share two shards, and ask the leader and a follower of each. Shard 2 has the partition keys `b` and `d`."""
+    """The tests share two shards, and ask the leader and a follower of each.
+
+    Shard 2 has the partition keys `b` and `d`.
+    """
 
     @classmethod
     def setUpClass(cls):

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes on one host use shared memory automatically, and fall back to TCP. A process that writes garbage costs the other
-nodes only a reconnect. test_kill.py and test_pause.py have the processes that die and pause."""
+"""Nodes on one host use shared memory automatically, and fall back to TCP.
+
+A process that writes garbage costs the other nodes only a reconnect. test_kill.py and test_pause.py have the processes
+that die and pause.
+"""
 
 import contextlib
 import os

@@ -24,8 +24,8 @@ HURRY = (
     "if (order->cents % 10 == 0) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_MILLISECONDS(order->cents % 2000));"
 )
 
-# The example's workers. Each notes a job in the file `attempts` and pays. At the first attempt for an order whose price is a
-# multiple of $FATAL, the worker is killed before it answers.
+# The example's workers. Each notes a job in the file `attempts` and pays. At the first attempt for an order whose price
+# is a multiple of $FATAL, the worker is killed before it answers.
 PYTHON = """
 import lockstep, os, worker
 def pay(job):
@@ -149,7 +149,8 @@ class Shop(EntityCase):
         self.assertEqual(self.objects("dead-letters"), [])
         self.assertGreaterEqual(len(attempts) - len(jobs), len(WORKERS))
         say(
-            f"orders {dict(collections.Counter(order['phase'] for order in orders))}; {len(jobs)} payments and refunds in "
+            f"orders {dict(collections.Counter(order['phase'] for order in orders))}; "
+            f"{len(jobs)} payments and refunds in "
             f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}"
         )
 

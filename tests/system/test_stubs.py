@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The bank of examples/service, called by programs that know nothing of lockstep: generated Python stubs, grpc-js and curl."""
+"""The bank of examples/service, called by programs that know nothing of lockstep: generated Python stubs, grpc-js and
+curl."""
 
 import importlib
 import itertools

@@ -375,8 +375,10 @@ class NoEffect(TailCase):
             self.assertLess(time.monotonic(), end, "a flood ends the connection")
 
     def deaf(self, status):
-        """An observer keeps claiming to sleep and sends questions, but reads neither doorbells nor answers. At worst the
-        observer may lose its own connection."""
+        """An observer keeps claiming to sleep and sends questions, but reads neither doorbells nor answers.
+
+        At worst the observer may lose its own connection.
+        """
         s, ring, slot = self.greet(status)
         with self.assertRaises((PermissionError, OSError, ValueError)):
             mmap.mmap(ring.fileno(), 4096, access=mmap.ACCESS_WRITE)
@@ -461,7 +463,8 @@ class Ends(TailCase):
         self.assertEqual(code, 0, errors)
         self.assertEqual(out[-1:], "\n")
         form = re.compile(
-            r" *(\d+)  (machine|session open|session close) index=\d+(?: session=[0-9a-f]{16})?(?: seq=\d+)? bytes=(\d+)"
+            r" *(\d+)  (machine|session open|session close) index=\d+(?: "
+            r"session=[0-9a-f]{16})?(?: seq=\d+)? bytes=(\d+)"
             r"(?:  (.+))?"
         )
         lines = [form.fullmatch(line) for line in out[:-1].split("\n")]

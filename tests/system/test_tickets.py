@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""examples/tickets, started by its demo.js, with two visitors in Chromium. At full length, leaves screenshots in build/screenshots."""
+"""examples/tickets, started by its demo.js, with two visitors in Chromium.
+
+At full length, leaves screenshots in build/screenshots.
+"""
 
 import json
 import os

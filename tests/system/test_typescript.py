@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Machines in TypeScript: the engine, the build's refusals, the library, and the clients. The machines are in typescript/."""
+"""Machines in TypeScript: the engine, the build's refusals, the library, and the clients.
+
+The machines are in typescript/.
+"""
 
 import json
 import pathlib

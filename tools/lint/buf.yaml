@@ -6,3 +6,4 @@ lint:
     - PACKAGE_DIRECTORY_MATCH # examples and tests keep a .proto file next to the code that uses it
   ignore_only:
     PACKAGE_DEFINED: [validator_proto2.proto] # it tests a file without a package
+    FIELD_LOWER_SNAKE_CASE: [etcd.proto] # the names must be those of etcd

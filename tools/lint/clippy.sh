@@ -6,9 +6,12 @@ set -eu
 out=$1
 mkdir -p "$out"
 
+# Some sources read these variables at compile time.
+export CARGO_MANIFEST_DIR=. DESCRIPTORS=/dev/null
+
 # The style lints change with every Rust release, so only the groups that find bugs are enabled.
 clippy() {
-    CARGO_MANIFEST_DIR=. clippy-driver --sysroot "$(rustc --print sysroot)" --edition 2021 \
+    clippy-driver --sysroot "$(rustc --print sysroot)" --edition 2021 \
         --emit metadata --out-dir "$out" -L "$out" \
         -A clippy::all -D clippy::correctness -D clippy::suspicious -D unused "$@"
 }

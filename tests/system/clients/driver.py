@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The driver of clients/python: driver.py blocking|asyncio. README.md has the protocol. Each request gets a thread. The main thread
-runs asyncio's loop, or else the blocking workers, because only it gets signals."""
+"""The driver of clients/python: driver.py blocking|asyncio.
+
+README.md has the protocol. Each request gets a thread. The main thread runs asyncio's loop, or else the blocking
+workers, because only it gets signals.
+"""
 
 import asyncio
 import dataclasses

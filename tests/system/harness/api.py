@@ -10,7 +10,8 @@ import grpc.aio
 
 from harness import settings  # it puts the stubs on the path
 from lockstep.v1 import admin_pb2, admin_pb2_grpc
-from lockstep.v1 import entities_pb2, entities_pb2_grpc, jobs_pb2, jobs_pb2_grpc, shards_pb2, shards_pb2_grpc
+from lockstep.v1 import entities_pb2, entities_pb2_grpc, jobs_pb2_grpc, shards_pb2_grpc
+from lockstep.v1 import jobs_pb2, shards_pb2  # noqa: F401 (tests import them from here)
 from lockstep.v1 import lockstep_pb2 as pb
 from lockstep.v1 import lockstep_pb2_grpc as rpc
 

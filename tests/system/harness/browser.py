@@ -20,8 +20,10 @@ class Browser:
         self._driver = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
     def do(self, action, *values):
-        """Return the action's result. Fails if the page has had a script error, has violated its policy, has asked another
-        origin, or overflows."""
+        """Return the action's result.
+
+        Fails if the page has had a script error, has violated its policy, has asked another origin, or overflows.
+        """
         print(json.dumps([action, *values]), file=self._driver.stdin, flush=True)
         line = self._driver.stdout.readline()
         assert line, "the browser's driver has ended; its error is above"

@@ -71,8 +71,10 @@ class Case(unittest.TestCase):
 
 
 class SharedCase(Case):
-    """All tests of the class share a cluster of three with a steady leader. Every node is ready and knows the leader when a
-    test starts. No test may leave a node down."""
+    """All tests of the class share a cluster of three with a steady leader.
+
+    Every node is ready and knows the leader when a test starts. No test may leave a node down.
+    """
 
     shared = None
 

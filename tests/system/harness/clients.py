@@ -71,7 +71,8 @@ class Driver:
 
 
 class Handle:
-    """A client, a watch or a worker in a driver. handle.OP(...) waits for the result, and handle.start(OP, ...) returns a future."""
+    """A client, a watch or a worker in a driver. handle.OP(...) waits for the result, and handle.start(OP, ...) returns
+    a future."""
 
     def __init__(self, driver, kind, name):
         self.driver, self.kind, self.name = driver, kind, name
@@ -102,15 +103,20 @@ def start_drivers(add_cleanup, environment=None, languages=tuple(DRIVERS), prefi
 
 
 def open_clients(case, endpoints, environment=None, timeout=SECONDS):
-    """A client of each package, until the test ends. Python's two clients differ only in how they wait, so one is enough."""
+    """A client of each package, until the test ends.
+
+    Python's two clients differ only in how they wait, so one is enough.
+    """
     return [
         driver.open(endpoints, timeout) for driver in start_drivers(case.addCleanup, environment, ("python", "node"))
     ]
 
 
 def behaviour(test):
-    """Run test(self, client) with each of self.clients, at the same time. Where the test yields a function, such as a fault,
-    that function is called once, when all clients have come so far."""
+    """Run test(self, client) with each of self.clients, at the same time.
+
+    Where the test yields a function, such as a fault, that function is called once, when all clients have come so far.
+    """
 
     def steps(self, client):
         try:

@@ -59,7 +59,8 @@ class Node:
     # ---- starting and stopping ----
 
     def start(self, arguments=(), bootstrap=None):
-        """bootstrap: whether `lockstep cluster init` runs meanwhile; None = only at the first node, if no node has a log."""
+        """bootstrap: whether `lockstep cluster init` runs meanwhile; None = only at the first node, if no node has a
+        log."""
         assert self.popen is None, f"{self.name} runs already"
         if bootstrap is None:
             bootstrap = self is self.cluster.nodes[0] and not self.cluster.has_log()
@@ -271,7 +272,8 @@ class Office:
     def check_kept(self):
         still, status = self._stillness.end(), self.leader.status_now()
         assert (status.role, status.term) == ("leader", self.term), (
-            f"{self.leader.name} led in term {self.term}, now it is {status.role} in term {status.term}; this host was paused "
+            f"{self.leader.name} led in term {self.term}, now it is {status.role} in term {status.term}; "
+            "this host was paused "
             f"for {still:.1f} s at a time\n{self.leader.cluster.tails()}"
         )
 
@@ -312,7 +314,10 @@ class Cluster:
         self.write_config()
 
     def secure(self, **modes):
-        """Make a CA and the nodes' certificates, and write [tls]. Returns the client "admin", which has all permissions."""
+        """Make a CA and the nodes' certificates, and write [tls].
+
+        Returns the client "admin", which has all permissions.
+        """
         self.authority = Authority(self.directory / "tls", self.name)
         for node in self.nodes:
             self.authority.node(node.name, host=node.host)
@@ -538,7 +543,8 @@ class Cluster:
                 assert code == 0, f"{node.name} answered SIGTERM with exit {code}\n{node.tail()}"
 
     def close(self):
-        """Kill all nodes. Raises if a node or a machine failed unexpectedly, or printed a sanitizer or assertion report."""
+        """Kill all nodes. Raises if a node or a machine failed unexpectedly, or printed a sanitizer or assertion
+        report."""
         trouble = [
             f"{n.name} ended by itself with {n.popen.poll()}\n{n.tail()}"
             for n in self.nodes

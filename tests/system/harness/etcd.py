@@ -35,7 +35,10 @@ def restore_command(version=None):
 
 
 class Etcd:
-    """A running etcd cluster that has a leader, and the data of `snapshot` if that is given. The caller must call close()."""
+    """A running etcd cluster that has a leader, and the data of `snapshot` if that is given.
+
+    The caller must call close().
+    """
 
     def __init__(
         self, directory, version=None, members=1, flags=(), snapshot=None, relay=None, identity=None, wrapper=()
@@ -105,7 +108,10 @@ class Etcd:
 
 @functools.cache
 def _factory():
-    """The messages of the machine's .proto files. They have a pool of their own, because python3-etcd3 uses the same names."""
+    """The messages of the machine's .proto files.
+
+    They have a pool of their own, because python3-etcd3 uses the same names.
+    """
     files = subprocess.check_output(
         ["protoc", f"-I{PROTOS}", f"-I{settings.SOURCE}", "--include_imports", "-o/dev/stdout", *PROTOS.glob("*.proto")]
     )
@@ -124,7 +130,10 @@ def types(method):
 
 
 class Client:
-    """A blocking client of one endpoint, without retries. A request is given by its fields, with dicts for inner messages."""
+    """A blocking client of one endpoint, without retries.
+
+    A request is given by its fields, with dicts for inner messages.
+    """
 
     def __init__(self, endpoint, identity=None):
         options = {**dict(api.OPTIONS), "grpc.max_receive_message_length": -1}
@@ -144,8 +153,9 @@ class Client:
 
 
 class Probe:
-    """Within a `with`, reads and writes a small key at each member in turn, and looks at the members' memory. `most` then has the
-    slowest "read" and "write" in seconds, and the bytes of the largest member, as "memory" and as "memory with files".
+    """Within a `with`, reads and writes a small key at each member in turn, and looks at the members' memory. `most`
+    then has the slowest "read" and "write" in seconds, and the bytes of the largest member, as "memory" and as "memory
+    with files".
     members: the processes of each member, by its endpoint."""
 
     def __init__(self, members):

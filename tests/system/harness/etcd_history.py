@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks what concurrent clients of the etcd API saw (V7 to V9). Every response has a revision, so the order of the calls
-is known, and the checker needs no search: it runs the calls through a model in that order."""
+"""Checks what concurrent clients of the etcd API saw (V7 to V9).
+
+Every response has a revision, so the order of the calls is known, and the checker needs no search: it runs the calls
+through a model in that order.
+"""
 
 import collections
 import dataclasses
@@ -187,7 +190,8 @@ def judge(calls, watches, last_revision):
     for watch in watches:
         check_watch(watch, all_events)
     return (
-        f"{len(calls)} calls, {last_revision} revisions, {sum(call.response is None for call in calls)} calls without a "
+        f"{len(calls)} calls, {last_revision} revisions, "
+        f"{sum(call.response is None for call in calls)} calls without a "
         f"response, of which {sum(call.response is None for call in order)} took effect; "
         f"{sum(len(events) for watch in watches for _, events in watch.responses)} events in {len(watches)} watches"
     )

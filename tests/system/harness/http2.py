@@ -56,7 +56,8 @@ def call(stream, path, data, *fields):
     return head if data is None else head + frame(DATA, END_STREAM, stream, data)
 
 
-# Python 3.13 leaves the error of a broken socket in OpenSSL's queue, and would raise it again for the next socket that waits.
+# Python 3.13 leaves the error of a broken socket in OpenSSL's queue, and would raise it again for the next socket that
+# waits.
 forget_tls_errors = ctypes.CDLL("libcrypto.so.3").ERR_clear_error
 
 

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """A real Kubernetes on this computer, without a registry or a route to the outside. Needs root, and network.enter().
 
-The control plane and CoreDNS run beside the test, at the bridge of network.py. Each host has its own namespaces and cgroups, in
-which kubernetes_host.sh runs containerd, a kubelet and kube-proxy. A volume is a folder that every host can mount."""
+The control plane and CoreDNS run beside the test, at the bridge of network.py. Each host has its own namespaces and
+cgroups, in which kubernetes_host.sh runs containerd, a kubelet and kube-proxy. A volume is a folder that every host can
+mount."""
 
 import contextlib
 import hashlib

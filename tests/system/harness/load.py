@@ -7,8 +7,8 @@ nodes. After a failure a worker follows lockstep-leader or tries the next node. 
 node, so the load continues when a paused leader holds all other workers' commands. No command is ever sent twice: after
 a failure the worker records the outcome and sends a new command.
 
-A load at full speed takes a whole core. So the workers rest between calls, except at full length and while the test waits
-for commands in flight or for a number of acknowledgements.
+A load at full speed takes a whole core. So the workers rest between calls, except at full length and while the test
+waits for commands in flight or for a number of acknowledgements.
 """
 
 import asyncio

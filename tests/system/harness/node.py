@@ -53,7 +53,10 @@ def published():
 
 
 def typescript():
-    """The tests' machines in TypeScript. Their node_modules has all that a project needs, with both packages of lockstep."""
+    """The tests' machines in TypeScript.
+
+    Their node_modules has all that a project needs, with both packages of lockstep.
+    """
     machine = "sdk/typescript/lockstep-machine"
     tree = installed("tests/system/typescript", "clients/node", machine)
     for name, folder in (("lockstep-client", "clients/node"), ("lockstep-machine", machine)):
@@ -63,7 +66,10 @@ def typescript():
 
 
 def npm_install(folder):
-    """Stands for `npm install` in a project of TypeScript, without a network. The project may have its own lockstep-machine."""
+    """Stands for `npm install` in a project of TypeScript, without a network.
+
+    The project may have its own lockstep-machine.
+    """
     modules = pathlib.Path(folder, "node_modules")
     modules.mkdir()
     for module in (typescript() / "node_modules").iterdir():

@@ -31,7 +31,8 @@ NUMBERS = {
 HIGHEST_TERM = (1 << 62) - 1
 
 FIELDS = (
-    "format_level format_level_min format_level_max level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
+    "format_level format_level_min format_level_max level cluster_id member_id boot "
+    "configuration_index promise_ns ring_bytes cluster name "
     "machine machine_version address client commit"
 ).split()
 HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s16x16s")

@@ -43,7 +43,8 @@ def free_base():
 
 
 def accepted(port):
-    """Return the open connections to this port of 127.0.0.1 as {the other end's address: bytes that wait to be read}."""
+    """Return the open connections to this port of 127.0.0.1 as {the other end's address: bytes that wait to be
+    read}."""
     rows = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()]
     return {
         row[2]: int(row[4].partition(":")[2], 16) for row in rows if row[1] == f"0100007F:{port:04X}" and row[3] == "01"

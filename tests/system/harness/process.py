@@ -71,7 +71,8 @@ def run(command, seconds=settings.timeout(30), environment=None, directory=None,
 
 
 def run_through_stalls(command, *arguments, **options):
-    """Like run(), but `lockstep status` outlasts a stall of the host: it gets a long timeout, and runs again during an election."""
+    """Like run(), but `lockstep status` outlasts a stall of the host: it gets a long timeout, and runs again during an
+    election."""
 
     def status():
         code, out, _ = ended = run([*command[:2], *timeout, *command[2:]], *arguments, **options)

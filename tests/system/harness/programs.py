@@ -126,7 +126,10 @@ def raise_level(tree):
 
 @functools.cache
 def next_level_source():
-    """A checkout of its own, so that it can be packaged. Files that have not changed since the last call are not compiled again."""
+    """A checkout of its own, so that it can be packaged.
+
+    Files that have not changed since the last call are not compiled again.
+    """
     source = FOLDER / "next"
     with alone(), tempfile.TemporaryDirectory(dir=FOLDER) as work:
         for name in git(settings.SOURCE, "ls-files", "--cached", "--others", "--exclude-standard").splitlines():
@@ -170,8 +173,8 @@ def next_level_packages(*what):
 
 @functools.cache
 def upgrade():
-    """The old and the new program of an upgrade that raises the level: from the last release, or else from today's build; to today's
-    build, or to the next level if today's build adds none."""
+    """The old and the new program of an upgrade that raises the level: from the last release, or else from today's
+    build; to today's build, or to the next level if today's build adds none."""
     old = of_commit(releases()[-1]["commit"]) if releases() else TODAY
     return old, TODAY if TODAY.facts["format_level"] > old.facts["format_level"] else next_level()
 

@@ -57,7 +57,10 @@ class Prometheus:
             return json.load(answer)["data"]
 
     def series(self, selector):
-        """The labels of each matching series that was ever scraped. A query would miss a node whose last scrape was late."""
+        """The labels of each matching series that was ever scraped.
+
+        A query would miss a node whose last scrape was late.
+        """
         return self.get("series", **{"match[]": selector})
 
     def labels(self, expression):

@@ -32,8 +32,10 @@ def relays_of(node):
 
 
 class Shards:
-    """shards[N] is the cluster of shard N. At first there is only cluster 1, which is no shard yet. The processes end with the
-    case. options: as for a Cluster."""
+    """shards[N] is the cluster of shard N.
+
+    At first there is only cluster 1, which is no shard yet. The processes end with the case. options: as for a Cluster.
+    """
 
     def __init__(self, case, **options):
         self.case, self.options, self.clusters, self.last = case, options, {}, 1

@@ -33,7 +33,8 @@ class Identity:
         return context
 
     def expires_s(self):
-        """By the certificate itself: the clock of time(2) lags a few milliseconds, so "now plus --valid" may be a second off."""
+        """By the certificate itself: the clock of time(2) lags a few milliseconds, so "now plus --valid" may be a
+        second off."""
         out = process.run([settings.PROGRAM, "cert", "show", self.certificate, "-o", "json"])[1]
         return json.loads(out)["certificates"][0]["expires_s"]
 

@@ -7,7 +7,8 @@ import time
 
 def until(condition, seconds, what, pause=None):
     """Poll until condition() gives a true value, and return that value. what: a text, or a function making one.
-    pause: seconds between polls; None = 10 to 100 ms, growing with the time waited, because polls cost processor time."""
+    pause: seconds between polls; None = 10 to 100 ms, growing with the time waited, because polls cost processor
+    time."""
     began = time.monotonic()
     end = began + seconds
     while True:

@@ -2,7 +2,8 @@
 """The config reader against Python's tomllib, over written and generated samples.
 
 For every sample: what we accept, tomllib accepts with the same values in the same order; what tomllib rejects, we
-reject; what only we reject is named as not supported or over a limit. We skip a byte order mark. Argument: the program config_print.
+reject; what only we reject is named as not supported or over a limit. We skip a byte order mark. Argument: the program
+config_print.
 """
 
 import json

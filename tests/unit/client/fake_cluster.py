@@ -10,8 +10,8 @@ use gRPC, because a late copy of a repeated query could undo a later order. The 
     leader N · stop N · start N · drain N (stops the node after the running calls have ended)
     hint HOST:PORT (followers name this address as the leader) · hint new (they name a new dead address each time)
     sessions N (the limit; -1: OpenSession is unimplemented) · refusals N (OpenSession hangs after N refusals)
-    expiry MS (of sessions) · cluster ID (the id in the status; 0: not bootstrapped yet) · hints: counts the new addresses
-    again (the cluster begins another incarnation with a new id and no sessions, and positions start again)
+    expiry MS (of sessions) · cluster ID (the id in the status; 0: not bootstrapped yet) · hints: counts the new
+    addresses again (the cluster begins another incarnation with a new id and no sessions, and positions start again)
     mortal: the port of an extra node that closes each connection at the first call (seen mortal: counts these calls)
     serving yes, serving no: whether pings succeed; at first they fail
     reply X: gives a deferred reply
@@ -42,11 +42,11 @@ and in a stream also
     short            no result at all
 The query "reset X" fails once, and "lost X" always fails with ABORTED. "fault" breaks the machine.
 Other queries return their consistency, "linearizable" or "local".
-Ask for the address t/X is applied as "defer X", with a pending reply. AwaitReply, seen as "reply X", gives that reply after
-the order `reply X`. Before, it waits; "restless" ends with the deadline of an attempt, and "shaky" fails in turn in four ways.
-Read, seen as "read at N", tells its node and the cluster id that the call has named. A query that names another cluster is refused.
-A watch is refused with OUT_OF_RANGE, except by the leader, which is unavailable for the first N calls with the prefix N,
-and then sends one event.
+Ask for the address t/X is applied as "defer X", with a pending reply. AwaitReply, seen as "reply X", gives that reply
+after the order `reply X`. Before, it waits; "restless" ends with the deadline of an attempt, and "shaky" fails in turn
+in four ways. Read, seen as "read at N", tells its node and the cluster id that the call has named. A query that names
+another cluster is refused. A watch is refused with OUT_OF_RANGE, except by the leader, which is unavailable for the
+first N calls with the prefix N, and then sends one event.
 The first health check of "halves" sends a 4 KiB answer and then fails.
 """
 

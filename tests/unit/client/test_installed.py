@@ -63,7 +63,10 @@ class Installed(unittest.TestCase):
         source, program = os.path.join(self.folder, "it.c"), os.path.join(self.folder, "it")
         with open(source, "w", encoding="utf-8") as out:
             out.write(PROGRAM)
-        line = f"cc -std=c11 -Wall -Wextra -Wpedantic -Werror {source} -o {program} $(pkg-config --cflags --libs lockstep-client)"
+        line = (
+            f"cc -std=c11 -Wall -Wextra -Wpedantic -Werror {source} -o {program} "
+            "$(pkg-config --cflags --libs lockstep-client)"
+        )
         run(["sh", "-c", line], env=self.environment)
         said = run([program], env=self.environment)
         self.assertEqual(said, "no endpoint could be reached|127.0.0.1:1: connect: Connection refused|1\n")

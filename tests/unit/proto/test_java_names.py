@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""test_java_names.py PROTOC PROTO_FOLDER: protoc makes Java from the API without a warning. If the accessors of two fields
-clash, as those of a list `x` and a number `x_count` do, protoc warns and appends the fields' numbers to their names."""
+"""test_java_names.py PROTOC PROTO_FOLDER: protoc makes Java from the API without a warning.
+
+If the accessors of two fields clash, as those of a list `x` and a number `x_count` do, protoc warns and appends the
+fields' numbers to their names.
+"""
 
 import subprocess
 import sys
