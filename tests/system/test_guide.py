@@ -224,7 +224,7 @@ class Guide(GuideCase):
         self.follow(steps("docs/builtin-commands.md", "kv"))
         pid = int(re.search(r"n3 .* pid (\d+)", started)[1])
         os.kill(pid, signal.SIGSTOP)
-        self.wait_for_output(*steps("docs/operate.md", "status")[0])
+        self.wait_for_output(*steps("docs/operate.md", "Checking cluster status")[0])
         os.kill(pid, signal.SIGCONT)
         self.stop_local()
 

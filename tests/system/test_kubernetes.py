@@ -243,7 +243,7 @@ class Pods(Case):
     def lost_volume(self):
         self.lose_volumes("demo-0")
         self.wait_problem("not_admitted")
-        self.follow("A lost volume")
+        self.follow("Replacing a lost volume")
         self.wait_healthy()
 
     def rollout_with_a_pod_that_is_not_ready(self):
@@ -253,7 +253,7 @@ class Pods(Case):
         self.wait_problem("stop_waits")
         self.counter.wait(100)
         self.assertIn('"stop_waits"', self.lockstep("status", "-o", "json"))
-        self.follow("A lost volume")
+        self.follow("Replacing a lost volume")
         self.wait_healthy()
 
     def from_three_to_five(self):
