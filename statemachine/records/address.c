@@ -13,9 +13,11 @@ const char *key_flaw(struct word key)
 {
     if (key.bytes == 0) return "the key is empty";
     if (key.bytes > LOCKSTEP_KEY_BYTES_MAX) return "the key has more than 200 bytes";
+
     for (const uint8_t *at = (const uint8_t *)key.text, *end = at + key.bytes; at < end; at++) {
         if (*at > 0 && *at < 0x80) continue;
         if (*at == 0) return "the key has the character U+0000";
+
         size_t count = text_utf8_bytes(at, (size_t)(end - at));
         if (count == 0) return "the key is not UTF-8";
         at += count - 1;
@@ -26,6 +28,7 @@ const char *key_flaw(struct word key)
 void address_set(struct address *address, struct word plain)
 {
     if (plain.bytes >= ADDRESS_BYTES) plain.bytes = ADDRESS_BYTES - 1;
+
     const size_t type_bytes = word_before(plain, '/').bytes;
     address->bytes = (uint8_t)plain.bytes;
     address->key_at = (uint8_t)(type_bytes < plain.bytes ? type_bytes + 1 : type_bytes);
@@ -36,17 +39,23 @@ bool address_decode(struct address *address, struct word text)
 {
     size_t bytes = 0, key_at = 0;
     bool is_sound = true;
+
     for (const char *at = text.text, *end = at + text.bytes; at < end && bytes < ADDRESS_BYTES - 1; at++) {
         char plain = *at;
         if (plain == '%') {
             uint8_t byte;
             bool is_escape = end - at > 2 && text_parse_hex(at + 1, 2, &byte);
             is_sound &= is_escape;
-            if (is_escape) plain = (char)byte, at += 2;
+            if (is_escape) {
+                plain = (char)byte;
+                at += 2;
+            }
         }
+
         address->text[bytes++] = plain;
         if (plain == '/' && key_at == 0) key_at = bytes;
     }
+
     address->text[bytes] = 0;
     address->bytes = (uint8_t)bytes;
     address->key_at = (uint8_t)(key_at != 0 ? key_at : bytes);
@@ -57,6 +66,7 @@ char *format_address(char *to, const struct address *address)
 {
     static const char digits[] = "0123456789ABCDEF";
     for (const uint8_t *at = (const uint8_t *)address->text, *end = at + address->bytes; at < end; at++) {
+        /* Escape '%' and every character that would end a word for scan_word(). */
         if (*at > ' ' && *at != 0x7f && *at != '%' && *at != '{')
             *to++ = (char)*at;
         else

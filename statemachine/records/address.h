@@ -54,7 +54,7 @@ static inline uint32_t address_bucket(const struct address *address)
 static inline struct word address_type(const struct address *address)
 {
     bool has_slash = address->key_at > 0 && address->text[address->key_at - 1] == '/';
-    return (struct word){address->text, (size_t)(address->key_at - has_slash)};
+    return (struct word){address->text, (size_t)(has_slash ? address->key_at - 1 : address->key_at)};
 }
 
 /* Most addresses are short, so this is faster than an assignment. */

@@ -4,23 +4,31 @@
 
 /* --- the lists `renamed` and `dropped` --- */
 
-/* Pass "lines.cents" or the like at the start of a text. Returns the rest; NULL = the text is NULL, or begins otherwise. */
-static const char *path_pass(const char *text, const struct path *path)
+/* Skip a path such as "lines.cents" at the start of a text, and return the rest. Returns NULL if the text is NULL or
+ * does not start with the path. */
+static const char *path_skip(const char *text, const struct path *path)
 {
     if (text != NULL && path->parent != NULL) {
-        text = path_pass(text, path->parent);
+        text = path_skip(text, path->parent);
         text = text != NULL && *text == '.' ? text + 1 : NULL;
     }
-    return text != NULL && strncmp(text, path->name, strlen(path->name)) == 0 ? text + strlen(path->name) : NULL;
+
+    const size_t name_bytes = strlen(path->name);
+    return text != NULL && strncmp(text, path->name, name_bytes) == 0 ? text + name_bytes : NULL;
 }
 
 /* Whether a list has the item PATH, or PATH->TARGET. Commas or spaces separate the items. */
 static bool paths_include(const char *list, const struct path *path, const struct path *target)
 {
     while (list != NULL && *list != 0) {
-        const char *end = list + strcspn(list, ", "), *rest = path_pass(list, path);
-        if (target != NULL) rest = rest != NULL && strncmp(rest, "->", 2) == 0 ? path_pass(rest + 2, target) : NULL;
+        const char *end = list + strcspn(list, ", ");
+        const char *rest = path_skip(list, path);
+        if (target != NULL) {
+            bool has_arrow = rest != NULL && strncmp(rest, "->", 2) == 0;
+            rest = has_arrow ? path_skip(rest + 2, target) : NULL;
+        }
         if (rest == end) return true;
+
         list = end + strspn(end, ", ");
     }
     return false;
@@ -44,18 +52,21 @@ static const char *field_loss(const struct lockstep_field *from, const struct lo
 {
     if ((from->items_max == 0) != (to->items_max == 0)) return "changes between a list and a single value";
     if (to->items_max < from->items_max) return "becomes shorter";
+
     if (field_is_integer(from) && to->kind == LOCKSTEP_DOUBLE)
         return from->item_bytes == sizeof(uint64_t) ? "changes from 64 bits to a double" : NULL;
     if (!field_is_integer(from) || !field_is_integer(to)) {
         if (to->kind != from->kind) return "changes its kind";
         return to->kind == LOCKSTEP_TEXT && to->item_bytes < from->item_bytes ? "becomes shorter" : NULL;
     }
+
     if (from->kind == LOCKSTEP_SIGNED && to->kind == LOCKSTEP_UNSIGNED) return "loses its sign";
     if (to->item_bytes < from->item_bytes) return "becomes narrower";
     return to->item_bytes == from->item_bytes && to->kind != from->kind ? "gets a sign without becoming wider" : NULL;
 }
 
-/* The same name wins, so a rename that has happened has no further effect. */
+/* Find the old field that supplies a new one. The same name takes precedence, so a rename that was already applied
+ * has no further effect. */
 static const struct lockstep_field *planner_source(const struct planner *planner, const struct lockstep_layout *from,
                                                    const struct path *path)
 {
@@ -72,18 +83,25 @@ static bool planner_add(const struct planner *planner, const struct lockstep_lay
     struct conversion *conversion = planner->conversion;
     struct struct_conversion *plan = &conversion->structs[conversion->count++];
     *plan = (struct struct_conversion){.from = from, .to = to};
+
+    /* Every old field starts out as forgotten, unless listed as dropped. The loop below clears the fields that are
+     * used. */
     for (uint32_t i = 0; i < from->field_count; i++)
         if (!paths_include(planner->dropped, &(struct path){parent, from->fields[i].name, 0}, NULL))
             plan->forgotten |= 1u << i;
+
     for (uint32_t i = 0; i < to->field_count; i++) {
         const struct path path = {parent, to->fields[i].name, 0};
-        const struct lockstep_field *field = &to->fields[i], *source = planner_source(planner, from, &path);
+        const struct lockstep_field *field = &to->fields[i];
+        const struct lockstep_field *source = planner_source(planner, from, &path);
         if (source == NULL) continue;
+
         const char *loss = field_loss(source, field);
         if (loss != NULL)
             return why_say(planner->why,
                            "the field %s.%s %s, which could lose data; keep the field as it is, and add another",
                            conversion->structs[0].to->name, path_format(&path).text, loss);
+
         plan->sources[i] = (uint8_t)(1 + (source - from->fields));
         plan->nested[i] = conversion->count;
         plan->forgotten &= ~(1u << (source - from->fields));
@@ -104,9 +122,13 @@ bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_l
 static bool field_is_zero(const struct lockstep_field *field, const char *record)
 {
     const char *bytes = record + field->offset;
+
+    /* All bytes are zero if the first is zero and each byte equals the next. */
     return bytes[0] == 0 && memcmp(bytes, bytes + 1, field->bytes - 1) == 0;
 }
 
+/* The target is zeroed and little-endian, so a plain copy widens unsigned integers and texts. Signed integers need
+ * sign extension. */
 static void item_convert(const struct lockstep_field *source, const char *from, uint32_t index,
                          const struct lockstep_field *field, char *item)
 {
@@ -121,16 +143,21 @@ static void item_convert(const struct lockstep_field *source, const char *from, 
 static bool struct_convert(const struct conversion *conversion, const struct struct_conversion *plan, const char *from,
                            char *to, const struct path *parent, struct path_text *ret_lost)
 {
+    /* A field may disappear without being listed as dropped, but only if the field holds no data (Y24). */
     for (uint32_t i = 0; plan->forgotten >> i != 0; i++) {
         if ((plan->forgotten >> i & 1) == 0 || field_is_zero(&plan->from->fields[i], from)) continue;
         *ret_lost = path_format(&(struct path){parent, plan->from->fields[i].name, 0});
         return false;
     }
+
     for (uint32_t i = 0; i < plan->to->field_count; i++) {
         if (plan->sources[i] == 0) continue;
-        const struct lockstep_field *field = &plan->to->fields[i], *source = &plan->from->fields[plan->sources[i] - 1];
+
+        const struct lockstep_field *field = &plan->to->fields[i];
+        const struct lockstep_field *source = &plan->from->fields[plan->sources[i] - 1];
         uint32_t count = field_count(source, from);
         field_set_count(field, to, count);
+
         for (uint32_t k = 0; k < count; k++) {
             char *item = to + field_item_offset(field, k);
             if (field->layout == NULL)

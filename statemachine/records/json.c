@@ -15,13 +15,13 @@ enum { DEPTH_MAX = 2 * (1 + LOCKSTEP_NESTED_MAX), QUOTES_MAX = 2 };
 
 /* --- reading words and strings --- */
 
-/* Pass blanks, and return whether this character comes next. */
+/* Skip whitespace, and return whether this character comes next. */
 static inline bool scan_sees(struct scan *scan, char c)
 {
     return !scan_is_at_end(scan) && *scan->at == c;
 }
 
-/* The same, and pass the character. */
+/* Like scan_sees(), but also consume the character. */
 static inline bool scan_take(struct scan *scan, char c)
 {
     if (!scan_sees(scan, c)) return false;
@@ -29,7 +29,7 @@ static inline bool scan_take(struct scan *scan, char c)
     return true;
 }
 
-/* The same for true, false or null. */
+/* Like scan_take(), for true, false or null. */
 static inline bool scan_take_literal(struct scan *scan, const char *literal)
 {
     struct word rest = scan_rest(scan);
@@ -45,7 +45,7 @@ static inline bool scan_decimal(struct scan *scan, struct decimal *ret)
     return end != NULL;
 }
 
-static bool scan_misses(const struct scan *scan, const char *expected)
+static bool scan_fail_expected(const struct scan *scan, const char *expected)
 {
     return why_say(scan->why, "expected %s at byte %td%s", expected, scan->at - scan->begin + 1,
                    scan->quotes > 0 ? " of a field's value" : "");
@@ -57,34 +57,42 @@ static uint32_t scan_escape(struct scan *scan)
     static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t";
     uint8_t unit[2];
     if (scan->end - scan->at < 2 || *scan->at++ != '\\') return WRONG_ESCAPE;
+
     const char *letter = memchr(letters, *scan->at++, sizeof letters - 1);
     if (letter != NULL) return (uint32_t)meanings[letter - letters];
+
     if (scan->at[-1] != 'u' || scan->end - scan->at < 4 || !text_parse_hex(scan->at, 4, unit)) return WRONG_ESCAPE;
     scan->at += 4;
     return (uint32_t)unit[0] << 8 | unit[1];
 }
 
-/* Read the next character of a string as UTF-8. Returns what is wrong with the character; NULL = nothing. */
+/* Decode the next character of a string into UTF-8. Returns a description of the error, or NULL. */
 static const char *scan_character(struct scan *scan, char ret[4], size_t *ret_bytes)
 {
     uint8_t first = (uint8_t)*scan->at;
     if (first < ' ') return "a control character that is not escaped";
+
     if (first != '\\') {
         *ret_bytes = first < 0x80 ? 1 : text_utf8_bytes((const uint8_t *)scan->at, (size_t)(scan->end - scan->at));
         for (size_t i = 0; i < *ret_bytes; i++) ret[i] = *scan->at++;
         return *ret_bytes == 0 ? "bytes that are not UTF-8" : NULL;
     }
+
     uint32_t point = scan_escape(scan);
     if (point == WRONG_ESCAPE) return "a wrong escape";
     if (point == 0) return "the character U+0000, which no text can hold";
+
     ret[0] = (char)point;
     *ret_bytes = 1;
-    if (point - (LOW_SURROGATE + 0x80) < 0x80) return NULL; /* a single byte, from format_string() */
+    if (point - (LOW_SURROGATE + 0x80) < 0x80)
+        return NULL; /* \udc80 to \udcff: a raw byte, as format_string() writes it */
+
     if (point - HIGH_SURROGATE < 2 * SURROGATES) {
         uint32_t low = scan_escape(scan) - LOW_SURROGATE;
         if (point >= LOW_SURROGATE || low >= SURROGATES) return "half of a surrogate pair";
         point = 0x10000 + (point - HIGH_SURROGATE) * SURROGATES + low;
     }
+
     *ret_bytes = text_utf8_write(ret, point);
     return NULL;
 }
@@ -94,17 +102,22 @@ static bool scan_characters(struct scan *scan, char *to, uint32_t capacity, cons
 {
     size_t used = 0, count;
     if (!scan_take(scan, '"')) return false;
+
     while (scan->at == scan->end || *scan->at != '"') {
         char bytes[4];
+
+        /* Fast path for printable ASCII. The signed comparison also excludes bytes above 0x7f. */
         if (scan->at < scan->end && (signed char)*scan->at >= ' ' && *scan->at != '\\' && to != NULL &&
             used + 1 < capacity) {
-            to[used++] = *scan->at++; /* the usual character */
+            to[used++] = *scan->at++;
             continue;
         }
+
         *ret_flaw = scan->at < scan->end ? scan_character(scan, bytes, &count) : "no closing quote";
         if (*ret_flaw != NULL || used + count >= capacity) return false;
         for (size_t i = 0; to != NULL && i < count; i++) to[used++] = bytes[i];
     }
+
     if (to != NULL) to[used] = 0;
     return scan_take(scan, '"');
 }
@@ -114,12 +127,17 @@ bool scan_string(struct scan *scan, char *to, uint32_t capacity)
     return scan_characters(scan, to, capacity, &(const char *){NULL});
 }
 
-/* A name, as it is written. */
+/* Read a quoted name without decoding its escapes. */
 static inline bool scan_name(struct scan *scan, struct word *ret)
 {
     if (!scan_take(scan, '"')) return false;
+
     const char *at = scan->at;
-    while (at < scan->end && *at != '"') at += *at == '\\' && at + 1 < scan->end ? 2 : 1;
+    while (at < scan->end && *at != '"') {
+        bool is_escape = *at == '\\' && at + 1 < scan->end;
+        at += is_escape ? 2 : 1;
+    }
+
     *ret = word_between(scan->at, at);
     scan->at = at;
     return scan_take(scan, '"');
@@ -127,11 +145,12 @@ static inline bool scan_name(struct scan *scan, struct word *ret)
 
 /* --- reading without a layout --- */
 
-/* Pass any value. Sets *has_data unless the value is null, or the JSON of a field whose bytes are all zero. */
-static bool scan_pass_value(struct scan *scan, unsigned depth, bool *has_data)
+/* Skip any value. Sets *has_data unless the value is null or would decode to all zero bytes. */
+static bool scan_skip_value(struct scan *scan, unsigned depth, bool *has_data)
 {
     struct decimal decimal;
     uint64_t whole;
+
     if (scan_sees(scan, '"')) {
         *has_data |= scan->end - scan->at > 1 && scan->at[1] != '"';
         return scan_string(scan, NULL, UINT32_MAX);
@@ -140,15 +159,19 @@ static bool scan_pass_value(struct scan *scan, unsigned depth, bool *has_data)
         *has_data |= !decimal_to_whole(&decimal, &whole) || whole != 0;
         return true;
     }
-    if (scan_take_literal(scan, "true")) return *has_data = true;
+    if (scan_take_literal(scan, "true")) {
+        *has_data = true;
+        return true;
+    }
     if (scan_take_literal(scan, "false") || scan_take_literal(scan, "null")) return true;
+
     bool is_list = scan_take(scan, '[');
     if (depth == DEPTH_MAX || (!is_list && !scan_take(scan, '{'))) return false;
     for (bool is_first = true; !scan_take(scan, is_list ? ']' : '}'); is_first = false) {
-        *has_data |= is_list;
+        *has_data |= is_list; /* any item makes the list's count nonzero */
         if (!is_first && !scan_take(scan, ',')) return false;
         if (!is_list && !(scan_string(scan, NULL, UINT32_MAX) && scan_take(scan, ':'))) return false;
-        if (!scan_pass_value(scan, depth + 1, has_data)) return false;
+        if (!scan_skip_value(scan, depth + 1, has_data)) return false;
     }
     return true;
 }
@@ -157,8 +180,9 @@ bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_v
 {
     if (!scan_take(scan, '{') && !scan_take(scan, ',')) return false;
     if (!scan_name(scan, ret_name) || !scan_take(scan, ':') || scan_is_at_end(scan)) return false;
+
     const char *value = scan->at;
-    if (!scan_pass_value(scan, 1, &(bool){false})) return false;
+    if (!scan_skip_value(scan, 1, &(bool){false})) return false;
     *ret_value = word_between(value, scan->at);
     return true;
 }
@@ -166,7 +190,7 @@ bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_v
 bool word_is_json_object(struct word text)
 {
     struct scan scan = scan_of(text.text, text.bytes, NULL);
-    return scan_sees(&scan, '{') && scan_pass_value(&scan, 0, &(bool){false}) && scan_is_at_end(&scan);
+    return scan_sees(&scan, '{') && scan_skip_value(&scan, 0, &(bool){false}) && scan_is_at_end(&scan);
 }
 
 /* --- reading by a layout --- */
@@ -190,15 +214,17 @@ static char *target_item(const struct target *target)
 
 static uint64_t field_max(const struct lockstep_field *field)
 {
-    return UINT64_MAX >> (64 - 8 * field->item_bytes + (field->kind == LOCKSTEP_SIGNED));
+    const uint32_t sign_bits = field->kind == LOCKSTEP_SIGNED ? 1 : 0;
+    return UINT64_MAX >> (64 - 8 * field->item_bytes + sign_bits);
 }
 
-/* Say which values the target takes. */
-static bool scan_misses_value(const struct scan *scan, const struct target *target)
+/* Fail with a reason that describes the values that the target accepts. */
+static bool scan_fail_value(const struct scan *scan, const struct target *target)
 {
     const struct lockstep_field *field = target->field;
     char *why = scan->why;
     why_say(why, "`%s` takes", path_format(&target->path).text);
+
     if (target_is_list(target)) return why_say(why, "%s a list of up to %u items", why, field->items_max);
     switch (field->kind) {
     case LOCKSTEP_TEXT: return why_say(why, "%s a string of up to %u bytes", why, field->item_bytes - 1);
@@ -216,7 +242,7 @@ static bool scan_text(struct scan *scan, const struct target *target, char *to, 
     const char *flaw = NULL;
     if (scan_characters(scan, to, capacity, &flaw)) return true;
     return flaw != NULL ? why_say(scan->why, "the string for `%s` has %s", path_format(&target->path).text, flaw)
-                        : scan_misses_value(scan, target);
+                        : scan_fail_value(scan, target);
 }
 
 /* A bool, a double or an integer. Gives no reason. */
@@ -224,19 +250,21 @@ static bool scan_scalar(struct scan *scan, const struct lockstep_field *field, c
 {
     struct decimal decimal;
     uint64_t whole;
+
     if (field->kind == LOCKSTEP_BOOL) {
         *to = scan_take_literal(scan, "true") || (scan->quotes > 0 && scan_take(scan, '1'));
         return *to != 0 || scan_take_literal(scan, "false") || (scan->quotes > 0 && scan_take(scan, '0'));
     }
+
     if (!scan_decimal(scan, &decimal)) return false;
     if (field->kind == LOCKSTEP_DOUBLE) {
         double number = decimal_to_double(&decimal);
         memcpy(to, &number, sizeof number);
         return isfinite(number);
     }
-    uint64_t limit = !decimal.is_negative             ? field_max(field)
-                     : field->kind == LOCKSTEP_SIGNED ? field_max(field) + 1
-                                                      : 0;
+
+    uint64_t limit = field_max(field);
+    if (decimal.is_negative) limit = field->kind == LOCKSTEP_SIGNED ? limit + 1 : 0;
     if (!decimal_to_whole(&decimal, &whole) || whole > limit) return false;
     item_write(to, field->item_bytes, decimal.is_negative ? -whole : whole);
     return true;
@@ -248,10 +276,14 @@ static inline bool scan_digits(struct scan *scan, const struct lockstep_field *f
     const char *at = scan->at;
     uint64_t whole = 0;
     if (!field_is_integer(field) || field->items_max != 0) return false;
+
     for (; at < scan->end && *at >= '0' && *at <= '9'; at++) whole = whole * 10 + (uint64_t)(*at - '0');
+
+    /* 19 digits cannot overflow 64 bits. The delimiter proves that no fraction or exponent follows. */
     if (at == scan->at || at - scan->at > 19 || at == scan->end || (*at != ',' && *at != '}') ||
         whole > field_max(field))
         return false;
+
     item_write(record + field->offset, field->item_bytes, whole);
     scan->at = at;
     return true;
@@ -264,7 +296,7 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
 static bool scan_bare_text(struct scan *scan, const struct target *target)
 {
     struct word text = word_before(word_between(scan->at, scan->end), ',');
-    if (text.bytes >= target->field->item_bytes) return scan_misses_value(scan, target);
+    if (text.bytes >= target->field->item_bytes) return scan_fail_value(scan, target);
     memcpy(target_item(target), text.text, text.bytes);
     scan->at += text.bytes;
     return true;
@@ -275,13 +307,19 @@ static bool scan_list(struct scan *scan, const struct target *list)
 {
     struct target item = *list;
     bool is_bare = !scan_take(scan, '[');
-    if (is_bare && (scan->quotes == 0 || scan->at != scan->begin)) return scan_misses_value(scan, list);
+    if (is_bare && (scan->quotes == 0 || scan->at != scan->begin)) return scan_fail_value(scan, list);
+
     while (is_bare ? !scan_is_at_end(scan) : !scan_take(scan, ']')) {
         if (item.path.item > 0 && !scan_take(scan, ','))
-            return is_bare ? scan_misses_value(scan, &item) : scan_misses(scan, "',' or ']'");
-        if (item.path.item++ == list->field->items_max) return scan_misses_value(scan, list);
-        if (!(is_bare && list->field->kind == LOCKSTEP_TEXT ? scan_bare_text : scan_value)(scan, &item)) return false;
+            return is_bare ? scan_fail_value(scan, &item) : scan_fail_expected(scan, "',' or ']'");
+        if (item.path.item == list->field->items_max) return scan_fail_value(scan, list);
+        item.path.item++;
+
+        bool is_bare_text = is_bare && list->field->kind == LOCKSTEP_TEXT;
+        bool is_read = is_bare_text ? scan_bare_text(scan, &item) : scan_value(scan, &item);
+        if (!is_read) return false;
     }
+
     field_set_count(list->field, list->record, item.path.item);
     return true;
 }
@@ -290,27 +328,29 @@ static bool scan_list(struct scan *scan, const struct target *list)
 __attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const struct target *target)
 {
     char content[LINE_BYTES_MAX];
-    if (scan->quotes == QUOTES_MAX) return scan_misses_value(scan, target);
+    if (scan->quotes == QUOTES_MAX) return scan_fail_value(scan, target);
     if (!scan_text(scan, target, content, sizeof content)) return false;
+
     struct scan inside = *scan;
     inside.begin = inside.at = content;
     inside.end = content + strlen(content);
     inside.quotes++;
-    return scan_value(&inside, target) && (scan_is_at_end(&inside) || scan_misses_value(scan, target));
+    return scan_value(&inside, target) && (scan_is_at_end(&inside) || scan_fail_value(scan, target));
 }
 
 static bool scan_value(struct scan *scan, const struct target *target)
 {
     const struct lockstep_field *field = target->field;
     bool is_list = target_is_list(target);
+
     if (field->kind == LOCKSTEP_TEXT && !is_list)
         return scan_text(scan, target, target_item(target), field->item_bytes);
     if (scan_sees(scan, '"')) return scan_quoted_value(scan, target);
     if (is_list) return scan_list(scan, target);
     if (field->kind != LOCKSTEP_STRUCT)
-        return scan_scalar(scan, field, target_item(target)) || scan_misses_value(scan, target);
+        return scan_scalar(scan, field, target_item(target)) || scan_fail_value(scan, target);
     return scan_take(scan, '{') ? scan_fields(scan, field->layout, target_item(target), &target->path)
-                                : scan_misses_value(scan, target);
+                                : scan_fail_value(scan, target);
 }
 
 /* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is none. */
@@ -320,6 +360,8 @@ static const struct lockstep_field *scan_find_field(const struct scan *scan, con
     const struct lockstep_field *field, *end = layout->fields + layout->field_count;
     for (field = layout->fields; field < end; field++)
         if (word_is(name, field->name)) return field;
+
+    /* No literal match. Decode the escapes, and then also try the former names. */
     char plain[LOCKSTEP_WORD_BYTES];
     struct scan quoted = scan_of(name.text - 1, name.bytes + 2, NULL);
     if (!scan_string(&quoted, plain, sizeof plain)) return NULL;
@@ -333,7 +375,10 @@ static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *
                                const struct path *parent)
 {
     bool has_data = false;
-    if (scan->is_kept && scan_pass_value(scan, 1, &has_data) && !has_data) return true;
+
+    /* A stored message may have a field that this version has dropped. That is harmless if the field is empty. */
+    if (scan->is_kept && scan_skip_value(scan, 1, &has_data) && !has_data) return true;
+
     why_say(scan->why, "`%s` has no field `%.*s`; it has%s", parent != NULL ? path_format(parent).text : layout->name,
             WORD_SHOWN(name), layout->field_count == 0 ? " no fields" : "");
     for (uint32_t i = 0; i < layout->field_count; i++)
@@ -341,11 +386,12 @@ static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *
     return false;
 }
 
-/* given  a bit for each field that has a value */
+/* Check that all required fields have a value. `given` has a bit for each field that does. */
 static bool scan_check_required(const struct scan *scan, const struct lockstep_layout *layout, uint32_t given,
                                 const struct path *parent)
 {
     if (given + 1 == 1u << layout->field_count || scan->ignores_required) return true;
+
     for (uint32_t i = 0; i < layout->field_count; i++)
         if (layout->fields[i].is_required && (given >> i & 1) == 0)
             return why_say(scan->why, "`%s` is required",
@@ -356,12 +402,13 @@ static bool scan_check_required(const struct scan *scan, const struct lockstep_l
 /* Read an object after its '{'. */
 static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path)
 {
-    uint32_t named = 0, given = 0; /* a bit for each field */
+    uint32_t named = 0, given = 0; /* a bit for each field; null counts as named, but not as given */
     for (bool is_first = true; !scan_take(scan, '}'); is_first = false) {
         struct word name;
-        if (!is_first && !scan_take(scan, ',')) return scan_misses(scan, "',' or '}'");
-        if (!scan_name(scan, &name)) return scan_misses(scan, "a field's name in double quotes");
-        if (!scan_take(scan, ':')) return scan_misses(scan, "':'");
+        if (!is_first && !scan_take(scan, ',')) return scan_fail_expected(scan, "',' or '}'");
+        if (!scan_name(scan, &name)) return scan_fail_expected(scan, "a field's name in double quotes");
+        if (!scan_take(scan, ':')) return scan_fail_expected(scan, "':'");
+
         const struct lockstep_field *field = scan_find_field(scan, layout, name, path);
         if (field == NULL && !scan_unknown_field(scan, layout, name, path)) return false;
         if (field == NULL) continue;
@@ -370,12 +417,14 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
         uint32_t bit = 1u << (field - layout->fields);
         if ((named & bit) != 0) return why_say(scan->why, "`%s` is given twice", path_format(&target.path).text);
         named |= bit;
+
         if (!scan_digits(scan, field, record)) {
             if (scan_take_literal(scan, "null")) continue;
             if (!scan_value(scan, &target)) return false;
         }
         given |= bit;
     }
+
     return scan_check_required(scan, layout, given, path);
 }
 
@@ -383,9 +432,10 @@ bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *
 {
     memset(ret_record, 0, layout->bytes);
     if (scan_is_at_end(scan)) return scan_check_required(scan, layout, 0, NULL);
-    if (!scan_take(scan, '{')) return scan_misses(scan, "the fields as a JSON object");
+
+    if (!scan_take(scan, '{')) return scan_fail_expected(scan, "the fields as a JSON object");
     return scan_fields(scan, layout, ret_record, NULL) &&
-           (scan_is_at_end(scan) || scan_misses(scan, "the end of the text"));
+           (scan_is_at_end(scan) || scan_fail_expected(scan, "the end of the text"));
 }
 
 /* --- writing; layout_check() knows how long each value can be --- */
@@ -394,17 +444,25 @@ char *format_string(char *to, const char *text)
 {
     *to++ = '"';
     for (const uint8_t *at = (const uint8_t *)text, *end = at + strlen(text); at < end;) {
-        size_t count = *at < 0x80 ? *at >= ' ' && *at != 0x7f : text_utf8_bytes(at, (size_t)(end - at));
+        /* The number of bytes that can be copied unchanged; 0 = the byte needs an escape. */
+        size_t count;
+        if (*at < 0x80)
+            count = *at >= ' ' && *at != 0x7f ? 1 : 0;
+        else
+            count = text_utf8_bytes(at, (size_t)(end - at));
+
         const bool is_control = count == 2 && at[0] == 0xc2 && at[1] < 0xa0; /* U+0080 to U+009F */
         if (*at == '"' || *at == '\\') *to++ = '\\';
         if (count == 0 || is_control) {
-            at += is_control;
+            if (is_control) at++; /* the second byte is the code point */
             to += sprintf(to, "\\u%04x", *at < 0x80 || is_control ? *at : (unsigned)LOW_SURROGATE + *at);
             at++;
             continue;
         }
+
         for (; count > 0; count--) *to++ = (char)*at++;
     }
+
     *to++ = '"';
     return to;
 }
@@ -432,6 +490,7 @@ static char *format_item(char *to, const struct lockstep_field *field, const cha
 __attribute__((noinline)) static char *format_value(char *to, const struct lockstep_field *field, const void *record)
 {
     if (field->items_max == 0) return format_item(to, field, record, 0);
+
     *to++ = '[';
     for (uint32_t i = 0, count = field_count(field, record); i < count; i++) {
         if (i > 0) *to++ = ',';
@@ -449,6 +508,7 @@ char *format_record(char *to, const struct lockstep_layout *layout, const void *
         if (field > layout->fields) *to++ = ',';
         *to++ = '"';
         to = mempcpy(format_word(to, field->name), "\":", 2);
+
         bool is_plain = field->items_max == 0 && field_is_integer(field);
         to = is_plain ? format_integer(to, field, record, 0) : format_value(to, field, record);
     }

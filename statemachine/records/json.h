@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json.h - reads and writes records as JSON objects, and the words before them in a kept message or in the notation. Pure functions; any thread.
- * The layout leads the reader, so nothing is allocated, and all 64 bits of a number are kept. Source: RFC 8259. */
+/* json.h - reads and writes records as JSON objects, and scans the words that precede a record in a stored message
+ * or in the text notation. Pure functions; any thread.
+ *
+ * Parsing is driven by the record's layout, so nothing is allocated, and numbers keep all 64 bits. Source: RFC 8259. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_JSON_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_JSON_H
 
@@ -15,12 +17,12 @@ enum { LINE_BYTES_MAX = RECORD_TEXT_BYTES_MAX + 3072 };
 struct scan {
     const char *begin, *at, *end;
     char *why;
-    /* Another version may have written the text. So a field may have a former name from the list `renamed` of a behaviour,
-     * which may be NULL, and an unknown field is passed if it is 0 or empty. */
+    /* Set if another version may have written the text. A field may then have a former name from the behaviour's
+     * `renamed` list, which may be NULL, and an unknown field is skipped if it is 0 or empty. */
     bool is_kept;
     const char *renamed;
     bool ignores_required;
-    uint8_t quotes; /* the text is the content of a string, inside so many strings */
+    uint8_t quotes; /* how many JSON strings the text is nested in */
 };
 
 static inline struct scan scan_of(const void *text, size_t bytes, char *why)
@@ -30,7 +32,7 @@ static inline struct scan scan_of(const void *text, size_t bytes, char *why)
 
 /* Words are short, so the plain loops here are faster than calls into the C library. */
 
-/* Pass blanks, which include all control characters. Returns whether nothing else is left. */
+/* Skip whitespace, which includes all control characters. Returns whether the text has ended. */
 static inline bool scan_is_at_end(struct scan *scan)
 {
     while (scan->at < scan->end && (unsigned char)*scan->at <= ' ') scan->at++;
@@ -61,7 +63,7 @@ bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
 /* Whether the whole text is a single object. */
 bool word_is_json_object(struct word text);
-/* Read a string into `capacity` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
+/* Read a string into `capacity` bytes, with a final 0. If `to` is NULL, only skip the string. Writes no reason. */
 bool scan_string(struct scan *scan, char *to, uint32_t capacity);
 
 /* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's

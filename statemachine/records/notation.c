@@ -43,6 +43,7 @@ static const struct verb {
 
 static const struct verb *notation_find_verb(struct word name, bool is_query, char *why)
 {
+    /* Build the error with its list of valid verbs during the search. On success the error is unused. */
     why_say(why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
     for (const struct verb *verb = verbs; verb < verbs + sizeof verbs / sizeof *verbs; verb++) {
         if (pb_method_of(verb->kind)->is_query != is_query) continue;
@@ -58,8 +59,12 @@ static bool notation_read_word(struct pb_builder *builder, const struct verb *ve
     if (!address_decode(&plain, word))
         return why_say(builder->why, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
                        WORD_SHOWN(word));
-    struct word second = address_text(&plain), first = verb->second != NULL ? word_split(&second, '/') : second;
-    if (verb->second == NULL) return pb_builder_put(builder, word_of(verb->first), first);
+
+    struct word second = address_text(&plain);
+    if (verb->second == NULL) return pb_builder_put(builder, word_of(verb->first), second);
+
+    /* A job's id may be given without its queue. An id contains a '-', and the name of a queue never does. */
+    struct word first = word_split(&second, '/');
     bool is_only_id = verb->kind != KIND_LIST && second.bytes == 0 && word_before(first, '-').bytes < first.bytes;
     return pb_builder_put(builder, word_of(is_only_id ? verb->second : verb->first), first) &&
            (second.bytes == 0 || pb_builder_put(builder, word_of(verb->second), second));
@@ -69,21 +74,27 @@ enum pb_kind notation_read(struct word line, enum notation_use use, struct buffe
 {
     struct scan scan = scan_of(line.text, line.bytes, why);
     struct word word = scan_word(&scan);
+
+    /* A line that starts with an address instead of a verb is a message to that entity. */
     struct verb ask = {"", use == NOTATION_COMMAND ? KIND_ASK : KIND_ASK_AS_OPERATOR, "address", NULL};
     if (use == NOTATION_QUERY) ask.kind = scan_is_at_end(&scan) ? KIND_SHOW : KIND_READ;
     const struct verb *verb =
         word.bytes > 0 && word.text[0] == '.' ? notation_find_verb(word, use == NOTATION_QUERY, why) : &ask;
     if (verb == NULL) return KIND_PLAIN;
+
     struct pb_builder builder = {pb_method_of(verb->kind)->request, to, why, 0};
     if (verb != &ask) word = verb->first != NULL ? scan_word(&scan) : word_of("");
     bool is_read = word.bytes == 0 || notation_read_word(&builder, verb, word);
     if (verb->kind == KIND_AWAIT_REPLY)
         is_read = is_read && pb_builder_put(&builder, word_of("number"), scan_word(&scan));
-    if (builder.type == &pb_ask_request || (verb->kind == KIND_FINISH && !scan_is_at_end(&scan) && *scan.at != '{'))
+
+    bool finishes_with_message = verb->kind == KIND_FINISH && !scan_is_at_end(&scan) && *scan.at != '{';
+    if (builder.type == &pb_ask_request || finishes_with_message)
         is_read = is_read && pb_builder_put(&builder, word_of("message"), scan_word(&scan)) &&
                   pb_builder_put(&builder, word_of("fields"), scan_rest(&scan));
     else
         is_read = is_read && pb_builder_read(&builder, scan_rest(&scan));
+
     return is_read ? verb->kind : KIND_PLAIN;
 }
 
@@ -97,6 +108,7 @@ static void notation_write_address(struct buffer *to, struct word plain)
     buffer_print(to, "%.*s ", (int)(format_address(encoded, &address) - encoded), encoded);
 }
 
+/* Remove the trailing whitespace that was written since `begin`. */
 static void notation_end_line(struct buffer *to, size_t begin)
 {
     size_t end = buffer_count(to);
@@ -110,6 +122,7 @@ static void notation_write_values(struct buffer *to, const struct pb_type *type,
     for (const struct pb_field *field = type->fields; field < type->fields + type->field_count; field++) {
         const void *member = (const char *)message + field->offset;
         struct word word;
+
         if (field->kind == PB_MESSAGE) {
             notation_write_values(to, field->message, member);
         } else if (field->is_repeated) {
@@ -121,9 +134,11 @@ static void notation_write_values(struct buffer *to, const struct pb_type *type,
             buffer_print(to, "%" PRIu64 " ", pb_number(field, message));
         } else {
             word = *(const struct word *)member;
-            if (word.bytes == 0 && strcmp(field->name, "from") == 0) word = word_of("-");
-            if (word.bytes > 0 && (strcmp(field->name, "from") == 0 || strcmp(field->name, "to") == 0 ||
-                                   strcmp(field->name, "origin") == 0))
+            bool is_sender = strcmp(field->name, "from") == 0;
+            bool is_address = is_sender || strcmp(field->name, "to") == 0 || strcmp(field->name, "origin") == 0;
+
+            if (word.bytes == 0 && is_sender) word = word_of("-");
+            if (word.bytes > 0 && is_address)
                 notation_write_address(to, word);
             else if (word.bytes > 0)
                 buffer_print(to, "%.*s ", WORD_WHOLE(word));
@@ -138,16 +153,17 @@ static void notation_write_message(struct buffer *to, const struct pb_type *type
         &pb_job,          &pb_listed_job,      &pb_waiting_message, &pb_dead_letter};
     const size_t begin = buffer_count(to);
     struct json json = json_to_buffer(to);
+
     bool is_brief = false;
     for (size_t i = 0; i < sizeof brief / sizeof *brief; i++) is_brief |= type == brief[i];
+
     if (type == &pb_entity) {
         const struct pb_entity *entity = message;
+        const char *status = entity->stopped ? "stopped" : "running";
+        if (entity->ended) status = "ended";
+
         if (entity->address.bytes > 0) notation_write_address(to, entity->address);
-        buffer_print(to, "%.*s %s %" PRIu64 " ", WORD_WHOLE(entity->phase),
-                     entity->ended     ? "ended"
-                     : entity->stopped ? "stopped"
-                                       : "running",
-                     entity->timer_ns);
+        buffer_print(to, "%.*s %s %" PRIu64 " ", WORD_WHOLE(entity->phase), status, entity->timer_ns);
         if (entity->epoch != 0) buffer_print(to, "%" PRIu64 " ", entity->epoch);
         buffer_append(to, entity->record.text, entity->record.bytes);
     } else if (is_brief) {
@@ -155,6 +171,7 @@ static void notation_write_message(struct buffer *to, const struct pb_type *type
     } else if (type->field_count > 0) {
         pb_json_write(&json, NULL, type, message);
     }
+
     notation_end_line(to, begin);
     buffer_print(to, "\n");
 }
@@ -164,6 +181,7 @@ void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, st
     const size_t begin = buffer_count(to);
     struct pb_type type = *pb_method_of(kind)->response;
     union pb_any response, item;
+
     if (code == LOCKSTEP_PENDING) {
         const struct pb_pending_reply pending = pb_error_of(code, reply).pending;
         buffer_print(to, ".reply ");
@@ -186,6 +204,7 @@ void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, st
     } else {
         notation_write_message(to, pb_method_of(kind)->response, &response);
     }
+
     notation_end_line(to, begin);
 }
 

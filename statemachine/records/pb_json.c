@@ -17,6 +17,8 @@ static const struct pb_field *pb_builder_find(const struct pb_builder *builder, 
     const char *separator = "; there are ";
     for (uint32_t i = 0; i < builder->type->field_count; i++)
         if (pb_field_is_simple(&fields[i]) && word_is(name, fields[i].name)) return &fields[i];
+
+    /* List the fields that could still be given. */
     why_say(builder->why, "there is no `%.*s` here", WORD_SHOWN(name));
     for (uint32_t i = 0; i < builder->type->field_count; i++) {
         if (!pb_field_is_simple(&fields[i]) || (builder->given >> i & 1) != 0) continue;
@@ -26,25 +28,33 @@ static const struct pb_field *pb_builder_find(const struct pb_builder *builder, 
     return NULL;
 }
 
+static const char *pb_field_expected_value(const struct pb_field *field)
+{
+    if (field->kind == PB_BOOL) return "true or false";
+    return field->kind == PB_UINT32 ? "a whole number below 2^32" : "a whole number";
+}
+
 bool pb_builder_put(struct pb_builder *builder, struct word name, struct word value)
 {
     const struct pb_field *field = pb_builder_find(builder, name);
     union pb_any message;
     if (field == NULL) return false;
+
     const uint32_t bit = 1u << (field - builder->type->fields);
     if ((builder->given & bit) != 0) return why_say(builder->why, "`%s` is given twice", field->name);
     builder->given |= bit;
+
+    /* Encode a message that has only this field. Concatenated protobuf messages merge into one. */
     memcpy(&message, builder->type->empty, builder->type->bytes);
     const bool is_bool = field->kind == PB_BOOL;
     const uint64_t number = is_bool && word_is(value, "true") ? 1 : word_to_number(value);
     const bool is_zero = value.bytes == 0 || word_is(value, "0") || (is_bool && word_is(value, "false"));
+
     if (field->kind > PB_FIXED64)
         memcpy((char *)&message + field->offset, &value, sizeof value);
     else if ((number == 0 && !is_zero) || (is_bool && number > 1) || !pb_set_number(field, &message, number))
-        return why_say(builder->why, "`%s` takes %s", field->name,
-                       is_bool                    ? "true or false"
-                       : field->kind == PB_UINT32 ? "a whole number below 2^32"
-                                                  : "a whole number");
+        return why_say(builder->why, "`%s` takes %s", field->name, pb_field_expected_value(field));
+
     return pb_append_as(builder->type, builder->to, &message) || why_say(builder->why, "the request is too long");
 }
 
@@ -53,10 +63,12 @@ static bool pb_builder_read_member(struct pb_builder *builder, struct word name,
     const struct pb_field *field = pb_builder_find(builder, name);
     struct scan scan = scan_of(value.text, value.bytes, builder->why);
     if (field == NULL) return false;
+
     if (word_is(value, "null") && !field->is_optional) return pb_builder_put(builder, name, word_of(""));
     if (value.text[0] != '"' && field->kind != PB_JSON && strchr("[{n", value.text[0]) != NULL)
         return why_say(builder->why, "`%s` takes a string, a number, true or false", field->name);
     if (value.text[0] != '"') return pb_builder_put(builder, name, value);
+
     char *text = malloc(value.bytes);
     bool is_put = text != NULL && scan_string(&scan, text, (uint32_t)value.bytes)
                       ? pb_builder_put(builder, name, word_of(text))
@@ -70,6 +82,7 @@ bool pb_builder_read(struct pb_builder *builder, struct word object)
     struct scan scan = scan_of(object.text, object.bytes, builder->why);
     if (!scan_is_at_end(&scan) && !word_is_json_object(object))
         return why_say(builder->why, "write the fields as a JSON object");
+
     for (struct word name, value; scan_any_field(&scan, &name, &value);)
         if (!pb_builder_read_member(builder, name, value)) return false;
     return true;
@@ -91,6 +104,7 @@ static void pb_json_write_list(struct json *json, const struct pb_field *field, 
         union pb_any message;
         struct word word;
     } item;
+
     json_array(json, field->name);
     while (pb_next_as(field->message, &list, &item))
         if (field->message != NULL)
@@ -106,6 +120,7 @@ void pb_json_write(struct json *json, const char *key, const struct pb_type *typ
     for (uint32_t i = 0; i < type->field_count; i++) {
         const struct pb_field *field = &type->fields[i];
         const void *member = (const char *)message + field->offset;
+
         if (field->is_repeated)
             pb_json_write_list(json, field, *(const struct pb_list *)member);
         else if (field->kind == PB_MESSAGE && pb_bytes_as(field->message, member) > 0)
@@ -114,8 +129,10 @@ void pb_json_write(struct json *json, const char *key, const struct pb_type *typ
             json_bool(json, field->name, pb_number(field, message) != 0);
         else if (field->kind == PB_ENUM)
             json_text(json, field->name, pb_enum_name(field->values, (uint32_t)pb_number(field, message)));
-        else if (field->kind <= PB_FIXED64)
-            (field->kind == PB_FIXED64 ? json_id : json_number)(json, field->name, pb_number(field, message));
+        else if (field->kind == PB_FIXED64)
+            json_id(json, field->name, pb_number(field, message));
+        else if (field->kind < PB_FIXED64)
+            json_number(json, field->name, pb_number(field, message));
         else if (field->kind != PB_MESSAGE && ((const struct word *)member)->text != NULL)
             pb_json_write_word(json, field->name, field->kind, *(const struct word *)member);
     }

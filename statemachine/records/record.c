@@ -22,8 +22,11 @@ static bool field_is_sound(const struct lockstep_field *field)
     uint32_t item = field->item_bytes;
     uint64_t items_bytes = (uint64_t)field->items_max * item;
     if (item == 0 || (field->kind == LOCKSTEP_STRUCT) != (field->layout != NULL)) return false;
-    if (field->items_max == 0 ? field->bytes != item : field->bytes < items_bytes + 4 || field->bytes > items_bytes + 8)
-        return false;
+
+    /* A list consists of a 4-byte count, the items, and up to 4 bytes of padding. */
+    if (field->items_max == 0 && field->bytes != item) return false;
+    if (field->items_max != 0 && (field->bytes < items_bytes + 4 || field->bytes > items_bytes + 8)) return false;
+
     switch (field->kind) {
     case LOCKSTEP_UNSIGNED:
     case LOCKSTEP_SIGNED: return item == 1 || item == 2 || item == 4 || item == 8;
@@ -35,16 +38,18 @@ static bool field_is_sound(const struct lockstep_field *field)
     }
 }
 
-/* nested  counts the nested layouts, which also ends a cycle */
+/* `nested` counts the nested layouts. The limit on that count also stops a cycle of layouts. */
 static bool layout_check_fields(const struct lockstep_layout *layout, uint32_t *nested, char *why)
 {
     if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX || (layout->field_count == 0 && layout->bytes != 0))
         return why_say(why, "a layout is missing; make it with LOCKSTEP_LAYOUT");
+
     const char *name = layout->name;
     if (!name_is_valid(name)) return why_say(why, "the name of struct %.32s must have " NAME_FORM, name);
     if (layout->bytes > LOCKSTEP_RECORD_BYTES_MAX)
         return why_say(why, "struct %s has %u bytes, and the limit is %d; divide the data among more entities", name,
                        layout->bytes, LOCKSTEP_RECORD_BYTES_MAX);
+
     uint64_t end = 0;
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
         if (!name_is_valid(field->name))
@@ -53,6 +58,7 @@ static bool layout_check_fields(const struct lockstep_layout *layout, uint32_t *
         if (!field_is_sound(field) || field->offset < end || (uint64_t)field->offset + field->bytes > layout->bytes)
             return why_say(why, "%s.%s has an impossible kind, size or place", name, field->name);
         end = field->offset + field->bytes;
+
         if (field->layout == NULL) continue;
         if (++*nested > LOCKSTEP_NESTED_MAX)
             return why_say(why, "with %s.%s, a record has more than %d nested structs", name, field->name,
@@ -67,7 +73,7 @@ static uint32_t layout_text_bytes_max(const struct lockstep_layout *layout);
 static uint32_t item_text_bytes_max(const struct lockstep_field *field)
 {
     switch (field->kind) {
-    case LOCKSTEP_TEXT: return 6 * (field->item_bytes - 1) + 2;
+    case LOCKSTEP_TEXT: return 6 * (field->item_bytes - 1) + 2; /* \uXXXX for each byte, and two quotes */
     case LOCKSTEP_BOOL: return sizeof "false" - 1;
     case LOCKSTEP_DOUBLE: return DOUBLE_TEXT_BYTES_MAX;
     case LOCKSTEP_STRUCT: return layout_text_bytes_max(field->layout);
@@ -81,7 +87,9 @@ static uint32_t layout_text_bytes_max(const struct lockstep_layout *layout)
     uint32_t bytes = 2;
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
         uint32_t item = item_text_bytes_max(field);
-        bytes += (uint32_t)strlen(field->name) + 4 + (field->items_max != 0 ? field->items_max * (item + 1) + 1 : item);
+        uint32_t name_bytes = (uint32_t)strlen(field->name) + 4; /* with quotes, a colon and a comma */
+        uint32_t value_bytes = field->items_max != 0 ? field->items_max * (item + 1) + 1 : item;
+        bytes += name_bytes + value_bytes;
     }
     return bytes;
 }
@@ -89,6 +97,7 @@ static uint32_t layout_text_bytes_max(const struct lockstep_layout *layout)
 bool layout_check(const struct lockstep_layout *layout, char *why)
 {
     if (!layout_check_fields(layout, &(uint32_t){0}, why)) return false;
+
     uint32_t bytes = layout_text_bytes_max(layout);
     return bytes <= RECORD_TEXT_BYTES_MAX ||
            why_say(why, "struct %s can take %u bytes as JSON, and the limit is %d; shorten its lists of structs",
@@ -99,6 +108,7 @@ bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout 
 {
     if (a == b) return true;
     if (a->bytes != b->bytes || a->field_count != b->field_count) return false;
+
     for (const struct lockstep_field *x = a->fields, *y = b->fields; x < a->fields + a->field_count; x++, y++)
         if (memcmp(x, y, offsetof(struct lockstep_field, layout)) != 0 || !layout_equal(x->layout, y->layout))
             return false;
@@ -133,6 +143,7 @@ struct path_text path_format(const struct path *path)
 {
     struct path_text all = {""};
     if (path == NULL) return all;
+
     all = path_format(path->parent);
     text_append(all.text, sizeof all.text, "%s%s", path->parent != NULL ? "." : "", path->name);
     if (path->item != 0) text_append(all.text, sizeof all.text, "[%u]", path->item - 1);
@@ -154,6 +165,8 @@ static bool item_clean(const struct lockstep_field *field, char *record, uint32_
                why_say(why, "the double %s is NaN or infinite", path_format(path).text);
     default: break;
     }
+
+    /* Integers never get here, so this is a text. Clear any leftovers after its terminator. */
     size_t length = strnlen(item, field->item_bytes);
     memset(item + length, 0, field->item_bytes - length);
     return length < field->item_bytes || why_say(why, "the text %s does not end with a 0", path_format(path).text);
@@ -173,15 +186,18 @@ static bool struct_clean(const struct lockstep_layout *layout, char *record, con
             if (count > field->items_max)
                 return why_say(why, "the list %s has the count %u, but a capacity of %u", path_format(&path).text,
                                count, field->items_max);
+
             uint32_t count_end = field->offset + (uint32_t)sizeof count;
             memset(record + count_end, 0, field_item_offset(field, 0) - count_end);
-            end = field_item_offset(field, count);
+            end = field_item_offset(field, count); /* the unused items are cleared like padding */
         }
+
         for (uint32_t i = 0; i < count && !field_is_integer(field); i++) {
-            path.item += field->items_max != 0;
+            if (field->items_max != 0) path.item++;
             if (!item_clean(field, record, i, &path, why)) return false;
         }
     }
+
     if (end != layout->bytes) memset(record + end, 0, layout->bytes - end);
     return true;
 }
@@ -197,12 +213,14 @@ bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record)
 {
     if (layout->field_count == 0) return 0;
+
     const struct lockstep_field *last = &layout->fields[layout->field_count - 1];
     const char *value = (const char *)record + last->offset;
     if (last->items_max != 0) {
         uint32_t count = field_count(last, record);
         return count != 0 ? field_item_offset(last, count) : last->offset;
     }
+
     if (last->kind == LOCKSTEP_TEXT) return last->offset + (uint32_t)strlen(value);
     return last->offset + (last->kind == LOCKSTEP_STRUCT ? record_stored_bytes(last->layout, value) : last->bytes);
 }

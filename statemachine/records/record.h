@@ -52,7 +52,8 @@ static inline void field_set_count(const struct lockstep_field *field, void *rec
     if (field->items_max != 0) memcpy((char *)record + field->offset, &count, sizeof count);
 }
 
-/* Where a value lies in the record. Before the items of a list lie 4 bytes, or 8 for wide items, and after them up to 3. */
+/* The offset of a value in the record. The items of a list are preceded by the count, padded to 4 or 8 bytes, and
+ * followed by up to 3 bytes of padding. */
 static inline uint32_t field_item_offset(const struct lockstep_field *field, uint32_t index)
 {
     if (field->items_max == 0) return field->offset;
@@ -68,6 +69,7 @@ static inline uint64_t field_item(const struct lockstep_field *field, const void
         memcpy(&value, item, sizeof value);
         return value;
     }
+
     value = field->kind == LOCKSTEP_SIGNED && item[field->item_bytes - 1] >= 0x80 ? UINT64_MAX : 0;
     for (uint32_t i = field->item_bytes; i > 0; i--) value = value << 8 | item[i - 1];
     return value;
@@ -88,7 +90,7 @@ static inline void item_write(char *to, uint32_t item_bytes, uint64_t value)
         for (uint32_t i = 0; i < item_bytes; i++, value >>= 8) to[i] = (char)value;
 }
 
-/* The way to a value, such as lines[2].cents, as a chain on the stack. */
+/* The path to a value, such as lines[2].cents, as a linked list on the stack. */
 struct path {
     const struct path *parent; /* NULL = the record itself */
     const char *name;
