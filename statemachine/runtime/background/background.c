@@ -13,6 +13,7 @@ int32_t background_read_request(struct background *b, uint32_t kind, bool is_que
 {
     const struct pb_method *method = pb_method_of(kind);
     if (method == NULL || method->is_query != is_query) return REFUSE(b, LOCKSTEP_NO_METHOD, RUNTIME_NO_METHOD);
+
     if (pb_read_as(method->request, bytes, ret)) return 0;
     return REFUSE(b, LOCKSTEP_MALFORMED, "the request is no valid %s, or has a field twice", method->request->name);
 }
@@ -34,16 +35,21 @@ int32_t background_serve(struct background *b, enum pb_kind kind, const union pb
     }
 }
 
+/* One tick of the search. The first tick only names a suspect; each later tick runs the suspect and names the next. */
 static void background_search(struct background *b, bool follows_skip)
 {
     struct search *search = &b->state->search;
     uint64_t mark;
+
     if (search->ticks_left == 0) {
         search->ticks_left = TICK_WORK_MAX;
     } else if (b->hooks->find_work(b, &mark) && search->suspect == mark) {
         b->hooks->do_work(b, follows_skip);
         search->ticks_left--;
     }
+
+    /* The crashed tick covered at most TICK_WORK_MAX items, so the search ends after that many, or when nothing is
+     * due. */
     if (search->ticks_left == 0 || !b->hooks->find_work(b, &search->suspect)) *search = (struct search){0};
 }
 
@@ -54,6 +60,7 @@ void background_tick(struct background *b, bool follows_skip)
         background_search(b, follows_skip);
         return;
     }
+
     for (unsigned i = 0; i < TICK_WORK_MAX && b->hooks->has_budget(b) && b->hooks->find_work(b, NULL); i++)
         b->hooks->do_work(b, false);
 }
@@ -62,8 +69,10 @@ void background_tick(struct background *b, bool follows_skip)
  * than its period, and more than twice the time that it had left. */
 uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns)
 {
-    uint64_t now_ns = b->time_ns, left_ns = due_ns > old_ns ? due_ns - old_ns : 0;
+    uint64_t now_ns = b->time_ns;
+    uint64_t left_ns = due_ns > old_ns ? due_ns - old_ns : 0;
     if (due_ns == NEVER || due_ns <= now_ns || left_ns >= old_ns - now_ns) return due_ns;
+
     uint64_t wait_ns = 2 * left_ns > period_ns ? 2 * left_ns : period_ns;
     return wait_ns < due_ns - now_ns ? now_ns + wait_ns : due_ns;
 }

@@ -67,18 +67,26 @@ struct background_hooks {
     void (*write)(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
                   uint64_t due_ns);
     void (*remove)(struct background *b, uint8_t type, struct word key);
+
     /* Read the bytes that the runtime gave to jobs_add() or dead_letters_keep(). The result is valid until the next such call. */
     struct pb_job (*describe_job)(struct background *b, struct word request);
     struct pb_dead_letter (*describe_dead_letter)(struct background *b, struct word text);
+
     /* Y16: tell the machine that a job has used up its attempts. The machine may add jobs meanwhile. */
     enum job_return (*return_job)(struct background *b, const struct job *job);
+
     /* An operator discards a job. May be NULL. */
     void (*discard_job)(struct background *b, const struct job *job);
+
     /* Whether the present tick may begin more work. */
     bool (*has_budget)(struct background *b);
-    /* Whether work is due. *ret_mark, unless NULL, gets a number that tells the oldest work from other work, also in another version. */
+
+    /* Whether any work is due. Unless NULL, *ret_mark receives a fingerprint of the oldest work, which is stable
+     * across versions. */
     bool (*find_work)(struct background *b, uint64_t *ret_mark);
-    /* Do the oldest work. is_blamed  the work has broken the machine before, so no handler may run */
+
+    /* Do the oldest work. If is_blamed is set, that work has crashed the state machine before, and no handler may
+     * run. */
     void (*do_work)(struct background *b, bool is_blamed);
 };
 
@@ -148,13 +156,14 @@ struct dead_letter {
     struct dead_letter_head {
         struct links links;
         uint64_t copies;
-        uint64_t
-            owner; /* the runtime's own number. Dead letters with equal owners and texts are copies of each other */
+        /* Chosen by the runtime. Dead letters with the same owner and text count as copies of one dead letter. */
+        uint64_t owner;
     } head;
     struct word text;
 };
 
-/* Keep a text, and tell the watchers; or keep so many copies silently, and return their id. */
+/* Store a dead letter. dead_letters_keep() also emits an event; dead_letters_insert() adds `copies` silently, and
+ * returns the id. */
 void dead_letters_keep(struct background *b, struct word text, uint64_t owner);
 uint64_t dead_letters_insert(struct background *b, struct word text, uint64_t owner, uint64_t copies);
 int32_t dead_letter_find(struct background *b, uint64_t id, struct dead_letter *ret);
@@ -203,7 +212,7 @@ struct job {
         uint64_t made_ms;         /* log time; a part of the id */
         uint64_t since_ns;        /* when the job entered queue.open or queue.failed */
         uint32_t attempt;         /* how often the job was taken */
-        uint32_t attempts_before; /* the last Retry */
+        uint32_t attempts_before; /* the value of `attempt` at the last Retry */
         uint32_t lease_ms;
         uint16_t state, why_bytes;
     } head;
@@ -231,7 +240,8 @@ void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t
 void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool is_blamed);
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct background *b, const struct job_queue *queue);
-void jobs_rewind(const struct background *b, char *record, size_t bytes); /* Y28 */
+void jobs_rewind(const struct background *b, char *record,
+                 size_t bytes); /* clamps a job's timestamp after a rewind (Y28) */
 /* For a move: remove a job, write its item to `to`, and return the item's end; NULL = there is no such job.
  * The second function adds such a job, which is input, to the end of its queue. false = the item is wrong. */
 char *jobs_export(struct background *b, uint64_t number, char *to);

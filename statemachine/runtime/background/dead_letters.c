@@ -31,6 +31,7 @@ static struct pb_dead_letter dead_letter_describe(struct background *b, uint64_t
 {
     struct dead_letter dead_letter;
     (void)dead_letter_load(b, number, &dead_letter);
+
     struct pb_dead_letter description = b->hooks->describe_dead_letter(b, dead_letter.text);
     description.id = number;
     description.copies = dead_letter.head.copies;
@@ -42,11 +43,13 @@ static bool dead_letter_find_equal(struct background *b, struct dead_letter *dea
 {
     struct dead_letter kept;
     uint64_t number;
-    if (!system_row_read(b, SYSTEM_ROW_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)), &number,
-                         sizeof number) ||
-        !dead_letter_load(b, number, &kept) || kept.head.owner != dead_letter->head.owner ||
-        !word_equals(kept.text, dead_letter->text))
-        return false;
+    const uint64_t hash = dead_letter_hash(dead_letter);
+    if (!system_row_read(b, SYSTEM_ROW_DEAD_LETTER_HASH, NUMBER_KEY(hash), &number, sizeof number)) return false;
+    if (!dead_letter_load(b, number, &kept)) return false;
+
+    /* Equal hashes may be a collision. */
+    if (kept.head.owner != dead_letter->head.owner || !word_equals(kept.text, dead_letter->text)) return false;
+
     *dead_letter = kept;
     return true;
 }
@@ -60,6 +63,7 @@ uint64_t dead_letters_insert(struct background *b, struct word text, uint64_t ow
         system_row_write(b, SYSTEM_ROW_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(&dead_letter)),
                          &dead_letter.number, sizeof dead_letter.number);
     }
+
     dead_letter.head.copies += copies;
     b->state->dead_letter_copies += copies;
     dead_letter_store(b, &dead_letter);
@@ -70,6 +74,7 @@ void dead_letters_keep(struct background *b, struct word text, uint64_t owner)
 {
     const uint64_t number = dead_letters_insert(b, text, owner, 1);
     if (b->events == NULL) return;
+
     const struct pb_dead_letter event = dead_letter_describe(b, number);
     b->events->event(b->events, EVENT_DEAD_LETTER, strlen(EVENT_DEAD_LETTER), b->linked_row,
                      (size_t)(pb_write(b->linked_row, &event) - b->linked_row));
@@ -88,6 +93,7 @@ void dead_letter_remove_copies(struct background *b, struct dead_letter *dead_le
         dead_letter_store(b, dead_letter);
         return;
     }
+
     list_remove(b, &b->state->dead_letters, SYSTEM_ROW_DEAD_LETTER, 0, dead_letter->head.links);
     system_row_remove(b, SYSTEM_ROW_DEAD_LETTER, NUMBER_KEY(dead_letter->number));
     system_row_remove(b, SYSTEM_ROW_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)));

@@ -26,8 +26,8 @@ enum {
 
 /* --- system rows and lists. These functions change job->queue, which their caller stores. --- */
 
-/* A head from a snapshot or from another shard is input. */
-static void job_mend_head(struct job *job)
+/* Force the fields of a head into range. A head from a snapshot or from another shard is untrusted. */
+static void job_sanitize_head(struct job *job)
 {
     job->head.state %= JOB_STATES;
     if (job->head.why_bytes > job->text.bytes) job->head.why_bytes = 0;
@@ -38,15 +38,20 @@ static bool job_load(struct background *b, uint64_t number, struct job *ret)
     ret->number = number;
     bool is_found =
         system_row_load(b, SYSTEM_ROW_JOB, NUMBER_KEY(number), &ret->head, sizeof ret->head, b->loaded_job, &ret->text);
-    job_mend_head(ret);
+    job_sanitize_head(ret);
     return is_found;
 }
 
-/* Y17: COUNT-MILLISECONDS-BUCKET. A cluster that is restored uses counts a second time, but at a later time. */
+/* Format the id as COUNT-MILLISECONDS-BUCKET. A restored cluster reuses counts, but at a later time, so ids stay
+ * unique (Y17). */
 struct word job_id(const struct job *job, char to[JOB_ID_BYTES])
 {
-    char *end = format_number(mempcpy(format_number(to, job->number / BUCKETS), "-", 1), job->head.made_ms);
-    return word_between(to, format_number(mempcpy(end, "-", 1), job->number % BUCKETS));
+    char *end = format_number(to, job->number / BUCKETS);
+    *end++ = '-';
+    end = format_number(end, job->head.made_ms);
+    *end++ = '-';
+    end = format_number(end, job->number % BUCKETS);
+    return word_between(to, end);
 }
 
 uint64_t job_number_of(struct word id)
@@ -61,11 +66,13 @@ static int32_t job_refuse_absent(struct background *b, struct word id)
     return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %.*s; another worker may have ended it", WORD_SHOWN(id));
 }
 
-/* queue  may be empty. The API server checks a limited permission against this name (Y29), so the name must be the job's. */
+/* Load a job and its queue by id. Unless empty, `queue` must match, because the API server has checked the client's
+ * permission against that name (Y29). */
 static int32_t job_find(struct background *b, struct word queue, struct word id, struct job *ret)
 {
     char own[JOB_ID_BYTES];
     if (!job_load(b, job_number_of(id), ret) || !word_equals(id, job_id(ret, own))) return job_refuse_absent(b, id);
+
     queue_load(b, ret->head.queue, &ret->queue);
     return queue.bytes == 0 || word_is(queue, ret->queue.name) ? 0 : job_refuse_absent(b, id);
 }
@@ -84,6 +91,7 @@ static void job_assign(struct background *b, const struct job *job)
 {
     char scratch[TAKERS_BYTES], takers[2 * TAKERS_BYTES];
     struct word earlier = job->head.attempt != 0 ? job_takers(b, job, scratch) : word_of("");
+
     char *end = stpcpy(stpcpy(takers, b->client), "\n");
     for (unsigned count = 1; earlier.bytes > 0 && count < TAKERS_MAX;) {
         struct word name = word_split(&earlier, '\n');
@@ -91,17 +99,20 @@ static void job_assign(struct background *b, const struct job *job)
         end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
         count++;
     }
+
+    /* If the only taker has no name, the row is not needed. */
     if (end - takers > 1)
         system_row_write(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job->number), takers, (size_t)(end - takers));
 }
 
-/* Y30: a job exists only for so many of its latest takers. */
+/* Like job_find(), but the job is only visible to the `takers_max` clients that took it most recently (Y30). */
 static int32_t job_find_own(struct background *b, struct word queue, struct word id, unsigned takers_max,
                             struct job *ret)
 {
     char scratch[TAKERS_BYTES];
     int32_t code = job_find(b, queue, id, ret);
     if (code != 0) return code;
+
     for (struct word takers = job_takers(b, ret, scratch); takers.bytes > 0 && takers_max > 0; takers_max--)
         if (word_is(word_split(&takers, '\n'), b->client)) return 0;
     return job_refuse_absent(b, id);
@@ -117,8 +128,9 @@ static void job_enlist(struct background *b, struct job *job, enum pb_job_state 
     job->head.state = (uint16_t)state;
     job->head.since_ns = b->time_ns;
     job->head.listed = list_append(b, job_list(job), SYSTEM_ROW_JOB, offsetof(struct job_head, listed), job->number);
+
     b->state->jobs++;
-    b->state->failed_jobs += state == JOB_STATE_FAILED;
+    if (state == JOB_STATE_FAILED) b->state->failed_jobs++;
 }
 
 static void job_leave_waiting(struct background *b, struct job *job)
@@ -132,13 +144,14 @@ static void job_delist(struct background *b, struct job *job)
     job_leave_waiting(b, job);
     list_remove(b, job_list(job), SYSTEM_ROW_JOB, offsetof(struct job_head, listed), job->head.listed);
     b->state->jobs--;
-    b->state->failed_jobs -= job->head.state == JOB_STATE_FAILED;
+    if (job->head.state == JOB_STATE_FAILED) b->state->failed_jobs--;
 }
 
 static void job_store(struct background *b, struct job *job, enum pb_job_state state, uint64_t due_ns)
 {
     lk_assert(state <= JOB_STATE_FAILED);
     lk_assert(due_ns == NEVER || state == JOB_STATE_TAKEN || state == JOB_STATE_PAUSED);
+
     job->head.state = (uint16_t)state;
     system_row_store(b, SYSTEM_ROW_JOB, NUMBER_KEY(job->number), &job->head, sizeof job->head, job->text, due_ns);
 }
@@ -150,6 +163,7 @@ static void job_offer(struct background *b, struct job *job)
     job->head.offered =
         list_append(b, &job->queue.waiting, SYSTEM_ROW_JOB, offsetof(struct job_head, offered), job->number);
     job_store(b, job, JOB_STATE_WAITING, NEVER);
+
     if (job->queue.waiting.count == 1 && b->events != NULL)
         b->events->event(b->events, event, (size_t)sprintf(event, EVENT_QUEUE "%s", job->queue.name), "", 0);
 }
@@ -161,6 +175,7 @@ static void job_remove(struct background *b, struct job *job)
     system_row_remove(b, SYSTEM_ROW_JOB, NUMBER_KEY(job->number));
 }
 
+/* Replace the failure reason of the job that was loaded last. */
 static void job_explain(struct background *b, struct job *job, struct word why)
 {
     const size_t request_bytes = MIN(job_request(job).bytes, sizeof b->loaded_job - sizeof job->head - WHY_BYTES);
@@ -182,6 +197,7 @@ void jobs_rewind(const struct background *b, char *record, size_t bytes)
 {
     struct job_head head;
     if (bytes < sizeof head) return;
+
     memcpy(&head, record, sizeof head);
     if (head.since_ns > b->time_ns) head.since_ns = b->time_ns;
     memcpy(record, &head, sizeof head);
@@ -194,9 +210,11 @@ void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t
     *ret = (struct job){.number = ++b->state->last_job * BUCKETS + bucket,
                         .head = {.owner = owner, .made_ms = b->time_ns / LOCKSTEP_MILLISECONDS(1)},
                         .text = request};
+
     queue_find(b, queue, &ret->queue);
     queue_create(b, &ret->queue);
     ret->head.queue = ret->queue.number;
+
     job_enlist(b, ret, JOB_STATE_WAITING);
     job_offer(b, ret);
     queue_store(b, &ret->queue);
@@ -207,13 +225,18 @@ static bool job_has_attempts(const struct job *job)
     return job->head.attempt - job->head.attempts_before < job->queue.retries.attempts;
 }
 
-/* Y16: the job stays unless the machine handles its failure. A job that the machine adds changes the queue and this job's links. */
+/* The job has used up its attempts. The job stays as a failed job, unless the state machine handles the failure
+ * (Y16). */
 static void job_give_up(struct background *b, struct job *job, bool may_run_handler)
 {
+    /* If the handler has to wait for space, this timer brings the job back here. */
     job_store(b, job, JOB_STATE_PAUSED, b->time_ns + BACKGROUND_RETRY_NS);
     const enum job_return result = may_run_handler ? b->hooks->return_job(b, job) : JOB_RETURN_NOT_HANDLED;
+
+    /* The handler may have added jobs, which changes the queue and this job's links. */
     (void)job_load(b, job->number, job);
     queue_load(b, job->head.queue, &job->queue);
+
     if (result == JOB_RETURN_HANDLED) {
         job_remove(b, job);
     } else if (result == JOB_RETURN_NOT_HANDLED) {
@@ -227,13 +250,15 @@ void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool
 {
     struct job job;
     (void)job_load(b, number, &job);
+
+    /* A worker cannot renew its lease during an outage, so the lease restarts when the cluster resumes (Y16). */
     uint64_t resumed_end_ns = resumed_ns + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
-    if (job.head.state == JOB_STATE_TAKEN &&
-        resumed_end_ns > b->time_ns) { /* Y16: the lease restarted after an outage */
+    if (job.head.state == JOB_STATE_TAKEN && resumed_end_ns > b->time_ns) {
         if (job.head.lease_ms > LEASE_MS_RESUMED_AGAIN) job.head.lease_ms = LEASE_MS_RESUMED_AGAIN;
         job_store(b, &job, JOB_STATE_TAKEN, resumed_end_ns);
         return;
     }
+
     queue_load(b, job.head.queue, &job.queue);
     if (job.head.state == JOB_STATE_TAKEN) job_explain(b, &job, word_of("the worker did not answer"));
     if (job_has_attempts(&job))
@@ -253,9 +278,13 @@ char *jobs_export(struct background *b, uint64_t number, char *to)
         system_row_remove(b, SYSTEM_ROW_WORKER, NUMBER_KEY(number));
         return NULL;
     }
+
     queue_load(b, job.head.queue, &job.queue);
-    char *end = mempcpy(mempcpy(to, &job.head, sizeof job.head), job.queue.name, sizeof job.queue.name);
-    end = mempcpy(stpcpy(end, job_takers(b, &job, scratch).text) + 1, job.text.text, job.text.bytes);
+    char *end = mempcpy(to, &job.head, sizeof job.head);
+    end = mempcpy(end, job.queue.name, sizeof job.queue.name);
+    end = stpcpy(end, job_takers(b, &job, scratch).text) + 1;
+    end = mempcpy(end, job.text.text, job.text.bytes);
+
     job_remove(b, &job);
     queue_store(b, &job.queue);
     return end;
@@ -267,21 +296,27 @@ bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct 
     const char *name = item.text + sizeof job.head;
     if (item.bytes < sizeof job.head + LOCKSTEP_WORD_BYTES || !name_is_valid(name) || job_load(b, number, &job))
         return false;
+
     job.text = word_between(name + LOCKSTEP_WORD_BYTES, item.text + item.bytes);
     struct word takers = word_split(&job.text, 0);
     if (takers.bytes >= TAKERS_BYTES || job.text.bytes > record_bytes_max - sizeof job.head) return false;
+
     memcpy(&job.head, item.text, sizeof job.head);
-    job_mend_head(&job);
+    job_sanitize_head(&job);
+
+    /* Queue numbers and links are local to a shard, and are rebuilt here. The job keeps its age. */
     const uint64_t since_ns = job.head.since_ns;
     queue_find(b, name, &job.queue);
     queue_create(b, &job.queue);
     job.head.queue = job.queue.number;
     job_enlist(b, &job, job.head.state);
     if (since_ns < job.head.since_ns) job.head.since_ns = since_ns;
+
     if (job.head.state == JOB_STATE_WAITING)
         job_offer(b, &job);
     else
         job_store(b, &job, job.head.state, job.head.state != JOB_STATE_FAILED ? due_ns : NEVER);
+
     if (takers.bytes > 1) system_row_write(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job.number), takers.text, takers.bytes);
     queue_store(b, &job.queue);
     return true;
@@ -309,15 +344,19 @@ int32_t jobs_take(struct background *b, const struct pb_take_request *request)
     char id[JOB_ID_BYTES];
     if (queue_read(b, request->queue, &job.queue) != 0) return LOCKSTEP_MALFORMED;
     if (job.queue.waiting.first == 0) return 0;
+
     for (uint32_t i = 0; i < MAX(request->count, 1) && i < COMMAND_JOBS_MAX; i++) {
         if (background_reply_is_full(b) || !job_load(b, job.queue.waiting.first, &job)) break;
+
         job_leave_waiting(b, &job);
         job_assign(b, &job);
         job.head.attempt++;
         job_lease(b, &job, request->lease_ms);
+
         const struct pb_job item = job_describe(b, &job, id);
         (void)REPLY(b, &(struct pb_take_response){.jobs = PB_ITEMS(&item, 1)});
     }
+
     queue_store(b, &job.queue);
     return 0;
 }
@@ -339,6 +378,7 @@ int32_t jobs_renew(struct background *b, const struct pb_renew_request *request)
     return code;
 }
 
+/* Exponential back-off. Limiting the shift to 32 keeps the result within 64 bits. */
 static uint64_t job_backoff_ms(const struct job *job)
 {
     uint32_t doublings = job->head.attempt - job->head.attempts_before - 1;
@@ -351,6 +391,7 @@ int32_t jobs_fail(struct background *b, const struct pb_fail_request *request)
     struct job job;
     int32_t code = job_find_leased(b, request->queue, request->id, request->attempt, &job);
     if (code != 0) return code;
+
     job_explain(b, &job, request->why);
     uint64_t backoff_ms = job_has_attempts(&job) ? job_backoff_ms(&job) : 0;
     if (backoff_ms != 0)
@@ -366,6 +407,7 @@ int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer
 {
     int32_t code = job_find_own(b, answer->queue, answer->id, TAKERS_MAX, ret);
     if (code != 0) return code;
+
     job_remove(b, ret);
     queue_store(b, &ret->queue);
     return 0;
@@ -391,17 +433,29 @@ int32_t jobs_retry_or_discard(struct background *b, const struct pb_job_choice *
 {
     struct job job;
     const bool is_job = choice->id.bytes > 0;
-    const uint64_t count_max = is_job               ? 1
-                               : choice->count != 0 ? MIN(choice->count, COMMAND_JOBS_MAX)
-                                                    : COMMAND_JOBS_MAX;
+    uint64_t count_max = COMMAND_JOBS_MAX;
+    if (is_job)
+        count_max = 1;
+    else if (choice->count != 0)
+        count_max = MIN(choice->count, COMMAND_JOBS_MAX);
     uint64_t count = 0;
+
     int32_t code = is_job ? job_find(b, choice->queue, choice->id, &job) : queue_read(b, choice->queue, &job.queue);
     if (code != 0) return code;
     if (is_job && retries && job.head.state != JOB_STATE_FAILED)
         return REFUSE(b, LOCKSTEP_NO_RULE, "job %.*s has not failed; it is %s", WORD_SHOWN(choice->id),
                       pb_job_state.names[job.head.state]);
-    for (; count < count_max && (is_job || job_load(b, job.queue.failed.first, &job)); count++)
-        (retries ? job_retry : job_discard)(b, &job);
+
+    /* Without an id, work through the queue's failed jobs, oldest first. */
+    for (; count < count_max; count++) {
+        if (!is_job && !job_load(b, job.queue.failed.first, &job)) break;
+
+        if (retries)
+            job_retry(b, &job);
+        else
+            job_discard(b, &job);
+    }
+
     queue_store(b, &job.queue);
     return REPLY(b, &(struct pb_job_count){count, job.queue.failed.count});
 }
@@ -419,8 +473,10 @@ int32_t jobs_list(struct background *b, const struct pb_list_jobs_request *reque
 {
     struct job job;
     if (queue_read(b, request->queue, &job.queue) != 0) return LOCKSTEP_MALFORMED;
+
+    /* The page token is a job's number. If that job has left the list in the meantime, start over. */
     const struct list *list = request->failed ? &job.queue.failed : &job.queue.open;
-    bool goes_on = job_load(b, request->page, &job) && job.head.queue == job.queue.number && job_list(&job) == list;
-    const uint64_t next = list_reply(b, list, SYSTEM_ROW_JOB, goes_on ? request->page : 0, job_reply);
+    bool continues = job_load(b, request->page, &job) && job.head.queue == job.queue.number && job_list(&job) == list;
+    const uint64_t next = list_reply(b, list, SYSTEM_ROW_JOB, continues ? request->page : 0, job_reply);
     return REPLY(b, &(struct pb_list_jobs_response){.next = next});
 }

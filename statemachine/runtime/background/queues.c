@@ -8,7 +8,7 @@
 #include "statemachine/runtime/background/background.h"
 
 enum { QUEUES_CONFIGURED_MAX = 2048 }; /* queues with settings of their own, which stay while they are empty */
-/* The oldest queues, which have the oldest jobs. At least half of them have jobs. */
+/* The report examines only this many queues, starting with the oldest. At least half of them have jobs. */
 enum { QUEUES_SEEN_MAX = 2 * QUEUES_CONFIGURED_MAX };
 
 static const struct retries default_retries = {.attempts = 20, .backoff_ms = 1000, .backoff_max_ms = 300000};
@@ -26,6 +26,7 @@ void queue_find(const struct background *b, const char *name, struct job_queue *
         queue_load(b, number, ret);
         return;
     }
+
     *ret = (struct job_queue){.retries = default_retries};
     strcpy(ret->name, name);
 }
@@ -33,9 +34,14 @@ void queue_find(const struct background *b, const char *name, struct job_queue *
 int32_t queue_read(struct background *b, struct word word, struct job_queue *ret)
 {
     char name[LOCKSTEP_WORD_BYTES];
-    *(char *)mempcpy(name, word.text, word.bytes < sizeof name ? word.bytes : 0) = 0;
+
+    /* A name that is too long becomes empty, and so invalid. */
+    const size_t bytes = word.bytes < sizeof name ? word.bytes : 0;
+    memcpy(name, word.text, bytes);
+    name[bytes] = 0;
     if (!name_is_valid(name) || strlen(name) != word.bytes)
         return REFUSE(b, LOCKSTEP_MALFORMED, "the name of a queue must have " NAME_FORM);
+
     queue_find(b, name, ret);
     return 0;
 }
@@ -43,6 +49,7 @@ int32_t queue_read(struct background *b, struct word word, struct job_queue *ret
 void queue_create(struct background *b, struct job_queue *queue)
 {
     if (queue->number != 0) return;
+
     queue->number = ++b->state->last_queue;
     queue->links = list_append(b, &b->state->queues, SYSTEM_ROW_QUEUE, 0, queue->number);
     system_row_write(b, SYSTEM_ROW_QUEUE_NAME, word_of(queue->name), &queue->number, sizeof queue->number);
@@ -79,10 +86,15 @@ int32_t queues_configure(struct background *b, const struct pb_queue_settings *w
 {
     struct job_queue queue;
     if (queue_read(b, wanted->queue, &queue) != 0) return LOCKSTEP_MALFORMED;
-    uint64_t others = b->state->configured_queues - queue_is_configured(&queue);
+
+    uint64_t others = b->state->configured_queues;
+    if (queue_is_configured(&queue)) others--;
+
+    /* A setting of 0 stays unchanged. */
     if (wanted->attempts != 0) queue.retries.attempts = wanted->attempts;
     if (wanted->backoff_ms != 0) queue.retries.backoff_ms = wanted->backoff_ms;
     if (wanted->backoff_max_ms != 0) queue.retries.backoff_max_ms = wanted->backoff_max_ms;
+
     if (queue.retries.backoff_ms > queue.retries.backoff_max_ms)
         return REFUSE(b, LOCKSTEP_MALFORMED,
                       "the first back-off, %" PRIu32 " ms, is above the longest, %" PRIu32 " ms; set both",
@@ -90,7 +102,8 @@ int32_t queues_configure(struct background *b, const struct pb_queue_settings *w
     if (others >= QUEUES_CONFIGURED_MAX)
         return REFUSE(b, LOCKSTEP_TOO_MANY, "%d queues have settings of their own; give one of them the defaults again",
                       QUEUES_CONFIGURED_MAX);
-    b->state->configured_queues = others + queue_is_configured(&queue);
+
+    b->state->configured_queues = queue_is_configured(&queue) ? others + 1 : others;
     queue_store(b, &queue);
     return queues_describe(b, wanted->queue);
 }
@@ -99,6 +112,7 @@ int32_t queues_describe(struct background *b, struct word name)
 {
     struct job_queue queue;
     if (queue_read(b, name, &queue) != 0) return LOCKSTEP_MALFORMED;
+
     const struct pb_queue response = queue_describe(b, &queue);
     return REPLY(b, &response);
 }
@@ -143,7 +157,9 @@ static int report_compare_urgency(const void *left, const void *right)
 static size_t report_keep_urgent(struct application_queue *queues, size_t count)
 {
     if (count <= APPLICATION_QUEUES_MAX) return count;
+
     qsort(queues, count, sizeof *queues, report_compare_urgency);
+
     size_t oldest = 0;
     for (size_t i = 1; i < count; i++)
         if (report_open_since_ns(&queues[i]) < report_open_since_ns(&queues[oldest])) oldest = i;
@@ -156,9 +172,12 @@ void queues_report(const struct background *b, struct application *ret)
     struct application_queue queues[2 * APPLICATION_QUEUES_MAX];
     struct job_queue queue;
     size_t count = 0;
+
+    /* Select with bounded memory: whenever the array is full, drop its less urgent half. */
     for (uint64_t number = b->state->queues.first, seen = 0; number != 0 && seen < QUEUES_SEEN_MAX;
          number = queue.links.next, seen++) {
         if (count == sizeof queues / sizeof *queues) count = report_keep_urgent(queues, count);
+
         queue_load(b, number, &queue);
         queues[count] = (struct application_queue){.jobs = queue.open.count,
                                                    .waiting = queue.waiting.count,
@@ -166,9 +185,11 @@ void queues_report(const struct background *b, struct application *ret)
                                                    .oldest_ns = jobs_oldest_ns(b, &queue)};
         strcpy(queues[count++].name, queue.name);
     }
+
     count = report_keep_urgent(queues, count);
     qsort(queues, count, sizeof *queues, report_compare_names);
     memcpy(ret->queues, queues, count * sizeof *queues);
+
     ret->totals.queue_count = count;
     ret->totals.queues_left_out = b->state->queues.count - count;
     ret->totals.jobs = b->state->jobs - b->state->failed_jobs;

@@ -27,6 +27,7 @@ bool system_row_load(const struct background *b, uint8_t type, struct word key, 
     const bool exists = system_row_copy(b, type, key, head, head_bytes, &row);
     *ret_text = (struct word){to, 0};
     if (!exists || row.record.bytes <= head_bytes) return exists;
+
     ret_text->bytes = row.record.bytes - head_bytes;
     memcpy(to, row.record.text + head_bytes, ret_text->bytes);
     return true;
@@ -43,7 +44,7 @@ void system_row_store(struct background *b, uint8_t type, struct word key, const
     b->hooks->write(b, type, key, word_of_bytes(head, head_bytes), text, due_ns);
 }
 
-/* The record becomes a copy in b->linked_row. */
+/* Find a row, and copy its record to b->linked_row. The `write` hook must not be given bytes that lie in a row. */
 static bool system_row_detach(struct background *b, uint8_t type, struct word key, struct system_row *ret)
 {
     if (!b->hooks->find(b, type, key, ret)) return false;
@@ -68,9 +69,14 @@ void system_row_remove(struct background *b, uint8_t type, struct word key)
 static void list_link(struct background *b, uint8_t type, uint64_t number, size_t link_at, uint64_t *end,
                       uint64_t value)
 {
+    if (number == 0) {
+        *end = value;
+        return;
+    }
+
     struct system_row row;
-    if (number == 0) *end = value;
-    if (number == 0 || !system_row_detach(b, type, NUMBER_KEY(number), &row)) return;
+    if (!system_row_detach(b, type, NUMBER_KEY(number), &row)) return;
+
     memcpy(b->linked_row + link_at, &value, sizeof value);
     b->hooks->write(b, type, NUMBER_KEY(number), row.record, word_of(""), row.due_ns);
 }
@@ -96,6 +102,7 @@ uint64_t list_reply(struct background *b, const struct list *list, uint8_t type,
 {
     struct links links;
     uint64_t number = system_row_read(b, type, NUMBER_KEY(from), &links, sizeof links) ? from : list->first;
+
     for (; number != 0 && !background_reply_is_full(b); number = links.next) {
         (void)system_row_read(b, type, NUMBER_KEY(number), &links, sizeof links);
         add(b, number);

@@ -11,18 +11,23 @@
 
 enum { LOOK_AHEAD = 16 };
 
-/* Y9: a client's message. A refusal goes to the client, so it needs no return and no dead letter. */
+/* Handle a client's message (Y9). A rejection goes straight to the client, so there is no return and no dead letter. */
 static int32_t request_run(struct entities *e, const struct envelope *envelope, const void *record)
 {
-    if (envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator) /* Y31 */
+    /* Control messages need the `operate` permission, which only AskAsOperator checks (Y31). */
+    if (envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator)
         return REFUSE(e, LOCKSTEP_NO_RULE, "only an operator sends `%s`; use `lockstep ask`, or State.AskAsOperator",
                       envelope->layout->name);
+
     int32_t code = turn_take(e, envelope, record);
     if (code != 0) return code;
+
+    /* The messages that follow from this turn may produce the deferred reply, so deliver them before answering. */
     if (replies_are_deferred(e)) {
         dispatcher_drain(e, true);
         return replies_conclude(e);
     }
+
     turn_reply(e);
     return 0;
 }
@@ -31,20 +36,23 @@ static int32_t entities_ask(struct entities *e, const struct pb_ask_request *req
 {
     struct envelope envelope;
     struct record_capacity record;
-    envelope_begin(&envelope,
-                   request->message.bytes > 0 && request->message.text[0] == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE,
-                   NULL);
+    const bool is_control = request->message.bytes > 0 && request->message.text[0] == '.';
+    envelope_begin(&envelope, is_control ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE, NULL);
     envelope.is_request = true;
+
+    /* The errors in this paragraph store no idempotency key. In particular, a redirected message must still be
+     * accepted if its bucket moves here later (SH8). */
     bool has_key = kept_id_of(e->command).high != 0;
     int32_t code = address_read(e, request->address, &envelope.to);
     if (code == 0 && e->shards != NULL) {
         const uint32_t bucket = address_bucket(&envelope.to);
-        bool is_in_epoch =
-            request->below_epoch == 0 || e->shards->buckets[bucket].epoch < request->below_epoch; /* SH8 */
+        bool is_in_epoch = request->below_epoch == 0 || e->shards->buckets[bucket].epoch < request->below_epoch;
         if (!is_in_epoch || !bucket_is_served(e, bucket)) code = shards_refuse_bucket(e, bucket);
     }
     if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
     if (code != 0) return code;
+
+    /* From here on, the reply is stored under the key even if the message is rejected (Y34). */
     code = message_read(e, request->message, request->fields, false, &envelope, &record);
     const uint64_t meaning = code == 0 && has_key ? kept_meaning_of(&envelope, &record) : 0;
     if (code == 0) code = request_run(e, &envelope, &record);
@@ -57,11 +65,13 @@ struct request {
     union pb_any message;
 };
 
-/* SH2, SH9: only the shard that serves a job may change that job. id  empty = the request is about a queue */
+/* Only the shard that serves a job's bucket may change the job (SH2, SH9). An empty `id` means that the request is
+ * about a queue. */
 static int32_t entities_serve_job(struct entities *e, const struct request *request, struct word id)
 {
     const int32_t code = id.bytes > 0 ? bucket_check_served(e, job_number_of(id) % BUCKETS) : shards_check_fence(e);
     if (code != 0) return code;
+
     return request->kind == KIND_FINISH ? jobs_answer(e, &request->message.finish_request)
                                         : background_serve(&e->background, request->kind, &request->message);
 }
@@ -132,18 +142,21 @@ static void request_dry_run(struct entities *e, const void *request)
     e->has_error = false;
 }
 
-/* Y26: above the quota, these commands are refused if they would add to the state. Y40: a worker's answer waits instead. */
+/* Enforce the quota with a dry run. Above the quota, a client's command is rejected if it would grow the state
+ * (Y26). Above twice the quota, a worker's answer that would do so becomes a waiting message (Y40). */
 static int32_t request_admit(struct entities *e, const struct request *request)
 {
     const enum pb_kind kind = request->kind;
     bool may_refuse =
         kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR || kind == KIND_CONFIGURE || kind == KIND_RESEND_DEAD_LETTER;
     bool is_limited = may_refuse ? usage_is_above_quota(e) : kind == KIND_FINISH && usage_is_above_twice(e);
+
     e->defers_answer = false;
     if (is_limited && run_queue_would_grow(e, request_dry_run, request)) {
         if (may_refuse) return usage_refuse(e);
         e->defers_answer = true;
     }
+
     return entities_dispatch(e, request);
 }
 
@@ -165,12 +178,16 @@ static void entities_serve(struct entities *e, uint32_t kind, bool is_query, str
         replies->answer(replies, LOCKSTEP_REJECT, LOCKSTEP_NO_METHOD, only_methods, strlen(only_methods));
         return;
     }
+
     e->reply_end = e->reply;
     e->has_error = false;
     e->is_for_operator = kind == KIND_ASK_AS_OPERATOR;
     int32_t code = request_serve(e, kind, is_query, bytes);
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
+
+    /* Encode the error first, because further turns overwrite `why`. */
     dispatcher_drain(e, true);
+
     const struct word reply = word_between(e->reply, e->reply_end);
     lk_assert(reply.bytes <= sizeof e->reply);
     lk_assert(code >= 0);
@@ -179,19 +196,24 @@ static void entities_serve(struct entities *e, uint32_t kind, bool is_query, str
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
 }
 
-/* Fetch the entities of the next commands from memory together. Returns the number of those commands. Encoders write the address first. */
+/* Prefetch the entities of the next commands, and return the number of those commands. This assumes that the address
+ * is the first field, as encoders write it; a wrong guess only wastes a prefetch. */
 static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
 {
     struct lockstep_payload payloads[LOOK_AHEAD];
     uint64_t hashes[LOOK_AHEAD];
     size_t count = batch->peek != NULL ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
+
     for (size_t i = 0; i < count; i++) {
         struct lockstep_wire wire = lockstep_wire_of(payloads[i].bytes, payloads[i].count);
         struct lockstep_wire_field first = {0};
         (void)lockstep_wire_next(&wire, &first);
-        struct word key = word_of_bytes(first.bytes, first.count), type = word_split(&key, '/');
+
+        struct word key = word_of_bytes(first.bytes, first.count);
+        struct word type = word_split(&key, '/');
         hashes[i] = rows_address_hash(e->rows, types_find(e, type), key.text, key.bytes);
     }
+
     if (count > 0) rows_prefetch(e->rows, hashes, count);
     return count;
 }
@@ -209,16 +231,21 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
     struct entities *e = machine;
     size_t fetched = 0; /* commands after the current command */
     e->events = replies->event != NULL ? replies : NULL;
+
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
         if (e->shards != NULL && command->cluster_id != e->metadata.shard.cluster_id) shards_note_fence(e);
+
         e->command = command;
         e->position = command->position;
+
+        /* Account for an outage or a rewind before the command runs. */
         uint64_t old_ns = e->time_ns;
         e->time_ns = command->time_ns;
         e->resumed_ns = command->resumed_ns;
         if (e->time_ns < old_ns || e->resumed_ns > old_ns) kept_pause(e, old_ns);
         if (e->time_ns < old_ns) tick_rewind(e, old_ns);
+
         e->client = command->client;
         e->cluster_id = command->cluster_id;
         run_queue_begin(e);
@@ -226,6 +253,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
             entities_tick(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
         else
             entities_serve(e, command->kind, false, word_of_bytes(command->payload, command->payload_bytes), replies);
+
         if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
     }
@@ -250,9 +278,11 @@ static int entities_query(void *machine, const uint8_t *query, size_t bytes, str
 static struct lockstep_hash entities_hash(void *machine)
 {
     const struct entities *e = machine;
-    struct lockstep_hash rows = rows_hash(e->rows), system_rows = rows_hash(e->system_rows),
-                         kept = rows_hash(e->kept_rows);
+    struct lockstep_hash rows = rows_hash(e->rows);
+    struct lockstep_hash system_rows = rows_hash(e->system_rows);
+    struct lockstep_hash kept = rows_hash(e->kept_rows);
     XXH128_hash_t metadata = XXH3_128bits(&e->metadata, sizeof e->metadata);
+
     return (struct lockstep_hash){rows.low + system_rows.low + kept.low + metadata.low64,
                                   rows.high + system_rows.high + kept.high + metadata.high64};
 }
@@ -270,6 +300,7 @@ static void entities_close(void *machine)
         buffer_close(&e->run_queue->envelopes);
         buffer_close(&e->run_queue->records);
     }
+
     indexes_close(e);
     rows_close(e->rows);
     rows_close(e->system_rows);
@@ -300,17 +331,23 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
 {
     struct entities *e = malloc(sizeof *e);
     if (e == NULL) return LOCKSTEP_ENOMEM;
+
     memset(e, 0, offsetof(struct entities, reply));
     e->host = host;
     e->hooks = &entities_hooks;
     e->state = &e->metadata.background;
+
     e->turn = turn_open(e);
     e->replies = replies_open();
     e->run_queue = calloc(1, sizeof *e->run_queue);
     e->cause = calloc(1, sizeof *e->cause);
-    for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t))
-        memcpy(e->order_secret + at, &(uint64_t){XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at)},
-               sizeof(uint64_t));
+
+    /* Other shards get the secret that orders the entities, so derive one instead of using the cluster's own (Y18). */
+    for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t)) {
+        const uint64_t word = XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at);
+        memcpy(e->order_secret + at, &word, sizeof word);
+    }
+
     e->rows = rows_open(e->order_secret, NULL);
     e->system_rows = rows_open(host->secret, system_row_bucket);
     e->kept_rows = rows_open(host->secret, system_row_bucket);
@@ -320,10 +357,28 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }
+
     buffer_open(&e->run_queue->envelopes, INT32_MAX); /* Y5 sets the limits */
     buffer_open(&e->run_queue->records, INT32_MAX);
     *ret_machine = e;
     return 0;
+}
+
+static const char *field_example_value(const struct lockstep_field *field)
+{
+    switch (field->kind) {
+    case LOCKSTEP_STRUCT: return "{}";
+    case LOCKSTEP_TEXT: return "a";
+    case LOCKSTEP_BOOL: return "true";
+    default: return "1";
+    }
+}
+
+/* Whether a client can create an entity through this rule. */
+static bool rule_creates_entity(const struct lockstep_rule *rule)
+{
+    if (rule->kind != LOCKSTEP_MESSAGE || rule->access != LOCKSTEP_PUBLIC) return false;
+    return rule->phase == 0 || rule->phase == LOCKSTEP_ANY;
 }
 
 /* Words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". */
@@ -332,20 +387,16 @@ static void entities_example(const void *entities, char *ret, size_t capacity)
     enum { FIELDS_SHOWN = 5 };
     const struct lockstep_entities *definition = entities;
     const struct lockstep_rule *rule = definition->behaviours[0]->rules;
-    while (rule->kind != 0 && (rule->kind != LOCKSTEP_MESSAGE || rule->access != LOCKSTEP_PUBLIC ||
-                               (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
-        rule++;
+    while (rule->kind != 0 && !rule_creates_entity(rule)) rule++;
+
     ret[0] = 0;
     if (rule->kind == 0) return;
+
     text_append(ret, capacity, "%s/1 %s", definition->behaviours[0]->type, rule->message->name);
     for (uint32_t i = 0; i < rule->message->field_count; i++) {
         const struct lockstep_field *field = &rule->message->fields[i];
-        const char *value = field->kind == LOCKSTEP_STRUCT ? "{}"
-                            : field->kind == LOCKSTEP_TEXT ? "a"
-                            : field->kind == LOCKSTEP_BOOL ? "true"
-                                                           : "1";
         if (field->is_required || (i < FIELDS_SHOWN && field->kind != LOCKSTEP_STRUCT))
-            text_append(ret, capacity, " %s=%s", field->name, value);
+            text_append(ret, capacity, " %s=%s", field->name, field_example_value(field));
     }
 }
 
@@ -373,6 +424,7 @@ struct lockstep_machine entities_machine(const struct lockstep_entities *definit
     bool has_invariant = false;
     for (size_t i = 0; definition->behaviours[i] != NULL; i++)
         has_invariant |= definition->behaviours[i]->invariant != NULL;
+
     return (struct lockstep_machine){
         .size = sizeof(struct lockstep_machine),
         .abi = LOCKSTEP_MACHINE_ABI,
@@ -398,6 +450,8 @@ int lockstep_entities_load(const void *definition, struct lockstep_machine *ret,
 {
     char mistake[WHY_BYTES];
     if (!entities_check(definition, mistake)) return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s", mistake);
+
+    /* An older server may have a shorter table. */
     const struct lockstep_machine table = entities_machine(definition);
     memcpy(ret, &table, MIN(ret->size, sizeof table));
     return 0;

@@ -20,6 +20,7 @@ static uint8_t inspection_type(struct inspection *inspection, const char *name, 
     const struct word word = word_of(name != NULL ? name : "");
     const uint8_t type = types_find(inspection->e, word);
     if (inspection->mistake[0] != 0) return TYPE_UNKNOWN;
+
     if (type == TYPE_UNKNOWN)
         (void)why_say(inspection->mistake, "there is no type `%.*s`", WORD_SHOWN(word));
     else if (record != NULL && record_bytes != inspection->e->types[type].behaviour->record->bytes)
@@ -32,11 +33,17 @@ static uint8_t inspection_type(struct inspection *inspection, const char *name, 
 static bool inspection_copy(const struct row *row, struct lockstep_entity *ret, void *ret_record, size_t record_bytes)
 {
     if (row == NULL) return false;
-    *(char *)mempcpy(ret->key, row_key(row), row->key_bytes) = 0;
+
+    memcpy(ret->key, row_key(row), row->key_bytes);
+    ret->key[row->key_bytes] = 0;
     ret->number = word_to_number((struct word){row_key(row), row->key_bytes});
     ret->phase = row->phase;
     ret->is_stopped = row->condition != CONDITION_RUNNING;
-    if (ret_record != NULL) memcpy(memset(ret_record, 0, record_bytes), row_record(row), row->record_bytes);
+
+    if (ret_record != NULL) {
+        memset(ret_record, 0, record_bytes);
+        memcpy(ret_record, row_record(row), row->record_bytes);
+    }
     return true;
 }
 
@@ -48,9 +55,10 @@ static bool inspection_find(struct lockstep_view *view, const struct lockstep_ad
     char digits[20];
     const struct word key =
         address->text != NULL ? word_of(address->text) : word_between(digits, format_number(digits, address->number));
-    return type != TYPE_UNKNOWN && key_flaw(key) == NULL &&
-           inspection_copy(rows_find(inspection->e->rows, type, key.text, key.bytes).row, ret, ret_record,
-                           record_bytes);
+    if (type == TYPE_UNKNOWN || key_flaw(key) != NULL) return false;
+
+    const struct row *row = rows_find(inspection->e->rows, type, key.text, key.bytes).row;
+    return inspection_copy(row, ret, ret_record, record_bytes);
 }
 
 static bool inspection_next(struct lockstep_view *view, const char *name, struct lockstep_entity *entity,
@@ -67,21 +75,27 @@ int entities_invariant(void *machine, char *why, size_t why_capacity)
     static const struct lockstep_view_calls calls = {
         .size = sizeof calls, .find = inspection_find, .next = inspection_next};
     struct entities *e = machine;
+
+    /* An invariant across entities may only hold when all entities are here and no message is in flight. Tell the
+     * author whether that is so. */
     bool is_partial = false;
     for (uint32_t bucket = 0; e->shards != NULL && bucket < BUCKETS; bucket++)
         is_partial |= !bucket_is_served(e, bucket);
     const bool is_quiet =
         !is_partial && e->metadata.waiting.count == 0 && rows_count(e->system_rows, SYSTEM_ROW_OUTBOX) == 0;
+
     for (uint8_t type = 0; type < e->type_count; type++) {
         const struct lockstep_behaviour *behaviour = e->types[type].behaviour;
         char reason[LOCKSTEP_REASON_BYTES] = "";
         struct inspection inspection = {
             {sizeof inspection.face, is_quiet, is_partial, &calls, behaviour, reason, e->time_ns}, e, ""};
+
         const int result = behaviour->invariant != NULL ? behaviour->invariant(&inspection.face) : 0;
         if (inspection.mistake[0] != 0)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the invariant of %s has a wrong argument: %s",
                              behaviour->type, inspection.mistake);
         if (result == 0) continue;
+
         if (reason[0] == 0) snprintf(reason, sizeof reason, "the invariant of %s returned %d", behaviour->type, result);
         return text_fail(result, why, why_capacity, "%.*s%s", (int)sizeof reason, reason,
                          is_partial ? "; this shard has only a part of the entities" : "");

@@ -47,8 +47,10 @@ static bool listing_check_phase(const struct listing *listing)
 {
     const char *phase = listing->phase;
     if (phase[0] == 0 || listing->type == TYPE_UNKNOWN) return true;
+
     const struct type *type = &listing->e->types[listing->type];
     if (type_phase(type, phase) < type->phase_count) return true;
+
     why_say(listing->e->why, "%s has no phase %.60s; it has", type->behaviour->type, phase);
     for (uint32_t i = 0; i < type->phase_count; i++)
         text_append(listing->e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", type->behaviour->phases[i]);
@@ -70,14 +72,18 @@ static bool listing_choose_index(struct listing *listing)
     const struct word by = listing->request->by.bytes > 0 ? listing->request->by : word_of("key");
     if (listing->type == TYPE_UNKNOWN)
         return !listing_needs_order(listing) || why_say(why, "only the list of one type has an order; name a type");
+
     const struct type *type = &listing->e->types[listing->type];
     bool has_phase = listing->phase[0] != 0, lacks_phase = false;
     for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
         if (!word_is(by, index->by)) continue;
         lacks_phase |= index->has_phase && !has_phase;
+
+        /* With a phase, prefer the index that includes the phase. A plain index also works, by filtering. */
         if (index->has_phase ? has_phase : listing->index == NULL) listing->index = index;
     }
     if (listing->index != NULL || !listing_needs_order(listing)) return true;
+
     if (lacks_phase)
         return why_say(why, "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
                        type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
@@ -91,10 +97,12 @@ static bool listing_choose_index(struct listing *listing)
 
 static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cursor, size_t bytes)
 {
+    /* Signedness is left out, so that a cursor survives an upgrade that widens the field. */
     uint32_t kind = listing->index != NULL ? listing->index->field.kind : 0;
     const uint8_t flags[] = {listing->has_equal, listing->request->reverse, listing->request->stopped,
                              (uint8_t)(kind == LOCKSTEP_SIGNED ? LOCKSTEP_UNSIGNED : kind)};
     const char *type = listing->type != TYPE_UNKNOWN ? listing->e->types[listing->type].behaviour->type : "";
+
     uint64_t sum = XXH3_64bits(cursor, bytes);
     sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
     sum = XXH3_64bits_withSeed(type, strlen(type), sum);
@@ -109,6 +117,7 @@ static char *cursor_format(char *to, const struct listing *listing)
 {
     uint8_t bytes[CURSOR_BYTES_MAX];
     if (listing->cursor.kind == CURSOR_NONE) return to;
+
     bytes[0] = (uint8_t)listing->cursor.kind;
     memcpy(bytes + 1, listing->cursor.place, listing->cursor.bytes);
     uint32_t sum = cursor_checksum(listing, bytes, 1 + listing->cursor.bytes);
@@ -120,15 +129,24 @@ static bool cursor_read(struct listing *listing)
 {
     const char *text = listing->request->page.text;
     uint8_t bytes[CURSOR_BYTES_MAX];
-    size_t digits = listing->request->page.bytes, summed = digits / 2 - CURSOR_CHECK_BYTES;
+    size_t digits = listing->request->page.bytes;
+    size_t summed = digits / 2 - CURSOR_CHECK_BYTES;
     if (digits == 0) return true;
-    if (digits / 2 <= 1 + CURSOR_CHECK_BYTES || digits > 2 * sizeof bytes || !text_parse_hex(text, digits, bytes) ||
-        memcmp(bytes + summed, &(uint32_t){cursor_checksum(listing, bytes, summed)}, CURSOR_CHECK_BYTES) != 0)
+
+    bool is_valid =
+        digits / 2 > 1 + CURSOR_CHECK_BYTES && digits <= 2 * sizeof bytes && text_parse_hex(text, digits, bytes);
+    if (is_valid) {
+        const uint32_t checksum = cursor_checksum(listing, bytes, summed);
+        is_valid = memcmp(bytes + summed, &checksum, CURSOR_CHECK_BYTES) == 0;
+    }
+    if (!is_valid)
         return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
                                         "change no argument but `count`");
+
     listing->cursor.kind = bytes[0] == CURSOR_OF_SCAN ? CURSOR_OF_SCAN : CURSOR_OF_INDEX;
     listing->cursor.bytes = summed - 1;
     memcpy(listing->cursor.place, bytes + 1, summed - 1);
+
     if (listing->cursor.kind == CURSOR_OF_SCAN && !listing_needs_order(listing)) listing->index = NULL;
     return (listing->cursor.kind == CURSOR_OF_INDEX) == (listing->index != NULL) ||
            why_say(listing->e->why, "an upgrade has removed the index of this cursor; begin the list again");
@@ -147,20 +165,26 @@ static bool listing_wants(const struct listing *listing, const struct row *row)
     return phase[0] == 0 || strcmp(phase, listing->e->types[row->type].behaviour->phases[row->phase]) == 0;
 }
 
-/* A page ends when the reply is half full. The other half is for entities with the same hash as the last entity of a scan. */
+/* Add the row if it matches, and return whether the page can take more. A page ends when the reply is half full; the
+ * other half is for entities with the same hash as the last entity of a scan. */
 static bool listing_add(struct listing *listing, const struct row *row, struct word place)
 {
     struct entities *e = listing->e;
     if (listing_wants(listing, row) && !background_reply_is_full(&e->background)) {
         struct address address;
         const struct pb_placed_entity item = {place, queries_describe(e, row, &address)};
-        (void)(listing->gather != NULL ? REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(&item, 1)})
-                                       : REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&item.entity, 1)}));
+        if (listing->gather != NULL)
+            (void)REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(&item, 1)});
+        else
+            (void)REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&item.entity, 1)});
         listing->listed++;
     }
-    return ++listing->visited < LIST_ROWS_MAX &&
-           (listing->request->count == 0 || listing->listed < listing->request->count) &&
-           e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
+
+    /* Rows that are filtered out count too, which bounds the time of a page. */
+    listing->visited++;
+    if (listing->visited >= LIST_ROWS_MAX) return false;
+    if (listing->request->count != 0 && listing->listed >= listing->request->count) return false;
+    return e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
 }
 
 static bool listing_visit(void *listing, const struct row *row)
@@ -180,14 +204,18 @@ static int32_t listing_scan(struct listing *listing)
 {
     struct entities *e = listing->e;
     const struct rows *rows = e->rows;
-    uint32_t only = listing_bucket(listing), end = only != BUCKET_NONE ? only + 1 : BUCKETS;
+    uint32_t only = listing_bucket(listing);
+    uint32_t end = only != BUCKET_NONE ? only + 1 : BUCKETS;
     uint64_t place = rows_cursor_of(rows, only);
     if (listing->cursor.kind != CURSOR_NONE) memcpy(&place, listing->cursor.place, sizeof place);
+
     uint32_t first = rows_cursor_bucket(rows, place), served = first;
     while (served < end && bucket_is_served(e, served)) served++;
     if (served == first && first < end) return shards_refuse_bucket(e, first);
+
     place = rows_walk(rows, place, served < end ? served : end, listing_visit, listing);
     if (only != BUCKET_NONE && rows_cursor_bucket(rows, place) != only) place = 0;
+
     listing->cursor = (struct cursor){place != 0 ? CURSOR_OF_SCAN : CURSOR_NONE, sizeof place, {0}};
     memcpy(listing->cursor.place, &place, sizeof place);
     return 0;
@@ -202,12 +230,14 @@ static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
     struct decimal decimal;
     uint64_t whole;
     const bool is_true = word_is(word, "true") || word_is(word, "1");
+
     if (word_before(word, 0).bytes < word.bytes) return NULL;
     if (kind == 0) return word.bytes <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word) : NULL;
     if (kind == LOCKSTEP_TEXT) return word.bytes < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word) : NULL;
     if (kind == LOCKSTEP_BOOL)
         return is_true || word_is(word, "false") || word_is(word, "0") ? index_entry_write_number(to, is_true, false)
                                                                        : NULL;
+
     if (decimal_read(text, text + word.bytes, &decimal) != text + word.bytes) return NULL;
     if (kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, decimal_to_double(&decimal));
     if (!decimal_to_whole(&decimal, &whole) || (decimal.is_negative && whole > UINT64_C(1) << 63)) return NULL;
@@ -229,18 +259,22 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
                                         [LOCKSTEP_BOOL] = "true or false",
                                         [LOCKSTEP_DOUBLE] = "a number"};
     const struct index *index = listing->index;
+
     for (enum bound i = EQUAL; i <= TO; i++) {
         bool is_given = i == EQUAL ? listing->has_equal : listing->bounds[i].bytes > 0;
         uint8_t *end = ret->bytes[i] + index->has_phase;
         ret->bytes[i][0] = phase;
-        if (is_given && (end = bound_write_value(end, index->field.kind, listing->bounds[i])) == NULL)
+        if (is_given) end = bound_write_value(end, index->field.kind, listing->bounds[i]);
+        if (end == NULL)
             return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, bound_names[i],
                            forms[index->field.kind]);
         ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
     }
+
     /* Longer keys have the same prefix as the key `equal`, so the range ends before them. */
     if (listing->has_equal && index->field.kind == 0) {
-        *(uint8_t *)mempcpy(ret->bytes[TO], ret->bytes[EQUAL], ret->counts[EQUAL]) = 0;
+        memcpy(ret->bytes[TO], ret->bytes[EQUAL], ret->counts[EQUAL]);
+        ret->bytes[TO][ret->counts[EQUAL]] = 0;
         ret->counts[TO] = ret->counts[EQUAL] + 1;
     }
     return true;
@@ -251,6 +285,7 @@ static const struct row *listing_find_row(const struct listing *listing, const s
     const struct index *index = listing->index;
     const uint8_t *at = entry->bytes + index->has_phase;
     if (index->field.kind != 0) at += index_entry_value_bytes(at, index->field.kind == LOCKSTEP_TEXT);
+
     char text[LOCKSTEP_KEY_BYTES_MAX];
     struct word key = index_entry_read_key(at, entry->bytes + entry->key_bytes, text);
     const struct row *row = rows_find(listing->e->rows, listing->type, key.text, key.bytes).row;
@@ -285,13 +320,16 @@ static bool listing_walk_index(struct listing *listing)
     struct bounds bounds;
     uint8_t last[INDEX_ENTRY_BYTES_MAX] = {(uint8_t)type_phase(&listing->e->types[listing->type], listing->phase)};
     if (!listing_write_bounds(listing, last[0], &bounds)) return false;
+
     memcpy(last + index->has_phase, cursor->place, cursor->bytes);
     struct lockstep_range range = {.from = {bounds.bytes[FROM], bounds.counts[FROM]},
                                    .to = {bounds.bytes[TO], bounds.counts[TO]},
                                    .reverse = listing->request->reverse,
                                    .key = {last, cursor->kind != CURSOR_NONE ? index->has_phase + cursor->bytes : 0}};
+
     /* The prefix of keys narrows the range if the key comes next in the entries. Otherwise it only filters. */
-    struct word prefix = (index->field.kind == 0) != listing->has_equal ? listing->prefix : word_of("");
+    const bool key_comes_next = index->field.kind == 0 ? !listing->has_equal : listing->has_equal;
+    struct word prefix = key_comes_next ? listing->prefix : word_of("");
     bool has_space = true, has_ended = true;
     for (unsigned i = 0, count = index_entry_count_ranges(prefix); i < count && has_ended; i++) {
         uint8_t *begin = bounds.bytes[EQUAL];
@@ -300,6 +338,7 @@ static bool listing_walk_index(struct listing *listing)
         range.prefix = (struct lockstep_bytes){begin, (size_t)(end - begin)};
         has_ended = listing_walk_range(listing, &range, &has_space);
     }
+
     *cursor = (struct cursor){CURSOR_NONE, 0, {0}};
     if (has_ended) return true;
     cursor->kind = CURSOR_OF_INDEX;
@@ -317,6 +356,7 @@ static int32_t listing_gather(struct listing *listing)
     bool is_walked = gather_begin(listing->e, &gather, listing->request) && listing_walk_index(listing);
     listing->gather = NULL;
     if (!is_walked) return LOCKSTEP_MALFORMED;
+
     struct word bound = word_of_bytes(cursor->place, cursor->bytes);
     int32_t code = gather_end(listing->e, &gather, &bound);
     cursor->bytes = code == 0 && bound.bytes <= sizeof cursor->place ? bound.bytes : 0;
@@ -332,12 +372,15 @@ static int32_t listing_read_page(struct listing *listing)
     const uint32_t only = listing_bucket(listing);
     if (gathered->must_scan && !listing_needs_order(listing) && listing->cursor.kind != CURSOR_OF_INDEX)
         listing->index = NULL;
+
     if (listing->index != NULL && only == BUCKET_NONE && e->shards != NULL) return listing_gather(listing);
     if (listing->index != NULL && only != BUCKET_NONE && !bucket_is_served(e, only))
         return shards_refuse_bucket(e, only);
     if (listing->index != NULL) return listing_walk_index(listing) ? 0 : LOCKSTEP_MALFORMED;
+
     int32_t code = listing_scan(listing);
-    /* During an upgrade, only the shard before may have had an index. Then all shards must scan. */
+
+    /* During an upgrade, the previous shard may have an index that this shard lacks. All shards must then scan. */
     struct pb_list_request next = *listing->request;
     next.gathered = (struct pb_gathered){.must_scan = true};
     if (code == LOCKSTEP_MOVED && gathered->covered.bytes > 0) gather_send_on(e, &next);
@@ -355,6 +398,7 @@ int32_t listing_reply(struct entities *e, const struct pb_list_request *request)
         .bounds = {word_of_bytes(request->equal.text, request->equal.bytes), request->from, request->to},
         .has_equal = request->equal.text != NULL};
     text_printable(listing.phase, sizeof listing.phase, request->phase.text, request->phase.bytes);
+
     if (request->type.bytes > 0 && listing.type == TYPE_UNKNOWN) return types_refuse_unknown(e, request->type);
     if (request->prefix.bytes > LOCKSTEP_KEY_BYTES_MAX)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the prefix is longer than any key");
@@ -364,7 +408,9 @@ int32_t listing_reply(struct entities *e, const struct pb_list_request *request)
         return REFUSE(e, LOCKSTEP_MALFORMED, "give `equal`, or `from` and `to`, but not both");
     if (!listing_check_phase(&listing) || !listing_choose_index(&listing) || !cursor_read(&listing))
         return LOCKSTEP_MALFORMED;
+
     int32_t code = listing_read_page(&listing);
-    return code != 0 ? code
-                     : REPLY(e, &(struct pb_list_response){.next = word_between(next, cursor_format(next, &listing))});
+    if (code != 0) return code;
+
+    return REPLY(e, &(struct pb_list_response){.next = word_between(next, cursor_format(next, &listing))});
 }

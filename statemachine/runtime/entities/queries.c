@@ -19,12 +19,13 @@ static int32_t queries_address(struct entities *e, struct word text, struct addr
     return code != 0 ? code : address_check_served(e, ret);
 }
 
-/* Y36 */
+/* Run a query rule. turn_take() discards any effects of its handler (Y36). */
 int32_t queries_read(struct entities *e, const struct pb_ask_request *request)
 {
     struct envelope envelope = {.kind = LOCKSTEP_QUERY};
     struct record_capacity record;
     run_queue_begin(e);
+
     int32_t code = queries_address(e, request->address, &envelope.to);
     if (code == 0) code = message_read(e, request->message, request->fields, false, &envelope, &record);
     if (code == 0) code = turn_take(e, &envelope, &record);
@@ -37,8 +38,10 @@ int32_t queries_show(struct entities *e, const struct pb_show_request *request)
     struct address address;
     int32_t code = queries_address(e, request->address, &address);
     if (code != 0) return code;
+
     const struct row *row = entity_find(e, &address).row;
     if (row == NULL && !request->allow_absent) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address.text);
+
     struct pb_show_response response = {
         .position = e->position, .epoch = e->shards != NULL ? e->shards->buckets[address_bucket(&address)].epoch : 0};
     if (row != NULL) response.entity = queries_describe(e, row, &address);
@@ -51,6 +54,7 @@ int32_t queries_types(struct entities *e, struct word name)
         const struct lockstep_behaviour *behaviour = e->types[i].behaviour;
         struct word phases[LOCKSTEP_PHASES_MAX];
         if (name.bytes != 0 && !word_is(name, behaviour->type)) continue;
+
         for (uint32_t phase = 0; phase < e->types[i].phase_count; phase++)
             phases[phase] = word_of(behaviour->phases[phase]);
         const struct pb_type_summary type = {word_of(behaviour->type), rows_count(e->rows, i),

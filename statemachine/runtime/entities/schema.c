@@ -32,7 +32,8 @@ struct schema {
     struct buffer components; /* of struct component */
 };
 
-/* Add JSON that is written with ' for ". A comma before a closing bracket is left out. */
+/* Append JSON. To keep the callers readable, ' stands for ", and a trailing comma before a closing bracket is
+ * dropped. */
 __attribute__((format(printf, 2, 3))) static void schema_put(struct schema *schema, const char *format, ...)
 {
     char text[1024];
@@ -41,6 +42,7 @@ __attribute__((format(printf, 2, 3))) static void schema_put(struct schema *sche
     int bytes = vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
     lk_assert(bytes < (int)sizeof text);
+
     for (const char *at = text; *at != 0 && !schema->text->incomplete; at++) {
         size_t count = buffer_count(schema->text);
         if ((*at == '}' || *at == ']') && buffer_bytes(schema->text)[count - 1] == ',')
@@ -73,6 +75,7 @@ static struct component schema_component_of(struct schema *schema, const struct 
         if (layout_equal(known.layout, layout)) return known;
         wanted.number++;
     }
+
     buffer_append(&schema->components, &wanted, sizeof wanted);
     return wanted;
 }
@@ -97,7 +100,9 @@ static void schema_put_integer(struct schema *schema, bool is_signed, uint32_t b
         schema_put(schema, SCHEMA("lockstep.%sint64"), is_signed ? "" : "u");
         return;
     }
-    int64_t max = (INT64_C(1) << (bits - is_signed)) - 1;
+
+    const uint32_t value_bits = is_signed ? bits - 1 : bits;
+    int64_t max = (INT64_C(1) << value_bits) - 1;
     schema_put(schema, "{'type':'integer','format':'int%d','minimum':%" PRId64 ",'maximum':%" PRId64 "}",
                max > INT32_MAX ? 64 : 32, is_signed ? -max - 1 : 0, max);
 }
@@ -127,6 +132,7 @@ static void schema_put_component(struct schema *schema, struct component compone
 {
     const struct lockstep_layout *layout = component.layout;
     const struct lockstep_field *end = layout->fields + layout->field_count;
+
     schema_put(schema, "'");
     schema_put_name(schema, component);
     schema_put(schema, "':{'type':'object',%s'properties':{",
@@ -137,7 +143,9 @@ static void schema_put_component(struct schema *schema, struct component compone
         schema_put(schema, ",");
     }
     schema_put(schema, "},");
-    if (component.is_input ? layout_has_required(layout) : layout->field_count > 0) { /* the list may not be empty */
+
+    if (component.is_input ? layout_has_required(layout)
+                           : layout->field_count > 0) { /* OpenAPI forbids an empty list */
         schema_put(schema, "'required':[");
         for (const struct lockstep_field *field = layout->fields; field < end; field++)
             if (field->is_required || !component.is_input) schema_put(schema, "'%s',", field->name);
@@ -153,6 +161,7 @@ static bool rule_begins_path(const struct lockstep_behaviour *behaviour, const s
 {
     if ((rule->kind != LOCKSTEP_MESSAGE && rule->kind != LOCKSTEP_QUERY) || rule->access != LOCKSTEP_PUBLIC)
         return false;
+
     for (const struct lockstep_rule *other = behaviour->rules; other < rule; other++)
         if (other->kind == rule->kind && other->access == LOCKSTEP_PUBLIC &&
             strcmp(other->message->name, rule->message->name) == 0)
@@ -183,6 +192,7 @@ static void schema_put_parameter(struct schema *schema, const struct lockstep_fi
         schema_put(schema, "'description':'JSON','schema':{'type':'string'}},");
         return;
     }
+
     schema_put(schema, "'schema':");
     schema_put_value(schema, field, true);
     schema_put(schema, "},");
@@ -204,6 +214,7 @@ static void schema_put_rule_operation(struct schema *schema, const char *type, c
         schema_put_reference(schema, message, true);
         schema_put(schema, "}}},");
     }
+
     schema_put(schema, RESPONSES("The reply", JSON_CONTENT));
     if (rule->answer != NULL) {
         schema_put(schema, REPLY_SCHEMA(",'answer'"), type);
@@ -220,12 +231,15 @@ static void schema_put_rule_paths(struct schema *schema, const struct lockstep_b
 {
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++) {
         if (!rule_begins_path(behaviour, rule)) continue;
+
+        /* Find the other rule of the same name. If that rule comes first, the path has already been written. */
         const struct lockstep_rule *twin = behaviour->rules;
         while (twin->kind != 0 &&
                (twin == rule || twin->message == NULL || strcmp(twin->message->name, rule->message->name) != 0 ||
                 !rule_begins_path(behaviour, twin)))
             twin++;
         if (twin < rule) continue;
+
         schema_put(schema, "'/v1/entities/%s/{key}/%s':{", behaviour->type, rule->message->name);
         schema_put_rule_operation(schema, behaviour->type, rule);
         if (twin->kind != 0) schema_put_rule_operation(schema, behaviour->type, twin);
@@ -239,6 +253,7 @@ static void schema_put_list_path(struct schema *schema, const struct type *type)
     const char *name = type->behaviour->type;
     schema_put(schema, "'/v1/entities/%s':{", name);
     schema_begin_operation(schema, "get", "list", name, "");
+
     if (type->index_count > 0) {
         schema_put(schema, "{'name':'by','in':'query','schema':{'type':'string','enum':[");
         for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
@@ -248,6 +263,7 @@ static void schema_put_list_path(struct schema *schema, const struct type *type)
         }
         schema_put(schema, "]}}," PARAMETER("equal") PARAMETER("from") PARAMETER("to") PARAMETER("reverse"));
     }
+
     schema_put(schema, "{'name':'phase','in':'query','schema':" SCHEMA("%s.phase") "},", name);
     schema_put(schema, PARAMETER("prefix") PARAMETER("stopped") PARAMETER("count") PARAMETER("page") "],");
     schema_put(schema, RESPONSES("A page", JSON_CONTENT) SCHEMA("%s.page") RESPONSES_END "},", name);
@@ -268,11 +284,13 @@ static void schema_put_paths(struct schema *schema, const struct type *type)
 {
     const char *name = type->behaviour->type;
     schema_put_list_path(schema, type);
+
     schema_put(schema, "'/v1/entities/%s/{key}':{", name);
     schema_begin_operation(schema, "get", "show", name, "");
     schema_put(schema,
                PARAMETER("key") "]," RESPONSES("The entity", JSON_CONTENT) SCHEMA("%s.entity") RESPONSES_END "},",
                name);
+
     schema_put_rule_paths(schema, type->behaviour);
     schema_put_events_path(schema, name, false);
     schema_put_events_path(schema, name, true);
@@ -293,10 +311,12 @@ static void schema_put_type_components(struct schema *schema, const struct locks
     const char *type = behaviour->type;
     schema_put(schema, "'%s.phase':{'type':'string','enum':", type);
     schema_put_phases(schema, behaviour);
+
     schema_put(schema, "},'%s.page':{'type':'object','required':['entities','next'],'properties':{"
                        "'entities':{'type':'array','items':" SCHEMA("%s.entity") "},"
                        "'next':{'type':'string','nullable':true,'description':'The next page; null at the end'}}},",
                type, type);
+
     schema_put(schema, "'%s.entity':{'type':'object','required':['type','key','phase','stopped','timer','record'],"
                        "'properties':{'type':{'type':'string','enum':['%s']},'key':{'type':'string'},"
                        "'phase':" SCHEMA("%s.phase") ",'stopped':{'type':'boolean'},"
@@ -306,6 +326,7 @@ static void schema_put_type_components(struct schema *schema, const struct locks
                type, type, type);
     schema_put_reference(schema, behaviour->record, false);
     schema_put(schema, "}},");
+
     schema_put(schema, "'%s.reply':" REPLY_SCHEMA("") "{'type':'object','additionalProperties':true}}},", type, type);
 }
 
@@ -355,9 +376,11 @@ static void schema_put_job_paths(struct schema *schema)
     for (size_t i = 0; i < sizeof schema_job_operations / sizeof schema_job_operations[0]; i++) {
         const char *verb = schema_job_operations[i].verb, *required = schema_job_operations[i].required;
         const bool has_id = i > 0;
+
         schema_put(schema, "'/v1/jobs/{queue}%s/%s':{", has_id ? "/{id}" : "", verb);
         schema_begin_operation(schema, "post", verb, "lockstep.jobs", "");
         schema_put(schema, PARAMETER("queue") "%s" PARAMETER("timeout") "],", has_id ? PARAMETER("id") : PARAMETER("wait"));
+
         schema_put(schema, "'requestBody':{" JSON_CONTENT "{'type':'object','additionalProperties':false,'properties':{%s}}}}},",
                    schema_job_operations[i].request);
         schema_put(schema, RESPONSES("%s", JSON_CONTENT) "{'type':'object',", schema_job_operations[i].description);
@@ -375,14 +398,17 @@ static void schema_put_common_components(struct schema *schema)
                    schema_parameters[i].name, schema_parameters[i].place,
                    strcmp(schema_parameters[i].place, "path") == 0 ? "'required':true," : "",
                    schema_parameters[i].description, schema_parameters[i].schema);
+
     schema_put(schema, "},'responses':{'error':{'description':'400 malformed; 403 not allowed; 404 unknown; 409 refused "
                        "by the entity; 410 ended; 422 idempotency key reused; 429, 507 limit reached; 500 fault; "
                        "503 unavailable; 504 outcome unknown'," JSON_CONTENT SCHEMA("lockstep.error") "}}}},");
+
     schema_put(schema, "'schemas':{'lockstep.error':{'type':'object','required':['message','outcome'],'properties':{"
                        "'message':{'type':'string'},"
                        "'outcome':{'type':'string','enum':['not-appended','refused','skipped','pending','unknown'],"
                        "'description':'After `pending` and `unknown`, the message may have taken effect'},"
                        "'code':{'type':'integer','description':'Of a handler: 1 to 999. Of lockstep: from 1000'}}},");
+
     for (int is_signed = 0; is_signed < 2; is_signed++)
         schema_put(schema, "'lockstep.%sint64':{'description':'A whole number of 64 bits; a string if JavaScript would round it',"
                            "'oneOf':[{'type':'integer','format':'int64','minimum':%s,'maximum':9007199254740991},"
@@ -407,14 +433,17 @@ static void schema_put_type(struct schema *schema, const struct type *type)
                                         [LOCKSTEP_RETURN] = "return",
                                         [LOCKSTEP_FAULT] = "fault",
                                         [LOCKSTEP_QUERY] = "query"};
+
     schema_put(schema, "'%s':{'phases':", type->behaviour->type);
     schema_put_phases(schema, type->behaviour);
+
     schema_put(schema, ",'indexes':[");
     for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++)
         if (index->has_phase && strcmp(index->by, "key") == 0)
             schema_put(schema, "'phase',");
         else
             schema_put(schema, "'%s%s',", index->has_phase ? "phase+" : "", index->by);
+
     schema_put(schema, "],'rules':[");
     for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++) {
         schema_put(schema, "{'kind':'%s',", kinds[rule->kind]);
@@ -438,14 +467,19 @@ static void schema_put_document(struct schema *schema, const struct lockstep_ent
     *format_string(version, definition->version) = 0;
     schema_put(schema, "{'openapi':'3.0.3','info':{'title':'%s','version':", definition->name);
     buffer_print(schema->text, "%s", version);
+
     schema_put(schema, "},'paths':{");
     for (const struct type *type = first; type < end; type++) schema_put_paths(schema, type);
     schema_put_job_paths(schema);
+
     schema_put(schema, "},'components':{");
     schema_put_common_components(schema);
     for (const struct type *type = first; type < end; type++) schema_put_type_components(schema, type->behaviour);
-    for (size_t i = 0; i < schema_component_count(schema) && !schema->text->incomplete; i++) /* the count still rises */
+
+    /* Writing a component can add its nested structs, so the count grows during the loop. */
+    for (size_t i = 0; i < schema_component_count(schema) && !schema->text->incomplete; i++)
         schema_put_component(schema, schema_component_at(schema, i));
+
     schema_put(schema, "}},'x-lockstep-types':{");
     for (const struct type *type = first; type < end; type++) schema_put_type(schema, type);
     schema_put(schema, "}}");
@@ -456,11 +490,13 @@ int32_t schema_describe(struct entities *e, struct word name)
     struct buffer text;
     uint8_t number = name.bytes > 0 ? types_find(e, name) : 0;
     if (number == TYPE_UNKNOWN) return types_refuse_unknown(e, name);
+
     struct schema schema = {.text = &text};
     buffer_open(&text, sizeof e->reply - lockstep_wire_head_bytes(sizeof e->reply));
     buffer_open(&schema.components, LOCKSTEP_REPLY_BYTES_MAX);
     schema_put_document(&schema, e->host->definition, &e->types[number],
                         &e->types[name.bytes > 0 ? number + 1 : e->type_count]);
+
     bool is_complete = !schema.text->incomplete && !schema.components.incomplete;
     buffer_close(&schema.components);
     if (is_complete) (void)REPLY(e, &(struct pb_schema){word_of_buffer(&text)});

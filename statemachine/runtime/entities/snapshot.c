@@ -32,12 +32,19 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     struct entities *e = machine;
     struct state_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
+
     uint64_t row_count = rows_freeze(e->rows) + rows_freeze(e->system_rows) + rows_freeze(e->kept_rows);
-    *head = (struct state_head){STATE_MAGIC,   (uint16_t)entities_runtime.version.format,
-                                e->type_count, row_count,
-                                e->position,   e->time_ns,
-                                e->resumed_ns, e->kept_lag_ns,
-                                e->metadata};
+    *head = (struct state_head){
+        .magic = STATE_MAGIC,
+        .version = (uint16_t)entities_runtime.version.format,
+        .type_count = e->type_count,
+        .row_count = row_count,
+        .position = e->position,
+        .time_ns = e->time_ns,
+        .resumed_ns = e->resumed_ns,
+        .kept_lag_ns = e->kept_lag_ns,
+        .metadata = e->metadata,
+    };
     *ret_snapshot = head;
     return 0;
 }
@@ -50,7 +57,9 @@ int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_write
     if (rc == 0) rc = rows_write(e->rows, writer);
     if (rc == 0) rc = rows_write(e->system_rows, writer);
     if (rc == 0) rc = rows_write(e->kept_rows, writer);
-    lk_assert(rc != LOCKSTEP_ECORRUPT); /* N5: memory was overwritten, so start again from the previous snapshot */
+
+    /* Corrupt memory must never replace the log. Abort, so that the node restarts from the previous snapshot (N5). */
+    lk_assert(rc != LOCKSTEP_ECORRUPT);
     return rc;
 }
 
@@ -96,6 +105,7 @@ static bool restore_type(struct entities *e, struct restoring *r, struct migrati
     if (!restore_bytes(e, r, &m->old, sizeof m->old)) return false;
     if (m->old.nested_count > LOCKSTEP_NESTED_MAX) return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, m->nested, m->old.nested_count * sizeof m->nested[0])) return false;
+
     (void)layout_attach(&m->old.record, m->nested, m->nested + m->old.nested_count);
     return (name_is_valid(m->old.type) && layout_check(&m->old.record, e->why)) || why_say(e->why, STATE_CORRUPT);
 }
@@ -109,10 +119,14 @@ static void migration_plan(struct entities *e, struct migration *m)
                 m->old.type);
         return;
     }
+
+    /* Match phases by name. A missing phase maps to phase_count, which is only an error if an entity is in that
+     * phase (Y24). */
     const struct type *type = &e->types[m->type];
     for (unsigned i = 0; i < LOCKSTEP_PHASES_MAX; i++)
         m->phases[i] =
             (uint8_t)(name_is_valid(m->old.phases[i]) ? type_phase(type, m->old.phases[i]) : type->phase_count);
+
     m->keeps_fields = layout_equal(&m->old.record, type->behaviour->record);
     (void)conversion_plan(&m->old.record, type->behaviour->record, type->behaviour->renamed, type->behaviour->dropped,
                           &m->conversion, m->obstacle);
@@ -122,6 +136,7 @@ static bool migration_convert(struct entities *e, const struct migration *m, con
 {
     struct path_text lost;
     if (conversion_run(&m->conversion, record, ret, &lost)) return true;
+
     const char *dot = strrchr(lost.text, '.');
     return why_say(e->why,
                    "the field %s.%s is missing, but holds data; add .renamed = \"%s->%.*sNEW\" or .dropped = \"%s\" to "
@@ -159,20 +174,25 @@ static bool restore_put(struct entities *e, const struct row *old, uint8_t type,
 static bool restore_entity(struct entities *e, struct restoring *r, const struct migration *m, const struct row *old)
 {
     if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
+
     const struct word key = {row_key(old), old->key_bytes};
     if (key_flaw(key) != NULL || old->phase >= LOCKSTEP_PHASES_MAX || old->condition > CONDITION_OVERDUE ||
         old->record_bytes > m->old.record.bytes)
         return why_say(e->why, STATE_CORRUPT);
+
     const struct type *type = &e->types[m->type];
     if (m->phases[old->phase] == type->phase_count)
         return why_say(
             e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
             m->old.phases[old->phase], m->old.type, WORD_SHOWN(key));
+
+    /* With an unchanged layout, load the record directly into the result buffer. */
     struct record_capacity *stored = m->keeps_fields ? &r->converted : &r->stored;
     memset(stored, 0, m->old.record.bytes);
     memcpy(stored, row_record(old), old->record_bytes);
     if (!record_clean(&m->old.record, stored, e->why)) return false;
     if (!m->keeps_fields && !migration_convert(e, m, stored, &r->converted)) return false;
+
     struct row head = migration_head(e, m, old);
     head.record_bytes = record_stored_bytes(type->behaviour->record, &r->converted);
     return restore_put(e, old, m->type, head, &r->converted);
@@ -185,6 +205,7 @@ static bool restore_row(struct entities *e, struct restoring *r)
     if (row->record_bytes > (row->type == SYSTEM_ROW_CHUNK ? CHUNK_BYTES_MAX : LINE_BYTES_MAX))
         return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, row + 1, row_bytes(row) - sizeof *row)) return false;
+
     if (row->type < r->head.type_count) return restore_entity(e, r, &r->migrations[row->type], row);
     return system_row_is_sound(row) ? restore_put(e, row, row->type, *row, row_record(row))
                                     : why_say(e->why, STATE_CORRUPT);
@@ -194,6 +215,7 @@ static bool restore_row(struct entities *e, struct restoring *r)
 static bool restore_shard(struct entities *e)
 {
     if (!shards_restore(e)) return why_say(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);
+
     const uint64_t layouts = types_hash(e);
     for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
@@ -212,22 +234,30 @@ static bool restore_all(struct entities *e, struct restoring *r)
         return why_say(e->why, "the state is not a state of entities");
     if (!runtime_reads_format(&entities_runtime.version, r->head.version)) return why_say(e->why, RUNTIME_OTHER_FORMAT);
     if (r->head.metadata.limits.turns == 0) return why_say(e->why, STATE_CORRUPT);
+
     e->metadata = r->head.metadata;
     e->position = r->head.position;
     e->time_ns = r->head.time_ns;
     e->resumed_ns = r->head.resumed_ns;
     e->kept_lag_ns = r->head.kept_lag_ns;
+
+    /* The secret must be in place before the first row is hashed. */
     shards_share_order(e);
+
     for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++) {
         if (!restore_type(e, r, m)) return false;
         migration_plan(e, m);
     }
+
     for (uint64_t i = 0; i < r->head.row_count; i++)
         if (!restore_row(e, r)) return false;
+
     struct rows *const stores[] = {e->rows, e->system_rows, e->kept_rows};
     for (size_t i = 0; i < sizeof stores / sizeof *stores; i++)
         if (!rows_link_restored(stores[i])) return restore_refuse_rows(e, stores[i]);
-    return restore_shard(e) && (indexes_build(e) || why_say(e->why, "out of memory"));
+
+    if (!restore_shard(e)) return false;
+    return indexes_build(e) || why_say(e->why, "out of memory");
 }
 
 int entities_restore(void *machine, struct lockstep_reader *reader)
@@ -235,10 +265,12 @@ int entities_restore(void *machine, struct lockstep_reader *reader)
     struct entities *e = machine;
     struct restoring *r = malloc(sizeof *r);
     if (r == NULL) return LOCKSTEP_ENOMEM;
+
     lk_assert(rows_total(e->rows) == 0 && e->shards == NULL); /* the machine is new */
     r->reader = reader;
     bool is_restored = restore_all(e, r);
     free(r);
+
     if (!is_restored) reader->explain(reader, e->why);
     return is_restored ? 0 : LOCKSTEP_EINVAL;
 }

@@ -16,6 +16,7 @@ enum {
     PROGRESS_CHANGES_PER_PAIR = 8,
 };
 
+/* An entry of the undo log. */
 struct change {
     struct tree *tree;
     struct pair *removed;     /* belongs to the call; NULL = the key was absent */
@@ -47,6 +48,7 @@ static struct managed *managed_of_call(struct managed_call *call)
 void managed_call_refuse(struct managed_call *call, int code, const char *format, ...)
 {
     if (call->failure != 0) return;
+
     va_list arguments;
     va_start(arguments, format);
     call->reply_bytes = (size_t)vsnprintf(call->reply, sizeof call->reply, format, arguments);
@@ -54,7 +56,8 @@ void managed_call_refuse(struct managed_call *call, int code, const char *format
     call->failure = code;
 }
 
-/* This overrides a refusal, because another replica may have enough memory to reach another refusal. */
+/* Running out of memory overrides an earlier rejection, and becomes a fault. A replica with more memory could reach
+ * a different result, so answering would make the replicas diverge. */
 static void managed_call_lacks_memory(struct managed_call *call)
 {
     call->failure = 0;
@@ -65,6 +68,7 @@ static bool managed_call_allows_size(struct managed_call *call, const char *what
                                      size_t most)
 {
     if (bytes >= least && bytes <= most) return true;
+
     managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "%s must have %zu to %zu bytes, but has %zu", what, least, most,
                         bytes);
     return false;
@@ -102,17 +106,20 @@ static bool managed_changes_undo(struct managed_call *call)
 {
     size_t count;
     struct change *changes = managed_changes(call, &count);
+
     while (count > 0) {
         struct change *change = &changes[--count];
         managed_call_progresses(call);
-        if (change->removed != NULL ? !tree_put(change->tree, change->removed, &change->removed)
-                                    : !tree_remove(change->tree, pair_key(change->added), &change->removed))
-            return false;
+
+        bool is_undone = change->removed != NULL ? tree_put(change->tree, change->removed, &change->removed)
+                                                 : tree_remove(change->tree, pair_key(change->added), &change->removed);
+        if (!is_undone) return false;
     }
     return true;
 }
 
-/* false = out of memory; the list keeps the pairs that are left. */
+/* Release the pairs that the undo log owns. Returns false if memory runs out; the log then keeps the remaining
+ * pairs. */
 static inline bool managed_changes_release(struct managed_call *call)
 {
     size_t count;
@@ -125,13 +132,16 @@ static inline bool managed_changes_release(struct managed_call *call)
     return true;
 }
 
-/* The list only ever grows by whole changes, so they are aligned. */
+/* Reserve an undo entry before the tree is changed, so that no change can go unrecorded. The log only grows by whole
+ * entries, so they are aligned. */
 static inline struct change *managed_change_claim(struct managed_call *call)
 {
+    /* Only a bounded number of changes count as progress, so that an endless loop still times out (MS11). */
     if (call->progress_left > 0) {
         call->progress_left--;
         managed_call_progresses(call);
     }
+
     return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
 }
 
@@ -140,13 +150,15 @@ static void managed_change_commit(struct managed_call *call, size_t bytes)
     call->change_count += 1 + bytes / 1024;
     buffer_commit(&call->changes, sizeof(struct change));
     if (call->is_open) return;
+
+    /* Outside a call nothing is ever undone, so release the old pair now. */
     if (managed_changes_release(call))
         buffer_clear(&call->changes);
     else
         managed_call_lacks_memory(call);
 }
 
-/* pair  NULL = there was no memory for the pair */
+/* Insert a pair and take ownership. A NULL pair means that its allocation failed. */
 static void managed_call_store(struct managed_call *call, struct tree *tree, struct pair *pair)
 {
     struct change *change = managed_change_claim(call);
@@ -155,6 +167,7 @@ static void managed_call_store(struct managed_call *call, struct tree *tree, str
         managed_call_lacks_memory(call);
         return;
     }
+
     change->tree = tree;
     change->added = pair;
     managed_change_commit(call, pair->value_bytes);
@@ -165,10 +178,14 @@ void managed_call_put(struct managed_call *call, struct tree *tree, struct locks
 {
     size_t value_bytes = 0;
     for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
+
     struct pair *pair = tree_allocate_pair(tree, key.count, value_bytes);
-    uint8_t *end = pair != NULL ? mempcpy(pair->bytes, key.at, key.count) : NULL;
-    for (size_t i = 0; pair != NULL && i < part_count; i++)
-        if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
+    if (pair != NULL) {
+        uint8_t *end = mempcpy(pair->bytes, key.at, key.count);
+        for (size_t i = 0; i < part_count; i++)
+            if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
+    }
+
     managed_call_store(call, tree, pair);
 }
 
@@ -180,6 +197,7 @@ bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lo
         return false;
     }
     if (change->removed == NULL) return false;
+
     change->tree = tree;
     change->added = NULL;
     managed_change_commit(call, change->removed->value_bytes);
@@ -202,8 +220,12 @@ static void managed_put(struct lockstep_state *state, struct lockstep_bytes key,
     if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||
         !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
         return;
+
     struct pair *pair = tree_allocate_pair(call->tree, key.count, value.count);
-    if (pair != NULL) copy_bytes(copy_bytes(pair->bytes, key.at, key.count), value.at, value.count);
+    if (pair != NULL) {
+        uint8_t *after_key = copy_bytes(pair->bytes, key.at, key.count);
+        copy_bytes(after_key, value.at, value.count);
+    }
     managed_call_store(call, call->tree, pair);
 }
 
@@ -220,6 +242,7 @@ static bool managed_next(struct lockstep_state *state, struct lockstep_range *ra
     struct managed_call *call = managed_call_of(state);
     const struct pair *pair = call->failure == 0 ? tree_next(call->tree, range) : NULL;
     if (pair == NULL) return false;
+
     range->key = pair_key(pair);
     range->value = pair_value(pair);
     return true;
@@ -247,11 +270,13 @@ static void *managed_scratch(struct lockstep_state *state, size_t bytes)
         call->scratch_used_bytes += roundup(bytes, _Alignof(max_align_t));
         return memory;
     }
+
     struct scratch_chunk *chunk = malloc(sizeof *chunk + MIN(bytes, SIZE_MAX / 4));
     if (chunk == NULL) {
         managed_call_lacks_memory(call);
         return NULL;
     }
+
     chunk->older = call->scratch_chunks;
     call->scratch_chunks = chunk;
     return chunk->bytes;
@@ -263,12 +288,15 @@ __attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_forma
     char first_try[256];
     va_list again;
     va_copy(again, arguments);
+
+    /* Most texts fit into the stack buffer, and are formatted only once. */
     int result = vsnprintf(first_try, sizeof first_try, format, arguments);
     size_t count = (size_t)MAX(result, 0);
     char *text = result >= 0 ? managed_scratch(state, count + 1) : NULL;
     if (text != NULL && count < sizeof first_try) memcpy(text, first_try, count + 1);
     if (text != NULL && count >= sizeof first_try) result = vsnprintf(text, count + 1, format, again);
     va_end(again);
+
     if (result < 0 && errno == ENOMEM) managed_call_lacks_memory(managed_call_of(state)); /* printf may allocate */
     if (result < 0) managed_call_refuse(managed_call_of(state), LOCKSTEP_BAD_SIZE, "printf cannot format this text");
     return text != NULL && result >= 0 ? (struct lockstep_bytes){text, count} : lockstep_text("");
@@ -280,6 +308,7 @@ static void managed_reply_append(struct managed_call *call, struct lockstep_byte
 {
     size_t total = call->reply_bytes + MIN(bytes.count, SIZE_MAX / 4);
     if (call->failure != 0 || !managed_call_allows_size(call, "a reply", total, 0, sizeof call->reply)) return;
+
     if (bytes.count > 0) memcpy(call->reply + call->reply_bytes, bytes.at, bytes.count);
     call->reply_bytes = total;
 }
@@ -299,6 +328,7 @@ static void managed_reject(struct lockstep_state *state, struct lockstep_bytes w
     managed_reply_append(call, why);
 }
 
+/* Buffer an event. Events are only published if the call succeeds (MS2). */
 static void managed_emit(struct lockstep_state *state, struct lockstep_bytes name, const struct lockstep_bytes *parts,
                          size_t part_count)
 {
@@ -306,16 +336,19 @@ static void managed_emit(struct lockstep_state *state, struct lockstep_bytes nam
     size_t bytes = 0;
     for (size_t i = 0; i < part_count; i++)
         if (__builtin_add_overflow(bytes, parts[i].count, &bytes)) bytes = SIZE_MAX;
+
     if (!managed_call_allows_change(call, "lockstep_emit") ||
         !managed_call_allows_size(call, "the name of an event", name.count, 1, LOCKSTEP_EVENT_NAME_BYTES_MAX) ||
         !managed_call_allows_size(call, "an event", bytes, 0, LOCKSTEP_EVENT_BYTES_MAX))
         return;
+
     const struct held_event event = {(uint32_t)name.count, (uint32_t)bytes};
     uint8_t *to = buffer_claim(&call->events, sizeof event + name.count + bytes);
     if (to == NULL) {
         managed_call_lacks_memory(call);
         return;
     }
+
     memcpy(to, &event, sizeof event);
     to = copy_bytes(to + sizeof event, name.at, name.count);
     for (size_t i = 0; i < part_count; i++) to = copy_bytes(to, parts[i].at, parts[i].count);
@@ -338,6 +371,7 @@ static void managed_timer_set(struct lockstep_state *state, struct lockstep_byte
     if (!managed_call_allows_change(call, "lockstep_timer_set") || !managed_call_allows_timer(call, name) ||
         !managed_call_allows_size(call, "a timer", bytes.count, 0, LOCKSTEP_WORK_BYTES_MAX))
         return;
+
     if (managed->definition->on_timer == NULL)
         managed_call_refuse(call, LOCKSTEP_NO_RULE, "a timer needs .on_timer in LOCKSTEP_MANAGED");
     system_row_store(&managed->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count), "", 0,
@@ -360,6 +394,7 @@ static bool managed_timer_cancel(struct lockstep_state *state, struct lockstep_b
     struct managed_call *call = managed_call_of(state);
     if (!managed_call_allows_change(call, "lockstep_timer_cancel") || !managed_timer_get(state, name, NULL))
         return false;
+
     system_row_remove(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count));
     return true;
 }
@@ -378,16 +413,22 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
     struct lockstep_replies *events = managed->events;
     struct job job;
     char id[JOB_ID_BYTES];
+
     if (!name_is_valid(queue)) managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "the name of a queue must have " NAME_FORM);
     if (!managed_call_allows_change(call, "lockstep_job") ||
         !managed_call_allows_size(call, "the request of a job", request.count, 0, LOCKSTEP_WORK_BYTES_MAX) ||
         call->failure != 0)
         return "";
+
+    /* The job counters are outside the trees, so the undo log does not cover them. */
     if (!call->has_jobs) call->before_jobs = managed->counts;
     call->has_jobs = true;
+
+    /* Adding a job may emit an event that wakes workers. Buffer that event too, in case the call is undone. */
     managed->events = &call->job_events;
     jobs_add(&managed->background, queue, 0, 0, word_of_bytes(request.at, request.count), &job);
     managed->events = events;
+
     return lockstep_string(state, bytes_of_word(job_id(&job, id)));
 }
 
@@ -421,6 +462,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->is_open = true;
     call->may_change = may_change;
     call->has_jobs = false;
+
     call->progress_left = PROGRESS_CHANGES_PER_PAIR * (tree_totals(call->tree)->count + tree_totals(call->rows)->count);
     call->failure = 0;
     call->reply_bytes = 0;
@@ -430,7 +472,8 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
 static void managed_events_publish(const struct managed_call *call, struct lockstep_replies *replies)
 {
     struct held_event event;
-    const uint8_t *at = buffer_bytes(&call->events), *end = at + buffer_count(&call->events);
+    const uint8_t *at = buffer_bytes(&call->events);
+    const uint8_t *end = at + buffer_count(&call->events);
     for (; at < end; at += sizeof event + event.name_bytes + event.count) {
         memcpy(&event, at, sizeof event);
         replies->event(replies, at + sizeof event, event.name_bytes, at + sizeof event + event.name_bytes, event.count);
@@ -442,6 +485,7 @@ static void managed_list_clear(struct buffer *list)
 {
     buffer_clear(list);
     if (list->capacity_bytes <= LIST_KEPT_BYTES_MAX) return;
+
     buffer_close(list);
     buffer_open(list, SIZE_MAX / 4);
 }
@@ -458,17 +502,23 @@ static void managed_scratch_free(struct managed_call *call)
 
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events)
 {
+    /* An invalid return value is a fault. A negative one keeps the author's explanation, if there is any. */
     if (!managed_is_result(returned) && (returned > 0 || call->reply_bytes == 0))
         managed_call_refuse(call, returned < 0 ? returned : LOCKSTEP_EINVAL,
                             "it returned %d; return 0, or a code of 1 to %d to refuse", returned, MANAGED_CODE_MAX);
+
     int result = call->failure != 0 ? call->failure : returned;
     call->is_open = false;
+
+    /* Only a rejection is undone. After a fault the state is discarded anyway. */
     if (result > 0 && call->has_jobs) managed_of_call(call)->counts = call->before_jobs;
     if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
         managed_call_lacks_memory(call);
         return LOCKSTEP_ENOMEM;
     }
+
     if (result == 0 && events != NULL) managed_events_publish(call, events);
+
     managed_list_clear(&call->changes);
     managed_list_clear(&call->events);
     managed_scratch_free(call);
@@ -483,6 +533,7 @@ bool managed_call_open(struct managed_call *call, const struct lockstep_host *ho
     buffer_open(&call->events, SIZE_MAX / 4);
     call->job_events.event = managed_hold_job_event;
     call->no_command = (struct lockstep_command){.size = sizeof call->no_command, .client = ""};
+
     call->tree = tree_open();
     call->rows = tree_open();
     return call->tree != NULL && call->rows != NULL;

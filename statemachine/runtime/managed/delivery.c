@@ -44,7 +44,7 @@ static struct word delivery_encode(struct managed *managed, const struct deliver
 static struct delivery delivery_of_job(const struct job *job, const char *kind, struct word data, char id[JOB_ID_BYTES])
 {
     struct word request = job_request(job);
-    request.bytes = MIN(request.bytes, LOCKSTEP_WORK_BYTES_MAX); /* a snapshot is input */
+    request.bytes = MIN(request.bytes, LOCKSTEP_WORK_BYTES_MAX); /* the job may come from a corrupt snapshot */
     return (struct delivery){{.kind = word_of(kind),
                               .queue = word_of(job->queue.name),
                               .job = job_id(job, id),
@@ -58,14 +58,18 @@ static int delivery_call_handler(struct managed *managed, const struct pb_kept_m
     const struct lockstep_managed *author = managed->definition;
     struct lockstep_state *state = &managed->call.face;
     const struct lockstep_bytes data = bytes_of_word(message->data);
-    const bool is_timer = word_is(message->kind, "timer"), is_answer = word_is(message->kind, "answer");
+    const bool is_timer = word_is(message->kind, "timer");
+    const bool is_answer = word_is(message->kind, "answer");
     if (is_timer && author->on_timer != NULL) return author->on_timer(state, bytes_of_word(message->timer), data);
+
     const struct lockstep_job job = {.size = sizeof job,
                                      .id = lockstep_string(state, bytes_of_word(message->job)),
                                      .queue = lockstep_string(state, bytes_of_word(message->queue)),
                                      .request = bytes_of_word(message->request)};
     if (is_answer && author->on_answer != NULL) return author->on_answer(state, &job, data);
     if (!is_timer && !is_answer && author->on_failure != NULL) return author->on_failure(state, &job, data);
+
+    /* There is no handler. Only an empty answer can be dropped without losing information. */
     if (!is_answer || data.count > 0)
         managed_call_refuse(&managed->call, LOCKSTEP_NO_RULE, "this version of the machine has no on_%.*s()",
                             WORD_SHOWN(message->kind));
@@ -81,18 +85,23 @@ static int delivery_make(struct managed *managed, const struct delivery *deliver
     struct lockstep_command command = *managed->command;
     char client[CLIENT_NAME_BYTES];
     if (call->failure < 0) return call->failure;
+
     snprintf(client, sizeof client, "%.*s", WORD_WHOLE(delivery->client));
     command.client = client;
+
     (void)managed_call_begin(call, &command, true);
     const int returned = delivery_call_handler(managed, &delivery->message);
     if (returned == 0) managed_check_quota(managed, before_bytes, growth);
     const int result = managed_call_end(call, returned, managed->events);
+
     call->failure = MIN(result, 0);
-    if (result > 0 && call->reply_bytes == 0) return REFUSE(managed, result, "refused with code %d", result);
-    return result > 0 ? REFUSE(managed, result, "%.*s", (int)MIN(call->reply_bytes, WHY_BYTES), call->reply) : result;
+    if (result <= 0) return result;
+    if (call->reply_bytes == 0) return REFUSE(managed, result, "refused with code %d", result);
+    return REFUSE(managed, result, "%.*s", (int)MIN(call->reply_bytes, WHY_BYTES), call->reply);
 }
 
-/* Equal timers are different calls, so the position keeps them from counting as copies of one dead letter. */
+/* Store a failed delivery as a dead letter. The command's position serves as the owner, so that separate firings of
+ * an identical timer are not merged into one dead letter. */
 static void delivery_keep(struct managed *managed, struct delivery *delivery, int code)
 {
     delivery->message.code = (uint32_t)code;
@@ -100,8 +109,8 @@ static void delivery_keep(struct managed *managed, struct delivery *delivery, in
                       managed->command->position);
 }
 
-/* Make a delivery whose row is removed. If the quota refuses the delivery, put the row back for a later time.
- * record  of that row. Returns whether the delivery has become a dead letter. */
+/* Deliver work after its row has been removed. If the quota rejects the call, restore the row from `record` and
+ * retry later. Returns whether the delivery became a dead letter. */
 static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes,
                             struct due_row row, struct word record)
 {
@@ -109,6 +118,7 @@ static bool delivery_settle(struct managed *managed, struct delivery *delivery, 
     if (result == LOCKSTEP_OVER_QUOTA)
         system_row_store(&managed->background, row.type, row.key, "", 0, record,
                          managed->time_ns + BACKGROUND_RETRY_NS);
+
     if (result <= 0 || result == LOCKSTEP_OVER_QUOTA) return false;
     delivery_keep(managed, delivery, result);
     return true;
@@ -125,21 +135,26 @@ static bool managed_tick_find_work(struct background *b, uint64_t *ret_mark)
 {
     const struct due_row row = managed_rows_earliest(managed_of(b));
     if (row.due_ns > b->time_ns || managed_of(b)->call.failure < 0) return false;
+
     if (ret_mark != NULL) *ret_mark = XXH3_64bits_withSeed(row.key.text, row.key.bytes, row.type) ^ row.due_ns;
     return true;
 }
 
-/* MS6: a timer's own row counts as a saving, so that a timer can always repeat. A waiting answer's row was never checked. */
+/* Deliver a due timer or a waiting answer. For the quota (MS6), the space freed by a timer's row is credited to the
+ * call, so that a timer can always set itself again. An answer's row gets no credit, because the quota never
+ * admitted that row. */
 static void managed_tick_deliver(struct managed *managed, struct due_row row, bool is_blamed)
 {
     const uint64_t with_row_bytes = managed_usage_bytes(managed);
     const bool is_timer = row.type == MANAGED_ROW_TIMER;
+
     struct word record;
     (void)system_row_load(&managed->background, row.type, row.key, managed->loaded, 0, managed->loaded, &record);
     system_row_remove(&managed->background, row.type, row.key);
     struct delivery delivery =
         is_timer ? (struct delivery){{.kind = word_of("timer"), .timer = row.key, .data = record}, word_of("")}
                  : delivery_decode(record);
+
     if (is_blamed)
         delivery_keep(managed, &delivery,
                       REFUSE(managed, LOCKSTEP_FAULTED, "this %s broke the machine; see `lockstep machine skip --list`",
@@ -155,8 +170,11 @@ static void managed_tick_do_work(struct background *b, bool is_blamed)
     struct due_row row = managed_rows_earliest(managed);
     char key[MANAGED_ROW_KEY_BYTES_MAX];
     uint64_t number = 0;
+
+    /* The key points into the tree, which the work is about to change. */
     row.key.text = memcpy(key, row.key.text, row.key.bytes);
     memcpy(&number, key, MIN(row.key.bytes, sizeof number));
+
     if (row.type == SYSTEM_ROW_JOB)
         jobs_timer(b, number, managed->command->resumed_ns, is_blamed);
     else
@@ -183,7 +201,9 @@ static enum job_return managed_return_job(struct background *b, const struct job
     char id[JOB_ID_BYTES];
     const struct delivery delivery = delivery_of_job(job, "failure", job_why(job), id);
     const int result = delivery_make(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
-    return result == 0 ? JOB_RETURN_HANDLED : result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
+
+    if (result == 0) return JOB_RETURN_HANDLED;
+    return result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
 }
 
 /* Returns 0 if the machine can get the answer. LOCKSTEP_MALFORMED: only a part is kept, which the machine must never get. */
@@ -197,7 +217,11 @@ static int32_t answer_check(struct managed *managed, const struct pb_finish_requ
         code = REFUSE(managed, LOCKSTEP_MALFORMED, "an answer may have %d bytes, but this one has %zu",
                       LOCKSTEP_WORK_BYTES_MAX, data->bytes);
     }
+
     data->bytes = MIN(data->bytes, LOCKSTEP_WORK_BYTES_MAX);
+
+    /* A worker can ask for its answer to become a dead letter, for example after the answer crashed the state
+     * machine. */
     const struct word why = answer->dead_letter;
     if (why.bytes == 0) return code;
     return REFUSE(managed, code != 0 ? code : LOCKSTEP_FAULTED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
@@ -210,14 +234,18 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
     char id[JOB_ID_BYTES];
     int32_t code = jobs_finish(&managed->background, answer, &job);
     if (code != 0) return code;
+
     struct delivery delivery = delivery_of_job(&job, "answer", answer->data, id);
     delivery.client = word_of(managed->client);
     code = answer_check(managed, answer, &delivery.message.data);
+
     const struct due_row row = {.type = MANAGED_ROW_ANSWER, .key = NUMBER_KEY(job.number)};
     if (code != 0)
         delivery_keep(managed, &delivery, code);
     else if (!delivery_settle(managed, &delivery, before_bytes, row, delivery_encode(managed, &delivery, "")))
         return 0;
+
+    /* Tell the worker why the answer became a dead letter. */
     return REPLY(managed, &(struct pb_finish_response){word_of(managed->why[0] != 0 ? managed->why : "kept")});
 }
 
@@ -230,9 +258,11 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     struct dead_letter dead_letter;
     int32_t code = dead_letter_find(&managed->background, id, &dead_letter);
     if (code != 0) return code;
+
     const struct delivery delivery = delivery_decode(dead_letter.text);
     if (delivery.message.code == LOCKSTEP_MALFORMED)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
+
     code = delivery_make(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
     return code;

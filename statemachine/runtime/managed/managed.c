@@ -16,7 +16,10 @@ enum { TRIM_BYTES_MIN = 16 << 20 };
 
 static void managed_answer(const struct managed_call *call, int result, struct lockstep_replies *replies)
 {
-    enum lockstep_outcome outcome = result == 0 ? LOCKSTEP_OK : result > 0 ? LOCKSTEP_REJECT : LOCKSTEP_FATAL;
+    enum lockstep_outcome outcome = LOCKSTEP_OK;
+    if (result > 0) outcome = LOCKSTEP_REJECT;
+    if (result < 0) outcome = LOCKSTEP_FATAL;
+
     replies->answer(replies, outcome, result, call->reply, call->reply_bytes);
 }
 
@@ -24,9 +27,11 @@ static int managed_run_handler(struct managed *managed, struct lockstep_bytes pa
 {
     const struct lockstep_managed *definition = managed->definition;
     struct lockstep_state *state = &managed->call.face;
+
     if (state->command->kind == LOCKSTEP_CALL)
         return definition->service->methods[state->command->method].handler(state, payload);
     if (definition->apply != NULL) return definition->apply(state, payload);
+
     managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, MANAGED_ONLY_SERVICE);
     return 0;
 }
@@ -36,10 +41,12 @@ static void managed_run_command(struct managed *managed, const struct lockstep_c
 {
     struct managed_call *call = &managed->call;
     const uint64_t before_bytes = managed_usage_bytes(managed);
+
     (void)managed_call_begin(call, command, true);
     const int returned =
         managed_run_handler(managed, (struct lockstep_bytes){command->payload, command->payload_bytes});
     if (returned == 0) managed_check_quota(managed, before_bytes, GROWTH_OF_COMMAND);
+
     managed_answer(call, managed_call_end(call, returned, managed->events), replies);
 }
 
@@ -66,25 +73,30 @@ static void managed_run_request(struct managed *managed, const struct lockstep_c
 {
     int32_t code = 0;
     managed->command = command;
+
     if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
         managed_tick(managed, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
     else
         code = managed_operate(managed, command->kind, false, word_of_bytes(command->payload, command->payload_bytes));
+
     managed_answer_request(managed, code, replies);
 }
 
-/* MS12. glibc keeps freed chunks in an unsorted list, and malloc_trim() visits each. A request that no cache can
- * serve moves up to 10,000 chunks to the bins for their sizes, and malloc_trim() skips the bins of small chunks. */
+/* Keep a later malloc_trim() short (MS12). glibc keeps freed chunks in an unsorted list, and malloc_trim() visits
+ * each one. A request that no cache can serve moves up to 10,000 chunks into their size bins, and malloc_trim()
+ * skips the bins of small chunks. */
 static void managed_sort_free_chunks(void)
 {
     void *volatile page = malloc(4096);
     free(page);
 }
 
-/* MS12. free() alone returns only the end of the heap. */
+/* Return memory to the system after the state has shrunk substantially (MS12). free() alone only releases the end of
+ * the heap. */
 static void managed_return_memory(struct managed *managed)
 {
-    uint64_t bytes = managed_usage_bytes(managed), peak_bytes = MAX(managed->peak_bytes, bytes);
+    uint64_t bytes = managed_usage_bytes(managed);
+    uint64_t peak_bytes = MAX(managed->peak_bytes, bytes);
     bool has_shrunk = peak_bytes - bytes > MAX(peak_bytes / 8, TRIM_BYTES_MIN);
     managed->peak_bytes = has_shrunk ? bytes : peak_bytes;
     if (has_shrunk) (void)malloc_trim(0);
@@ -95,10 +107,13 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct managed *managed = machine;
     managed->events = replies->event != NULL ? replies : NULL;
     if (managed_usage_bytes(managed) < managed->peak_bytes) managed_sort_free_chunks();
+
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         const uint64_t old_ns = managed->time_ns;
         managed->time_ns = command->time_ns;
         managed_request_begin(managed, command->client);
+
+        /* If log time has moved backwards, reschedule the timers first (Y28). That may run out of memory. */
         if (command->time_ns < old_ns) managed_rows_rewind(managed, old_ns);
         if (managed->call.failure < 0)
             managed_answer_request(managed, 0, replies);
@@ -107,6 +122,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         else
             managed_run_request(managed, command, replies);
     }
+
     managed_return_memory(managed);
     return 0;
 }
@@ -127,6 +143,7 @@ static int managed_query(void *machine, const uint8_t *query, size_t query_bytes
     const struct lockstep_command asker = {
         .size = sizeof asker, .time_ns = managed->time_ns, .client = replies->client};
     struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
+
     int returned = 0;
     if (managed->definition->query != NULL)
         returned = managed->definition->query(state, payload);
@@ -134,6 +151,7 @@ static int managed_query(void *machine, const uint8_t *query, size_t query_bytes
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, MANAGED_ONLY_SERVICE);
     else
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, "this machine has no queries; use `lockstep propose`");
+
     /* A query has changed nothing, so its fault is only a refusal, with the reason. */
     int result = managed_call_end(&managed->call, returned, NULL);
     managed_answer(&managed->call, result < 0 ? LOCKSTEP_FAULTED : result, replies);
@@ -150,9 +168,13 @@ static int managed_serve(void *machine, struct lockstep_call *step)
                                            .client = step->client,
                                            .cluster_id = step->cluster_id,
                                            .method = step->method};
-    managed_call_begin(call, &asker, false)->call = step;
-    int result = managed_call_end(call, managed_run_handler(managed, step->request), NULL);
+
+    struct lockstep_state *state = managed_call_begin(call, &asker, false);
+    state->call = step;
+    int returned = managed_run_handler(managed, step->request);
+    int result = managed_call_end(call, returned, NULL);
     if (result == 0) return 0;
+
     call->reply[MIN(call->reply_bytes, sizeof call->reply - 1)] = 0;
     step->fail(step, result < 0 ? LOCKSTEP_FAULTED : result, call->reply);
     return 0;
@@ -162,7 +184,9 @@ static int managed_invariant(void *machine, char *why, size_t why_capacity)
 {
     struct managed *managed = machine;
     struct managed_call *call = &managed->call;
-    int result = managed_call_end(call, managed->definition->invariant(managed_call_begin(call, NULL, false)), NULL);
+
+    int returned = managed->definition->invariant(managed_call_begin(call, NULL, false));
+    int result = managed_call_end(call, returned, NULL);
     if (result != 0) snprintf(why, why_capacity, "%.*s", (int)call->reply_bytes, call->reply);
     return result;
 }
@@ -173,7 +197,7 @@ static uint64_t managed_due_ns(void *machine)
     return background_due_ns(&managed->background, managed_rows_earliest(managed).due_ns);
 }
 
-/* MS4 */
+/* The trees maintain their hashes incrementally, so hashing the state takes constant time (MS4). */
 static struct lockstep_hash managed_hash(void *machine)
 {
     const struct managed *managed = machine;
@@ -181,6 +205,7 @@ static struct lockstep_hash managed_hash(void *machine)
         uint64_t quota_bytes, rows;
         struct background_state counts;
     } rest = {managed->quota_bytes, tree_totals(managed->call.rows)->hash, managed->counts};
+
     const uint64_t pairs = tree_totals(managed->call.tree)->hash;
     const XXH128_hash_t hash = XXH3_128bits(&rest, sizeof rest);
     return (struct lockstep_hash){pairs + hash.low64, pairs + hash.high64};
@@ -197,8 +222,11 @@ static int managed_init(struct managed *managed)
 {
     struct managed_call *call = &managed->call;
     char line[300];
-    const int result = managed_call_end(call, managed->definition->init(managed_call_begin(call, NULL, true)), NULL);
+
+    const int returned = managed->definition->init(managed_call_begin(call, NULL, true));
+    const int result = managed_call_end(call, returned, NULL);
     if (result == 0) return 0;
+
     snprintf(line, sizeof line, "init() has failed with code %d: %.*s", result, (int)call->reply_bytes, call->reply);
     call->face.host->log(call->face.host->context, line);
     return result < 0 ? result : LOCKSTEP_EINVAL;
@@ -208,17 +236,21 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
 {
     struct managed *managed = malloc(sizeof *managed);
     if (managed == NULL) return LOCKSTEP_ENOMEM;
+
     memset(managed, 0, offsetof(struct managed, reply));
     managed->definition = host->definition;
     managed->hooks = &managed_hooks;
     managed->state = &managed->counts;
+
     int rc = managed_call_open(&managed->call, host) ? 0 : LOCKSTEP_ENOMEM;
     if (rc == 0 && managed->definition->init != NULL) rc = managed_init(managed);
-    if (rc == 0)
-        *ret_machine = managed;
-    else
+    if (rc != 0) {
         managed_close(managed);
-    return rc;
+        return rc;
+    }
+
+    *ret_machine = managed;
+    return 0;
 }
 
 static bool managed_find(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
@@ -260,7 +292,7 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
     };
 }
 
-/* Short pauses, and no system call for a large value. */
+/* Tune glibc's malloc to avoid long pauses, and to avoid a system call for each large value. */
 static void managed_tune_malloc(void)
 {
     (void)mallopt(M_MXFAST, 0); /* or millions of deleted pairs would be merged in a single pause */
@@ -272,13 +304,17 @@ int lockstep_managed_load(const void *definition, struct lockstep_machine *ret, 
 {
     const struct lockstep_managed *managed = definition;
     const struct lockstep_service *service = managed->service;
+
     if (managed->apply == NULL && service == NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "it has no apply and no service; see lockstep/state.h");
     for (uint32_t i = 0; service != NULL && service->methods != NULL && i < service->method_count; i++)
         if (service->methods[i].handler == NULL && service->methods[i].path != NULL)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "its method %s needs a handler",
                              service->methods[i].path);
+
     managed_tune_malloc();
+
+    /* An older server may have a shorter table. */
     const struct lockstep_machine table = managed_machine(managed);
     memcpy(ret, &table, MIN(ret->size, sizeof table));
     return 0;

@@ -19,9 +19,9 @@ static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX,
 
 /* The further types of system rows. These numbers are part of a snapshot. */
 enum {
-    MANAGED_ROW_DUE = 0, /* no row, but the timer of a row */
+    MANAGED_ROW_DUE = 0, /* not a row: an entry in the index of rows by due time */
     MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
-    MANAGED_ROW_ANSWER, /* MS6: waits for space */
+    MANAGED_ROW_ANSWER, /* a job's answer that waits for free space (MS6) */
 };
 
 /* One run of one of the author's functions, and all that the run has done so far. */
@@ -30,12 +30,12 @@ struct managed_call {
     struct tree *tree, *rows;   /* the map, and the system rows */
     bool is_open;               /* false: the runtime itself changes the rows, and nothing is undone */
     bool may_change, has_jobs;
-    struct background_state before_jobs; /* if has_jobs: for the undo */
-    struct lockstep_replies job_events;  /* holds the events of a queue back with the author's */
+    struct background_state before_jobs; /* if has_jobs: the counters to restore on undo */
+    struct lockstep_replies job_events;  /* buffers the events of queues together with the author's */
     struct lockstep_command no_command;
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
     int failure;
-    uint64_t progress_left; /* MS11: so many further changes count as progress */
+    uint64_t progress_left; /* how many more changes count as progress (MS11) */
     uint64_t change_count;  /* since the start; a change counts once more for each KiB */
     struct buffer changes, events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
@@ -54,7 +54,7 @@ struct managed {
     uint64_t tick_first_change; /* call.change_count when the tick began */
 
     /* These only decide what the operator sees, and when memory goes back. */
-    uint64_t refused_bytes; /* what the quota has refused to add; 0 = a later command has added something */
+    uint64_t refused_bytes; /* the growth that the quota last rejected; 0 = a later command did grow the state */
     uint64_t peak_bytes;    /* MS12: the highest usage since memory was last given back */
 
     /* The rest is large, so open does not zero all of it. The members of struct background are members of this struct, too. */
@@ -98,7 +98,8 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
 void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
                       const struct lockstep_bytes *parts, size_t part_count);
 bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key);
-void managed_call_progresses(const struct managed_call *call); /* MS11 */
+void managed_call_progresses(
+    const struct managed_call *call); /* tells the node's watchdog that the call is not hung (MS11) */
 
 /* --- rows.c --- */
 
@@ -122,8 +123,9 @@ struct due_row managed_rows_earliest(const struct managed *managed);
 /* Y28: log time has fallen from `old_ns`. O(rows). */
 void managed_rows_rewind(struct managed *managed, uint64_t old_ns);
 
-/* --- quota.c: MS6 --- */
+/* --- quota.c: usage and quota (MS6) --- */
 
+/* The cause of growth: a client's command, or a timer or job that the state machine has already accepted. */
 enum managed_growth { GROWTH_OF_COMMAND, GROWTH_OF_PROMISED_WORK };
 
 uint64_t managed_usage_bytes(const struct managed *managed);
@@ -138,7 +140,7 @@ void managed_tick(struct managed *managed, bool follows_skip);
 int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer);
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
 
-/* --- operator.c: MS8 --- */
+/* --- operator.c: the methods of workers and operators (MS8) --- */
 
 /* Serve the request of a method, outside a call. The reply is the response, or an Error. Returns 0, or the code of the refusal. */
 int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);

@@ -15,8 +15,11 @@ static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool
 {
     struct word key = word_of_bytes(pair->bytes, pair->key_bytes);
     struct system_row row = {word_of_bytes(pair_value(pair).at, pair->value_bytes), 0};
-    if (is_timer) key = word_between(key.text + 1, key.text + key.bytes);
-    if (is_timer) (void)managed_row_read(pair, &row);
+    if (is_timer) {
+        key = word_between(key.text + 1, key.text + key.bytes); /* without the row's type */
+        (void)managed_row_read(pair, &row);
+    }
+
     return (struct pb_stored_pair){
         key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
 }
@@ -24,9 +27,11 @@ static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool
 /* The key of a timer's row begins with the row's type. */
 static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct word key, char *to)
 {
+    const size_t type_bytes = request->timers ? 1 : 0;
+
     to[0] = (char)MANAGED_ROW_TIMER;
-    memcpy(to + request->timers, key.text, key.bytes);
-    return (struct lockstep_bytes){to, request->timers + key.bytes};
+    memcpy(to + type_bytes, key.text, key.bytes);
+    return (struct lockstep_bytes){to, type_bytes + key.bytes};
 }
 
 static int32_t managed_list_keys(struct managed *managed, const struct pb_list_keys_request *request)
@@ -34,17 +39,23 @@ static int32_t managed_list_keys(struct managed *managed, const struct pb_list_k
     char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX + 1], after[LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
     if (MAX(request->prefix.bytes, request->after.bytes) > LOCKSTEP_STATE_KEY_BYTES_MAX)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "a key has at most %d bytes", LOCKSTEP_STATE_KEY_BYTES_MAX);
+
     const struct tree *tree = request->timers ? managed->call.rows : managed->call.tree;
     struct lockstep_range range = {.prefix = managed_list_bound(request, request->prefix, prefix),
                                    .key = managed_list_bound(request, request->after, after)};
     const char *full = managed->reply + sizeof managed->reply - 2 * PAGE_ITEM_BYTES_MAX;
     uint32_t count_left = request->count != 0 ? MIN(request->count, PAGE_PAIRS_MAX) : PAGE_PAIRS_MAX;
-    for (const struct pair *pair;
-         count_left-- > 0 && managed->reply_end <= full && (pair = tree_next(tree, &range)) != NULL;) {
+
+    /* Concatenated protobuf messages merge, so the response can be written one pair at a time. */
+    for (; count_left > 0 && managed->reply_end <= full; count_left--) {
+        const struct pair *pair = tree_next(tree, &range);
+        if (pair == NULL) break;
+
         const struct pb_stored_pair item = managed_describe_pair(pair, request->timers);
         (void)REPLY(managed, &(struct pb_list_keys_response){.pairs = PB_ITEMS(&item, 1)});
         range.key = pair_key(pair);
     }
+
     return REPLY(managed, &(struct pb_list_keys_response){.left = tree_count(tree, &range)});
 }
 
@@ -66,6 +77,7 @@ static int32_t managed_set_limits(struct managed *managed, const struct pb_limit
 {
     if (limits->turns != 0 || limits->messages != 0)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the only limit of a managed machine is its quota");
+
     if (limits->quota != 0) managed->quota_bytes = limits->quota;
     return managed_describe_usage(managed);
 }
@@ -100,13 +112,15 @@ int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, s
     return code;
 }
 
-/* MS10: a snapshot does not hold refused_bytes, so the other two margins follow from the state alone. */
+/* Clients can never push the usage above the quota, so `status` uses a margin to call the quota reached (MS10).
+ * refused_bytes is lost on a restart; the other two margins follow from the state alone. */
 void managed_report(void *machine, struct application *ret)
 {
     struct managed *managed = machine;
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
     uint64_t keys = tree_totals(managed->call.tree)->count;
     uint64_t average_bytes = bytes / MAX(keys + tree_totals(managed->call.rows)->count, 1);
+
     ret->totals = (struct application_totals){
         .bytes = bytes,
         .quota_bytes = quota_bytes,
@@ -117,6 +131,7 @@ void managed_report(void *machine, struct application *ret)
         .margin_bytes = MAX(managed->refused_bytes, MAX(average_bytes, quota_bytes / 100)),
     };
     queues_report(&managed->background, ret);
+
     if (managed->definition->report == NULL) return;
     managed->definition->report(managed_call_begin(&managed->call, NULL, false));
     (void)managed_call_end(&managed->call, 0, NULL);

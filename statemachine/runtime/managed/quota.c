@@ -22,9 +22,12 @@ void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum ma
 {
     const uint64_t bytes = managed_usage_bytes(managed);
     if (managed->call.failure != 0 || bytes <= before_bytes) return;
+
     const uint64_t quota_bytes = managed_quota_bytes(managed);
     if (growth == GROWTH_OF_COMMAND) managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
-    if ((growth == GROWTH_OF_COMMAND ? bytes : bytes / 2) > quota_bytes)
+
+    const uint64_t counted_bytes = growth == GROWTH_OF_COMMAND ? bytes : bytes / 2;
+    if (counted_bytes > quota_bytes)
         managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
                             "the state has %" PRIu64 " bytes, its quota is %" PRIu64
                             ", and this command would add %" PRIu64

@@ -21,6 +21,7 @@ struct row_keys {
 static struct lockstep_bytes row_keys_make(struct row_keys *keys, uint8_t type, struct word key)
 {
     lk_assert(DUE_BYTES + 1 + key.bytes <= sizeof keys->bytes);
+
     keys->bytes[DUE_BYTES] = type;
     memcpy(keys->bytes + DUE_BYTES + 1, key.text, key.bytes);
     keys->row_bytes = 1 + key.bytes;
@@ -34,7 +35,8 @@ static struct lockstep_bytes row_keys_due(struct row_keys *keys, uint64_t due_ns
     return (struct lockstep_bytes){keys->bytes, DUE_BYTES + keys->row_bytes};
 }
 
-/* A machine's own timer has the same size at every time, so that setting such a timer again never exceeds the quota. */
+/* Whether a row has an entry in the index by due time. The author's timers always do, even when never due, so that
+ * rescheduling a timer cannot increase the usage. */
 static bool row_has_timer(uint8_t type, uint64_t due_ns)
 {
     return due_ns != NEVER || type == MANAGED_ROW_TIMER;
@@ -43,6 +45,7 @@ static bool row_has_timer(uint8_t type, uint64_t due_ns)
 bool managed_row_read(const struct pair *pair, struct system_row *ret)
 {
     if (pair == NULL || pair->value_bytes < sizeof ret->due_ns) return false;
+
     const char *value = pair_value(pair).at;
     memcpy(&ret->due_ns, value, sizeof ret->due_ns);
     ret->record = word_between(value + sizeof ret->due_ns, value + pair->value_bytes);
@@ -63,8 +66,10 @@ void managed_rows_write(struct background *b, uint8_t type, struct word key, str
     struct system_row old = {.due_ns = NEVER};
     const struct lockstep_bytes row_key = row_keys_make(&keys, type, key);
     const bool had_timer = managed_row_read(tree_find(call->rows, row_key), &old) && row_has_timer(type, old.due_ns);
+
     const struct lockstep_bytes value[] = {{&due_ns, sizeof due_ns}, bytes_of_word(head), bytes_of_word(text)};
     managed_call_put(call, call->rows, row_key, value, sizeof value / sizeof *value);
+
     if (had_timer && old.due_ns == due_ns) return;
     if (had_timer) (void)managed_call_remove(call, call->rows, row_keys_due(&keys, old.due_ns));
     if (row_has_timer(type, due_ns)) managed_call_put(call, call->rows, row_keys_due(&keys, due_ns), NULL, 0);
@@ -77,6 +82,7 @@ void managed_rows_remove(struct background *b, uint8_t type, struct word key)
     struct system_row old;
     const struct lockstep_bytes row_key = row_keys_make(&keys, type, key);
     if (!managed_row_read(tree_find(call->rows, row_key), &old)) return;
+
     (void)managed_call_remove(call, call->rows, row_key);
     if (row_has_timer(type, old.due_ns)) (void)managed_call_remove(call, call->rows, row_keys_due(&keys, old.due_ns));
 }
@@ -94,11 +100,13 @@ struct due_row managed_rows_earliest(const struct managed *managed)
         tree_totals(rows)->count != 0 ? tree_next(rows, &(struct lockstep_range){.prefix = {&due, 1}}) : NULL;
     uint64_t big_endian;
     if (pair == NULL || pair->key_bytes <= DUE_BYTES) return (struct due_row){.due_ns = NEVER};
+
     memcpy(&big_endian, pair->bytes + 1, sizeof big_endian);
     return (struct due_row){be64toh(big_endian), pair->bytes[DUE_BYTES],
                             word_of_bytes(pair->bytes + DUE_BYTES + 1, pair->key_bytes - DUE_BYTES - 1)};
 }
 
+/* A row's key must leave space for the prefix of its index entry. */
 bool managed_row_fits(const struct pair *pair)
 {
     return pair->key_bytes <= MANAGED_ROW_KEY_BYTES_MAX - (pair->bytes[0] != MANAGED_ROW_DUE ? DUE_BYTES : 0u) &&
@@ -110,16 +118,21 @@ void managed_rows_rewind(struct managed *managed, uint64_t old_ns)
     struct background *b = &managed->background;
     struct row_keys keys;
     struct lockstep_range rest = {.from = {&(uint8_t){MANAGED_ROW_DUE + 1}, 1}};
+
     for (const struct pair *pair; (pair = tree_next(managed->call.rows, &rest)) != NULL;) {
         const uint8_t type = pair->bytes[0];
         struct system_row row;
+
+        /* Rewriting the row frees the pair, so the iteration key and the record must be copies. */
         rest.key = row_keys_make(&keys, type, word_of_bytes(pair->bytes + 1, pair->key_bytes - 1));
         managed_call_progresses(&managed->call);
         if (!managed_row_read(pair, &row) || (row.due_ns == NEVER && type != SYSTEM_ROW_JOB)) continue;
+
         row.record.text = memcpy(managed->loaded, row.record.text, row.record.bytes);
         if (type == SYSTEM_ROW_JOB) jobs_rewind(b, managed->loaded, row.record.bytes);
         managed_rows_write(b, type, word_of_bytes(keys.bytes + DUE_BYTES + 1, keys.row_bytes - 1), row.record,
                            word_of(""), background_rewind_ns(b, old_ns, row.due_ns, 0));
     }
+
     b->tick_ns = 0;
 }

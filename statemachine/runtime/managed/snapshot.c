@@ -42,11 +42,13 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
     struct managed *managed = machine;
     struct managed_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
+
     if (!tree_freeze(managed->call.tree)) {
         free(head);
         return LOCKSTEP_EINVAL;
     }
     (void)tree_freeze(managed->call.rows);
+
     *head = (struct managed_head){MANAGED_MAGIC,
                                   managed_runtime.version.format,
                                   managed->quota_bytes,
@@ -77,12 +79,16 @@ int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer
     const struct managed *managed = machine;
     const struct managed_head *head = snapshot;
     struct managed_output map = {.writer = writer}, rows = {.writer = writer};
+
+    /* Hash the pairs again while writing them, to detect memory corruption. */
     int rc = writer->write(writer, head, sizeof *head);
     if (rc == 0) rc = tree_frozen_each(managed->call.tree, managed_write_pair, &map);
     if (rc == 0) rc = tree_frozen_each(managed->call.rows, managed_write_pair, &rows);
     if (rc != 0 || (managed_totals_equal(&map.totals, &head->map) && managed_totals_equal(&rows.totals, &head->rows)))
         return rc;
-    /* MS5: the process ends, so the machine starts again from the previous snapshot. */
+
+    /* A corrupt snapshot must never replace the log (MS5). Abort, so that the node restarts from the previous
+     * snapshot. */
     const struct lockstep_host *host = managed->call.face.host;
     host->log(host->context, "the map in memory is corrupt; a machine must not write to the bytes that lockstep_get() "
                              "and lockstep_next() return");
@@ -124,14 +130,17 @@ static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, 
     if (rc != 0) return rc;
     if (sizes.key_bytes > LOCKSTEP_STATE_KEY_BYTES_MAX || sizes.value_bytes > LOCKSTEP_STATE_VALUE_BYTES_MAX)
         return managed_explain(reader, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long");
+
     struct pair *pair = pair_allocate(sizes.key_bytes, sizes.value_bytes);
     if (pair == NULL) return LOCKSTEP_ENOMEM;
+
     rc = managed_read(reader, pair->bytes, pair_bytes(pair) - sizeof *pair);
     if (rc == 0 && tree_compare_keys(*last_key, pair_key(pair)) >= 0)
         rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order");
     if (rc == 0 && is_row && !managed_row_fits(pair))
         rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "a timer or a job in the snapshot is too long");
     if (rc == 0 && !tree_append(tree, pair)) rc = LOCKSTEP_ENOMEM;
+
     if (rc == 0)
         *last_key = pair_key(pair);
     else
@@ -144,6 +153,7 @@ static int managed_read_tree(struct lockstep_reader *reader, const struct tree_t
                              struct tree **tree)
 {
     struct lockstep_bytes last_key = {0};
+
     tree_close(*tree);
     *tree = tree_open();
     int rc = *tree != NULL ? 0 : LOCKSTEP_ENOMEM;
@@ -156,50 +166,61 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
 {
     enum { FORMAT_BYTES = offsetof(struct managed_head, quota_bytes) };
     struct managed_head head;
+
+    /* Read only the magic and the version first, because another format may have a header of a different size. */
     if (managed_read(reader, &head, FORMAT_BYTES) != 0 || head.magic != MANAGED_MAGIC)
         return managed_explain(reader, LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine");
     if (!runtime_reads_format(&managed_runtime.version, head.version))
         return managed_explain(reader, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT);
+
     int rc = managed_read(reader, (char *)&head + FORMAT_BYTES, sizeof head - FORMAT_BYTES);
     if (rc != 0) return rc;
     if (head.checksum != managed_head_checksum(&head))
         return managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH);
+
     managed->quota_bytes = head.quota_bytes;
     managed->time_ns = head.time_ns;
     managed->counts = head.counts;
+
     rc = managed_read_tree(reader, &head.map, false, &managed->call.tree);
     if (rc == 0) rc = managed_read_tree(reader, &head.rows, true, &managed->call.rows);
+
+    /* Trailing bytes are corruption too. */
     uint8_t extra;
     size_t extra_bytes = 0;
     if (rc == 0) rc = reader->read(reader, &extra, sizeof extra, &extra_bytes);
     return rc == 0 && extra_bytes != 0 ? managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH) : rc;
 }
 
-/* MS7 */
+/* Run the author's convert() on a state written by another version. A failure rejects the upgrade (MS7). */
 static int managed_convert(struct managed *managed, struct lockstep_reader *reader)
 {
     struct managed_call *call = &managed->call;
     char why[256];
+
     int returned = managed->definition->convert(managed_call_begin(call, NULL, true), reader->version);
     int result = managed_call_end(call, returned, NULL);
     if (result == 0) return 0;
+
     snprintf(why, sizeof why, "convert() refuses the state of version %s: %.*s", reader->version,
              (int)call->reply_bytes, call->reply);
     return managed_explain(reader, result < 0 ? result : LOCKSTEP_EINVAL, why);
 }
 
-/* The call may only read, so its first change ends it with a refusal. */
+/* Run convert() read-only, to find out whether it attempts a change. */
 static bool managed_convert_would_change(struct managed *managed, const char *from_version)
 {
     int returned = managed->definition->convert(managed_call_begin(&managed->call, NULL, false), from_version);
     return managed_call_end(&managed->call, returned, NULL) == LOCKSTEP_READ_ONLY;
 }
 
-/* A convert() that also changes the map of an unknown version does not look at the text, and so proves nothing. */
+/* Catch an author who has added a conversion but forgotten to change the version text (MS7). A convert() that also
+ * changes the map of an unknown version ignores the text, and so proves nothing. */
 static int managed_check_version_text(struct managed *managed, struct lockstep_reader *reader)
 {
     if (!managed_convert_would_change(managed, reader->version) || managed_convert_would_change(managed, "unknown"))
         return 0;
+
     char why[256];
     snprintf(why, sizeof why,
              "convert() would change the map of version %s, but does not run, because the new file has that version "
@@ -220,9 +241,10 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
     struct managed *managed = machine;
     int rc = managed_read_state(managed, reader);
     if (rc == 0) rc = managed_take_over(managed, reader);
-    if (rc != 0 || !reader->tries_upgrade || managed->definition->on_timer != NULL ||
-        managed_rows_count(managed, MANAGED_ROW_TIMER) == 0)
-        return rc;
+    if (rc != 0 || !reader->tries_upgrade) return rc;
+
+    /* Only the dry run of an upgrade rejects timers without a handler. A rollback turns them into dead letters. */
+    if (managed->definition->on_timer != NULL || managed_rows_count(managed, MANAGED_ROW_TIMER) == 0) return 0;
     return managed_explain(
         reader, LOCKSTEP_EINVAL,
         "the state has timers, but the new file has no .on_timer. To drop them, add one that returns 0");

@@ -13,12 +13,14 @@ void kept_add_result(struct entities *e, struct word key, uint32_t client, int32
 bool kept_find_result(const struct entities *e, struct word key, uint32_t client, struct runtime_answer *ret);
 int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
 struct kept_id kept_id_of(const struct lockstep_command *command);
-/* Y34, for a message with an idempotency key that is no repetition: refuse a key that is in use; keep the present reply. */
+/* For a message with an idempotency key that is not a retry (Y34): kept_check_key() rejects a key that is in use,
+ * and kept_add_key() stores the current reply. */
 int32_t kept_check_key(struct entities *e, const struct address *address);
 void kept_add_key(struct entities *e, const struct address *address, uint64_t meaning, int32_t code);
 /* A hash of a message that was read, which does not depend on the message's spelling. */
 uint64_t kept_meaning_of(const struct envelope *envelope, const void *record);
-/* The key of a pending reply has no timer. Start that timer, because the result has come. Takes the id of no key. */
+/* The key of a pending reply does not expire. Start its timer, now that the result has arrived. Does nothing if `id`
+ * is zero. */
 void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id);
 /* An outage or a rewind lies between the previous command at `old_ns` and this command. */
 void kept_pause(struct entities *e, uint64_t old_ns);
@@ -46,11 +48,13 @@ struct pending {
 };
 
 struct replies *replies_open(void); /* for free(); NULL = out of memory */
-/* In the turn of a client's request. answer  that the rule declares; NULL = none */
+/* Defer the reply to the client's request that is being handled. `answer` is the layout that the rule declares, or
+ * NULL. */
 int32_t replies_defer(struct entities *e, const struct address *address, const struct lockstep_layout *answer,
                       uint64_t timeout_ns, struct pending *ret);
-/* A turn has deferred a reply, or has posted replies since the run queue had this count. Check those; and directly afterwards, if
- * the turn is done, give the replies for which a client waits. deferred  all zero = none */
+/* Validate, and then deliver, the replies that a turn has posted since the run queue had `count` messages. Call
+ * replies_commit() directly after replies_check(), and only if the turn succeeded. `deferred` is the reply that this
+ * turn has deferred, or all zero. */
 int32_t replies_check(struct entities *e, const struct address *address, size_t count, const struct pending *deferred);
 void replies_commit(struct entities *e, const struct address *address, size_t count, const struct pending *deferred,
                     const char *phase);
@@ -98,7 +102,8 @@ bool waiting_first_is_answer(struct entities *e);
 /* Y41, above twice the quota: whether the oldest message will become a dead letter without a turn. If the messages of its
  * cause have filled the state, this function ends that cause. */
 bool waiting_ends_first_cause(struct entities *e);
-void waiting_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
+void waiting_rewind(const struct entities *e, char *record,
+                    size_t bytes); /* clamps the timestamp after a rewind (Y28) */
 /* Take a message out of the state, and make its cause and its client the present ones. The text is valid until the next call. */
 struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret);
 /* For a move: if the message with this number belongs to the bucket, remove it, write it to `to`, and return the end. Otherwise
@@ -156,7 +161,7 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
 /* A row of any type arrives in the shard (1), or leaves the shard (-1). */
 void outbox_account(struct entities *e, const struct row *head, const char *key, const void *record, int sign);
 void outbox_restore(struct entities *e);
-/* These take a cluster that is no shard. */
+/* These functions also accept an unsharded cluster. */
 int32_t outbox_read(struct entities *e, const struct pb_read_outbox_request *request);
 int32_t outbox_confirm(struct entities *e, const struct pb_confirmation *confirmation);
 int32_t outbox_list_counts(struct entities *e, struct pb_bucket_range range);

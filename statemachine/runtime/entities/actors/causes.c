@@ -7,9 +7,11 @@
 
 void cause_match_cascade(struct entities *e, struct cause *cause)
 {
+    if (cause->cascade == 0) return;
+
     uint64_t *ended = &e->metadata.shard.ended[cause->cascade % CASCADES_ENDED];
-    if (cause->cascade != 0 && cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
-    if (cause->cascade != 0 && cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;
+    if (cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
+    if (cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;
 }
 
 void cause_leave(struct entities *e)
@@ -20,20 +22,29 @@ void cause_leave(struct entities *e)
                          offsetof(struct cause, client) + strlen(cause->client));
     else if (cause->number != 0)
         system_row_remove(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number));
+
     cause_end(cause);
 }
 
 char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
                              struct word message)
 {
-    to = format_word(format_number(format_word(format_number(to, envelope->incarnation), " "), caused), " ");
-    /* Source: Knuth, "Estimating the efficiency of backtrack programs" (1975): the product of the branchings on one path. */
+    to = format_word(format_number(to, envelope->incarnation), " ");
+    to = format_word(format_number(to, caused), " ");
+
+    /* No shard sees the whole cascade, so estimate its size as the product of the branching factors along this path
+     * (Y41). Source: Knuth, "Estimating the efficiency of backtrack programs" (1975). */
     struct cause *cause = e->cause;
     const uint64_t branches = MIN(MAX(cause->messages - cause->arrived, 1), UINT32_MAX);
     to = format_word(format_number(to, MIN(MAX(cause->fan_out, 1) * branches, UINT32_MAX)), " ");
+
+    /* Including the shard's number makes the id unique across shards. */
     if (cause->cascade == 0) cause->cascade = e->metadata.caused * (SHARDS_MAX + 1) + e->metadata.shard.number;
     to = format_word(format_number(to, cause->cascade), " ");
-    return format_word(format_word(envelope_format(to, envelope, 0, message), "\t"), e->client);
+
+    to = envelope_format(to, envelope, 0, message);
+    to = format_word(to, "\t");
+    return format_word(to, e->client);
 }
 
 struct carried {
@@ -63,11 +74,15 @@ bool message_read_carried(struct entities *e, struct word text, struct envelope 
 {
     const struct carried parts = carried_split(text);
     *ret_message = envelope_read(e, parts.envelope, parts.incarnation, ret);
-    if (ret->to.bytes == 0 || ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX ||
-        word_before(*ret_message, 0).bytes != ret_message->bytes || parts.client.bytes >= sizeof e->kept_client)
-        return false;
-    *(char *)mempcpy(e->kept_client, parts.client.text, parts.client.bytes) = 0;
+
+    const bool is_too_long = ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX;
+    if (ret->to.bytes == 0 || is_too_long || parts.client.bytes >= sizeof e->kept_client) return false;
+    if (word_before(*ret_message, 0).bytes != ret_message->bytes) return false;
+
+    memcpy(e->kept_client, parts.client.text, parts.client.bytes);
+    e->kept_client[parts.client.bytes] = 0;
     e->client = e->kept_client;
+
     e->cause->messages = e->cause->arrived = MIN(parts.caused, CAUSE_FILLED_STATE);
     e->cause->fan_out = MIN(parts.fan_out, UINT32_MAX);
     e->cause->cascade = parts.cascade;

@@ -21,9 +21,13 @@ struct pb_dead_letter dead_letters_on_describe(struct background *b, struct word
 void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
 {
     lk_assert(code != 0);
+
     char *line = e->scratch.dead_letters;
-    char *end = stpcpy(stpcpy(envelope_format(line, envelope, code, message), "\t"), e->why);
+    char *end = envelope_format(line, envelope, code, message);
+    end = stpcpy(end, "\t");
+    end = stpcpy(end, e->why);
     if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
+
     dead_letters_keep(&e->background, word_between(line, end), envelope->incarnation);
 }
 
@@ -35,6 +39,7 @@ static int32_t dead_letter_open(struct entities *e, uint64_t id, struct dead_let
     if (code == 0) code = shards_check_fence(e);
     if (code == 0) code = dead_letter_find(&e->background, id, ret);
     if (code != 0) return code;
+
     *ret_message = envelope_read(e, word_before(ret->text, '\t'), ret->head.owner, ret_envelope);
     if (bucket_is_served(e, address_bucket(&ret_envelope->to))) return 0;
     return REFUSE(e, LOCKSTEP_ABSENT, "dead letter %" PRIu64 " is moving to another shard, and gets a new id", id);
@@ -54,8 +59,12 @@ char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t 
     (void)dead_letter_find(&e->background, number, &dead_letter);
     (void)envelope_read(e, dead_letter.text, 0, &envelope);
     if (address_bucket(&envelope.to) != bucket) return NULL;
-    to =
-        mempcpy(mempcpy(to, &dead_letter.head, sizeof dead_letter.head), dead_letter.text.text, dead_letter.text.bytes);
+
+    to = mempcpy(to, &dead_letter.head, sizeof dead_letter.head);
+    to = mempcpy(to, dead_letter.text.text, dead_letter.text.bytes);
+
+    /* Work that leaves counts as settled here, and as caused on the receiving shard, so each shard's totals balance
+     * (Y27). */
     e->metadata.settled += dead_letter.head.copies;
     dead_letter_remove_copies(&e->background, &dead_letter, dead_letter.head.copies);
     return to;
@@ -65,6 +74,7 @@ void dead_letters_unpack(struct entities *e, struct word item)
 {
     struct dead_letter_head head;
     if (item.bytes < sizeof head) return;
+
     memcpy(&head, item.text, sizeof head);
     (void)dead_letters_insert(&e->background, word_between(item.text + sizeof head, item.text + item.bytes), head.owner,
                               head.copies);
@@ -81,18 +91,21 @@ static void dead_letter_restore_client(struct entities *e, const struct dead_let
     e->client = e->kept_client;
 }
 
-/* The dead letter stays if its message fails again. Y11: the missed periods of a timer count once. */
+/* The dead letter stays if its message fails again. A successful timer settles all of its copies, because missed
+ * periods count once (Y11). */
 int32_t dead_letters_resend(struct entities *e, uint64_t id)
 {
     struct dead_letter dead_letter;
     struct envelope envelope;
     struct word message;
     struct record_capacity record;
+
     int32_t code = dead_letter_open(e, id, &dead_letter, &envelope, &message);
     if (code == 0) dead_letter_restore_client(e, &dead_letter);
     if (code == 0) code = message_read_kept(e, message, &envelope, &record);
     if (code == 0) code = turn_take(e, &envelope, &record);
     if (code != 0) return code;
+
     dead_letter_settle(e, &dead_letter, &envelope, envelope.kind == LOCKSTEP_TIMER ? dead_letter.head.copies : 1);
     return REPLY(e, &(struct pb_ask_response){.phase = word_of(turn_phase(e))});
 }
@@ -104,6 +117,7 @@ int32_t dead_letters_drop(struct entities *e, const struct pb_drop_dead_letter_r
     struct word message;
     int32_t code = dead_letter_open(e, request->id, &dead_letter, &envelope, &message);
     if (code != 0) return code;
+
     bool is_all = request->count == 0 || request->count > dead_letter.head.copies;
     dead_letter_settle(e, &dead_letter, &envelope, is_all ? dead_letter.head.copies : request->count);
     return 0;

@@ -15,6 +15,7 @@ static bool envelope_make_return(const struct entities *e, const struct envelope
     if (bucket_is_served(e, address_bucket(&envelope->from)) &&
         !sender_is_present(e, &envelope->from, envelope->incarnation))
         return false;
+
     *ret = (struct envelope){.kind = LOCKSTEP_RETURN,
                              .code = code,
                              .layout = envelope->layout,
@@ -69,12 +70,16 @@ void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, stru
 {
     struct envelope back;
     struct record_capacity record;
+
+    /* A message that crashed the state machine or belongs to a cycle is not returned, because the return could do
+     * the same. */
     int32_t code =
         is_blamed ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skip --list`")
                   : dispatcher_check_total(e);
     bool may_return = code == 0;
     if (code == 0) code = message_read_kept(e, message, envelope, &record);
     if (code == 0) code = turn_take(e, envelope, &record);
+
     if (code == 0)
         run_queue_settle(e, envelope, 1);
     else if (may_return && envelope_make_return(e, envelope, code, &back))
@@ -93,7 +98,7 @@ void dispatcher_deliver_waiting(struct entities *e, bool is_blamed)
         dispatcher_deliver_kept(e, &envelope, message, is_blamed);
 }
 
-/* Y32 */
+/* A reply that is still in the queue has no waiting client, and becomes a dead letter (Y32). */
 static void dispatcher_keep_late_reply(struct entities *e, const struct envelope *reply, const void *record)
 {
     why_say(e->why,
@@ -107,6 +112,9 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
     struct envelope envelope;
     struct record_capacity record;
     if (e->run_queue->count == 0 && e->cause->number == 0) return;
+
+    /* Each delivery may append further messages. Once a sender has a waiting message, its later ones wait too, which
+     * preserves their order (Y7). */
     while (run_queue_take(e, &envelope, &record)) {
         if (envelope.kind == ENVELOPE_JOB)
             jobs_post(e, &envelope, &record);
@@ -121,5 +129,6 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
         else
             dispatcher_deliver(e, &envelope, &record);
     }
+
     cause_leave(e);
 }

@@ -24,9 +24,12 @@ void jobs_post(struct entities *e, const struct envelope *envelope, const void *
 {
     struct job job;
     lk_assert(envelope->kind == ENVELOPE_JOB);
+
     char *message = format_word(format_address(e->scratch.jobs, &envelope->from), " ");
-    jobs_add(&e->background, envelope->to.text, address_bucket(&envelope->from), envelope->incarnation,
-             word_between(e->scratch.jobs, message + message_format(message, envelope->layout, record).bytes), &job);
+    const size_t message_bytes = message_format(message, envelope->layout, record).bytes;
+    const struct word request = word_between(e->scratch.jobs, message + message_bytes);
+
+    jobs_add(&e->background, envelope->to.text, address_bucket(&envelope->from), envelope->incarnation, request, &job);
 }
 
 struct pb_job jobs_on_describe(struct background *b, struct word request)
@@ -38,16 +41,19 @@ struct pb_job jobs_on_describe(struct background *b, struct word request)
     return (struct pb_job){.origin = address_text(origin), .message = message, .fields = scan_rest(&scan)};
 }
 
-/* Y8: the job's message comes back. Y40: the return waits like a timer. */
+/* Return a failed job's message to its entity (Y8). Like a timer, the return waits while usage is above twice the
+ * quota (Y40). */
 enum job_return jobs_on_return(struct background *b, const struct job *job)
 {
     struct entities *e = entities_of(b);
     struct envelope envelope;
     struct record_capacity record;
+
     const struct word message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
     if (message_read_kept(e, message, &envelope, &record) != 0) return JOB_RETURN_NOT_HANDLED;
     if (usage_is_above_twice(e)) return JOB_RETURN_LATER;
     if (turn_take(e, &envelope, &record) != 0) return JOB_RETURN_NOT_HANDLED;
+
     run_queue_settle(e, &envelope, 1);
     return JOB_RETURN_HANDLED;
 }
@@ -65,10 +71,12 @@ bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *
 {
     uint64_t number;
     memcpy(&number, key, sizeof number);
+
     const struct row *row = system_row_find(e, SYSTEM_ROW_JOB, NUMBER_KEY(number)).row;
     if (row != NULL) *ret_head = *row;
     const char *end = jobs_export(&e->background, number, to);
     if (end == NULL) return false;
+
     ret_head->record_bytes = (uint32_t)(end - to);
     e->metadata.settled++;
     return true;
@@ -78,7 +86,7 @@ void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct wo
 {
     uint64_t number;
     memcpy(&number, key, sizeof number);
-    e->metadata.caused += jobs_import(&e->background, number, due_ns, item, LINE_BYTES_MAX);
+    if (jobs_import(&e->background, number, due_ns, item, LINE_BYTES_MAX)) e->metadata.caused++;
 }
 
 /* --- answers --- */
@@ -88,53 +96,76 @@ static char *job_format_text(char *to, const char *end, struct word text)
 {
     for (size_t at = 0, count; at < text.bytes; at += MAX(count, 1)) {
         const uint8_t *character = (const uint8_t *)text.text + at;
-        count = *character < ' ' ? 0 : *character < 0x80 ? 1 : text_utf8_bytes(character, text.bytes - at);
+
+        /* A count of 0 stands for a control character or an invalid byte, which becomes a space. */
+        if (*character < ' ')
+            count = 0;
+        else
+            count = *character < 0x80 ? 1 : text_utf8_bytes(character, text.bytes - at);
+
         if (to + MAX(count, 1) > end) break;
         to = count > 0 ? mempcpy(to, character, count) : mempcpy(to, " ", 1);
     }
     return to;
 }
 
-/* The text of an answer that cannot be read. A mark keeps a part of an answer from ever being read. */
+/* Format an unparsable answer for its dead letter. The "(truncated)" prefix makes sure that a partial answer can
+ * never parse when resent. */
 static struct word job_format_answer(struct entities *e, const struct pb_finish_request *answer)
 {
-    char *to = format_word(e->scratch.jobs,
-                           answer->message.bytes + 1 + answer->fields.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
+    const bool is_truncated = answer->message.bytes + 1 + answer->fields.bytes > ANSWER_BYTES_KEPT;
+    char *to = format_word(e->scratch.jobs, is_truncated ? "(truncated) " : "");
     const char *end = to + ANSWER_BYTES_KEPT;
-    to = job_format_text(job_format_text(job_format_text(to, end, answer->message), end, word_of(" ")), end,
-                         answer->fields);
+
+    to = job_format_text(to, end, answer->message);
+    to = job_format_text(to, end, word_of(" "));
+    to = job_format_text(to, end, answer->fields);
+
     while (to > e->scratch.jobs && to[-1] == ' ') to--;
     return word_between(e->scratch.jobs, to);
 }
 
-/* The answer takes the job's place (Y27). */
+/* End a job, and deliver its answer to the entity. The answer inherits the job's place in the accounting (Y27). */
 int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
 {
     struct envelope envelope;
     struct record_capacity record;
     struct job job;
+
     int32_t code = jobs_finish(&e->background, answer, &job);
     if (code != 0) return code;
     (void)job_envelope(e, &job, ENVELOPE_ANSWER, &envelope);
+
+    /* Raw bytes are meant for a managed state machine. The job has ended regardless (Y17), so keep them as a dead
+     * letter. */
     const struct pb_finish_request refused = {.message = word_of(""),
                                               .fields = answer->data,
                                               .dead_letter =
                                                   word_of("an entity takes a message as an answer, and no bytes")};
     if (answer->data.bytes > 0) answer = &refused;
+
+    /* An empty answer ends the job without a turn. */
     if (answer->message.bytes + answer->fields.bytes + answer->dead_letter.bytes == 0) {
         run_queue_settle(e, &envelope, 1);
         return 0;
     }
+
     const struct word why = answer->dead_letter;
     code = why.bytes > 0 ? REFUSE(e, LOCKSTEP_MALFORMED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text)
                          : message_read(e, answer->message, answer->fields, true, &envelope, &record);
-    if (code != 0)
+    if (code != 0) {
         dead_letters_add(e, &envelope, code, job_format_answer(e, answer));
-    else if (e->defers_answer)
+    } else if (e->defers_answer) {
         waiting_add(e, &envelope, message_format(e->scratch.jobs, envelope.layout, &record));
-    else if ((code = turn_take(e, &envelope, &record)) != 0)
-        dead_letters_add(e, &envelope, code, message_format(e->scratch.jobs, envelope.layout, &record));
-    else
-        run_queue_settle(e, &envelope, 1);
-    return code != 0 ? REPLY(e, &(struct pb_finish_response){word_of(e->why[0] != 0 ? e->why : "kept")}) : 0;
+    } else {
+        code = turn_take(e, &envelope, &record);
+        if (code != 0)
+            dead_letters_add(e, &envelope, code, message_format(e->scratch.jobs, envelope.layout, &record));
+        else
+            run_queue_settle(e, &envelope, 1);
+    }
+    if (code == 0) return 0;
+
+    /* Tell the worker why the answer became a dead letter. */
+    return REPLY(e, &(struct pb_finish_response){word_of(e->why[0] != 0 ? e->why : "kept")});
 }

@@ -29,12 +29,14 @@ static size_t kept_head_bytes(uint8_t type)
     return type == KEPT_ROW_KEY ? sizeof(struct kept_head) : offsetof(struct kept_head, meaning);
 }
 
-/* Y33: the timer of a reply whose time begins now. id  of the key of the reply's request */
+/* When a reply that is stored now expires (Y33). `id` is the idempotency key of its request. */
 static uint64_t kept_timer_ns(const struct entities *e, struct kept_id id)
 {
     uint64_t clock_ns = e->time_ns - e->kept_lag_ns;
     bool is_brief = (id.high & LOCKSTEP_KEY_IS_BRIEF) != 0 || usage_keeps_too_much(e);
-    return clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + (is_brief ? KEPT_NS_MIN : KEPT_NS);
+    uint64_t next_step_ns = clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS;
+
+    return next_step_ns + (is_brief ? KEPT_NS_MIN : KEPT_NS);
 }
 
 void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word reply)
@@ -50,12 +52,13 @@ static bool kept_load(const struct entities *e, uint8_t type, struct word key, s
     const size_t head_bytes = kept_head_bytes(type);
     const struct row *row = system_row_find(e, type, key).row;
     if (row == NULL || row->record_bytes < head_bytes) return false;
+
     *head = (struct kept_head){0};
     memcpy(head, row_record(row), head_bytes);
     *ret = (struct runtime_answer){
         .index = head->index,
         .position = head->position,
-        .code = head->code >= 0 ? head->code : LOCKSTEP_FAULTED, /* a snapshot is input */
+        .code = head->code >= 0 ? head->code : LOCKSTEP_FAULTED, /* a snapshot may be corrupt */
         .reply = {(const uint8_t *)row_record(row) + head_bytes, row->record_bytes - head_bytes}};
     return true;
 }
@@ -70,6 +73,8 @@ bool kept_find_result(const struct entities *e, struct word key, uint32_t client
 
 void kept_pause(struct entities *e, uint64_t old_ns)
 {
+    /* Add the jump in log time to the lag, so that the clock of the replies does not move. After a rewind the jump
+     * is negative, and the sum wraps around on purpose. */
     uint64_t resumed_ns = MIN(e->resumed_ns, e->time_ns);
     e->kept_lag_ns += (e->time_ns < old_ns ? e->time_ns : MAX(resumed_ns, old_ns)) - old_ns;
     if (rows_total(e->kept_rows) == 0) e->kept_lag_ns = 0;
@@ -85,9 +90,11 @@ void kept_forget(struct entities *e)
 {
     for (unsigned i = 0; i < KEPT_FORGOTTEN_MAX && kept_due_ns(e) <= e->time_ns && !entities_have_failed(e); i++) {
         const struct row *row = rows_earliest(e->kept_rows);
+
+        /* The key passed to a removal must not point into a row. */
         char key[UINT8_MAX];
-        system_row_remove(&e->background, row->type,
-                          (struct word){memcpy(key, row_key(row), row->key_bytes), row->key_bytes});
+        memcpy(key, row_key(row), row->key_bytes);
+        system_row_remove(&e->background, row->type, (struct word){key, row->key_bytes});
     }
 }
 
@@ -100,7 +107,9 @@ void kept_unpack(const struct entities *e, struct row *row, char *record)
 {
     uint64_t due_ns = e->time_ns - e->kept_lag_ns + MIN(row->due_ns, KEPT_NS + KEPT_STEP_NS);
     if (row->due_ns != NEVER) row->due_ns = due_ns - due_ns % KEPT_STEP_NS + KEPT_STEP_NS;
-    const uint64_t place[] = {e->command->index, e->command->position}; /* that of the giver's log means nothing here */
+
+    /* A position in the other shard's log means nothing here, so use that of the current command. */
+    const uint64_t place[] = {e->command->index, e->command->position};
     if (row->type == KEPT_ROW_KEY && row->record_bytes >= sizeof(struct kept_head))
         memcpy(record + offsetof(struct kept_head, index), place, sizeof place);
 }
@@ -113,7 +122,8 @@ struct kept_id kept_id_of(const struct lockstep_command *command)
     return command->session >> 63 != 0 ? (struct kept_id){command->session, command->seq} : (struct kept_id){0, 0};
 }
 
-/* The partition key, and then the id of the idempotency key. */
+/* The row's key starts with the partition key, so that the row moves with its bucket (Y34). The id of the
+ * idempotency key follows. */
 static struct word kept_key_of(const struct address *address, struct kept_id id, char ret[UINT8_MAX])
 {
     static_assert(LOCKSTEP_KEY_BYTES_MAX + sizeof id <= UINT8_MAX, "the key of a row");
@@ -143,12 +153,16 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
     struct record_capacity record;
     char key[UINT8_MAX];
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
-    if ((command->kind != KIND_ASK && command->kind != KIND_ASK_AS_OPERATOR) ||
-        !pb_read(word_of_bytes(command->payload, command->payload_bytes), &request) ||
-        address_read(e, request.address, &envelope.to) != 0)
-        return RUNTIME_KEY_NOT_KEPT;
+
+    if (command->kind != KIND_ASK && command->kind != KIND_ASK_AS_OPERATOR) return RUNTIME_KEY_NOT_KEPT;
+    if (!pb_read(word_of_bytes(command->payload, command->payload_bytes), &request)) return RUNTIME_KEY_NOT_KEPT;
+    if (address_read(e, request.address, &envelope.to) != 0) return RUNTIME_KEY_NOT_KEPT;
+
     if (!kept_load(e, KEPT_ROW_KEY, kept_key_of(&envelope.to, kept_id_of(command), key), &head, ret))
         return RUNTIME_KEY_NEW;
+
+    /* A retry usually has the same bytes, but may also spell its JSON differently. A different message counts as new
+     * here, and kept_check_key() then rejects it. */
     bool is_same = head.check == kept_check_of(command) ||
                    (message_read(e, request.message, request.fields, false, &envelope, &record) == 0 &&
                     kept_meaning_of(&envelope, &record) == head.meaning);
@@ -160,6 +174,7 @@ int32_t kept_check_key(struct entities *e, const struct address *address)
     char bytes[UINT8_MAX];
     struct word key = kept_key_of(address, kept_id_of(e->command), bytes);
     if (system_row_find(e, KEPT_ROW_KEY, key).row == NULL) return 0;
+
     return REFUSE(
         e, LOCKSTEP_KEY_REUSED,
         "this idempotency key was used for another message; repeat that message, or take a new key for a new message");
@@ -170,6 +185,7 @@ void kept_add_key(struct entities *e, const struct address *address, uint64_t me
     const struct lockstep_command *command = e->command;
     const struct kept_head head = {kept_check_of(command), code, meaning, command->index, command->position};
     char key[UINT8_MAX];
+
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
     system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
                      word_between(e->reply, e->reply_end),

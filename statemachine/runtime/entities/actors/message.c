@@ -22,11 +22,13 @@ const struct lockstep_layout layout_of_end = {.name = ".end"};
 static void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
 {
     lk_assert(type.bytes + 1 + key.bytes < sizeof ret->text);
+
     char *to = ret->text;
     for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
     *to++ = '/';
     for (size_t i = 0; i < key.bytes; i++) *to++ = key.text[i];
     *to = 0;
+
     ret->type = number;
     ret->key_at = (uint8_t)(type.bytes + 1);
     ret->bytes = (uint8_t)(to - ret->text);
@@ -39,6 +41,7 @@ static int32_t address_check_parts(struct entities *e, uint8_t number, struct wo
     if (number == TYPE_UNKNOWN && (type.bytes >= LOCKSTEP_WORD_BYTES || key_flaw(type) != NULL))
         flaw = "a type has " NAME_FORM;
     if (flaw == NULL) return 0;
+
     return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s%s%.*s` is not TYPE/KEY: %s", WORD_SHOWN(type), key.bytes > 0 ? "/" : "",
                   WORD_SHOWN(key), flaw);
 }
@@ -63,6 +66,7 @@ void address_read_kept(struct entities *e, struct word text, struct address *ret
         ret->type = types_find(e, address_type(ret));
         if (address_check_parts(e, ret->type, address_type(ret), address_key(ret)) == 0) return;
     }
+
     address_join(TYPE_UNKNOWN, word_of(""), word_of(""), ret);
     ret->bytes = 0;
 }
@@ -83,6 +87,7 @@ static const struct lockstep_layout *message_layout(const struct type *type, uin
     static const struct lockstep_layout *const controls[] = {&layout_of_resume, &layout_of_restart, &layout_of_end};
     if (kind == LOCKSTEP_TIMER) return &layout_of_timer;
     if (kind == LOCKSTEP_FAULT) return &layout_of_fault;
+
     for (size_t i = 0; kind == ENVELOPE_CONTROL && i < sizeof controls / sizeof controls[0]; i++)
         if (word_is(name, controls[i]->name)) return controls[i];
     for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++)
@@ -103,11 +108,17 @@ void message_name_choices(struct entities *e, const struct envelope *envelope, u
     unsigned count = 0;
     for (const struct lockstep_rule *rule = rules; rule->kind != 0; rule++) {
         if (rule->message == NULL || !rule_is_offered(e, rule, envelope, phase)) continue;
+
+        /* A message can have a rule in several phases. List its name only at the first. */
         const struct lockstep_rule *first = rules;
         while (!rule_is_offered(e, first, envelope, phase) || strcmp(first->message->name, rule->message->name) != 0)
             first++;
-        if (first == rule) text_append(e->why, WHY_BYTES, "%s %s", count++ > 0 ? "," : "", rule->message->name);
+        if (first != rule) continue;
+
+        text_append(e->why, WHY_BYTES, "%s %s", count > 0 ? "," : "", rule->message->name);
+        count++;
     }
+
     if (count == 0) text_append(e->why, WHY_BYTES, envelope->kind == LOCKSTEP_QUERY ? " no query" : " no message");
 }
 
@@ -116,13 +127,19 @@ int32_t message_read(struct entities *e, struct word name, struct word fields, b
 {
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
+
     const struct type *type = &e->types[envelope->to.type];
     struct scan scan = scan_of(fields.text, fields.bytes, e->why);
     scan.is_kept = is_kept;
-    scan.ignores_required = is_kept && envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
+
+    /* A stored message may predate a field that is now required. A worker's answer gets no such allowance. */
+    scan.ignores_required = is_kept && envelope->kind != ENVELOPE_ANSWER;
     scan.renamed = is_kept ? type->behaviour->renamed : NULL;
+
     envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
     if (envelope->layout != NULL) return scan_record(&scan, envelope->layout, ret) ? 0 : LOCKSTEP_MALFORMED;
+
+    /* The receiver has no such message. */
     if (envelope->kind == ENVELOPE_CONTROL)
         return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
     if (envelope->kind == LOCKSTEP_RETURN)
@@ -145,7 +162,10 @@ int32_t message_read_kept(struct entities *e, struct word message, struct envelo
 
 struct word message_format(char *to, const struct lockstep_layout *layout, const void *record)
 {
-    const char *end = format_record(format_word(format_word(to, layout->name), " "), layout, record);
+    char *end = format_word(to, layout->name);
+    end = format_word(end, " ");
+    end = format_record(end, layout, record);
+
     const struct word text = word_between(to, end);
     lk_assert(text.bytes <= LINE_BYTES_MAX);
     return text;
@@ -155,9 +175,9 @@ char *message_write_reply(struct entities *e, char *to, const char *phase, const
                           const void *answer)
 {
     char *text = e->scratch.message;
-    return pb_write(
-        to, &(struct pb_ask_response){word_of(phase),
-                                      word_between(text, layout != NULL ? format_record(text, layout, answer) : text)});
+    const char *end = layout != NULL ? format_record(text, layout, answer) : text;
+
+    return pb_write(to, &(struct pb_ask_response){word_of(phase), word_between(text, end)});
 }
 
 int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *given,
@@ -179,11 +199,13 @@ static const char *const envelope_kinds[] = {
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)
 {
     lk_assert(envelope->kind >= LOCKSTEP_MESSAGE && envelope->kind < ENVELOPE_JOB);
+
     to = format_word(format_word(to, envelope_kinds[envelope->kind]), " ");
     to = envelope->from.bytes != 0 ? format_address(to, &envelope->from) : format_word(to, "-");
     to = format_address(format_word(to, " "), &envelope->to);
     to = format_number(format_word(to, " "), (uint32_t)(envelope->kind == LOCKSTEP_RETURN ? envelope->code : code));
     to = format_word(to, " ");
+
     return mempcpy(to, message.text, message.bytes);
 }
 
@@ -194,6 +216,7 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
     envelope_begin(ret, LOCKSTEP_MESSAGE, NULL);
     ret->incarnation = incarnation;
     while (ret->kind < ENVELOPE_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
+
     address_read_kept(e, scan_word(&scan), &ret->from);
     address_read_kept(e, scan_word(&scan), &ret->to);
     uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
@@ -205,10 +228,12 @@ struct pb_kept_message envelope_describe(struct word text, struct address addres
 {
     struct scan scan = scan_of(text.text, text.bytes, NULL);
     struct pb_kept_message message = {.kind = scan_word(&scan)};
+
     (void)address_decode(&addresses[0], scan_word(&scan));
     (void)address_decode(&addresses[1], scan_word(&scan));
     if (strcmp(addresses[0].text, "-") != 0) message.from = address_text(&addresses[0]);
     message.to = address_text(&addresses[1]);
+
     message.code = (uint32_t)word_to_number(scan_word(&scan));
     message.message = scan_word(&scan);
     message.fields = scan_rest(&scan);

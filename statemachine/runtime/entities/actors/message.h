@@ -131,11 +131,12 @@ void run_queue_sift(struct entities *e, size_t count,
                     bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record,
                                   void *context),
                     void *context);
-/* Y27: so many copies of this message were handled, or dropped by a person. */
+/* Account for `copies` copies of a message that were handled, or dropped by an operator (Y27). */
 void run_queue_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
 /* Take the next message out of the queue. false = the queue is empty. */
 bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capacity *ret_record);
-/* Y26: do some work without events, and undo it. Returns whether the work adds bytes without making the entities fewer. */
+/* Do some work as a dry run, without events, and undo it. Returns whether the work increases the usage without
+ * reducing the number of entities (Y26). */
 bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
                           const void *context);
 

@@ -55,9 +55,11 @@ static void pending_load(struct entities *e, const struct address *address)
 {
     const struct row *row =
         e->metadata.pending_replies != 0 ? system_row_find(e, SYSTEM_ROW_PENDING, address_text(address)).row : NULL;
-    e->replies->count =
-        row != NULL ? MIN(row->record_bytes / sizeof *e->replies->pending, LOCKSTEP_PENDING_REPLIES_MAX) : 0;
-    if (row != NULL) memcpy(e->replies->pending, row_record(row), e->replies->count * sizeof *e->replies->pending);
+    e->replies->count = 0;
+    if (row == NULL) return;
+
+    e->replies->count = MIN(row->record_bytes / sizeof *e->replies->pending, LOCKSTEP_PENDING_REPLIES_MAX);
+    memcpy(e->replies->pending, row_record(row), e->replies->count * sizeof *e->replies->pending);
 }
 
 /* Store the replies that are not settled. The row's timer is their earliest deadline. */
@@ -71,6 +73,7 @@ static void pending_store(struct entities *e, const struct address *address)
         head.due_ns = MIN(head.due_ns, pending->deadline_ns);
         *end++ = *pending;
     }
+
     head.record_bytes = (uint32_t)((char *)end - (char *)e->replies->pending);
     struct slot slot = system_row_find(e, SYSTEM_ROW_PENDING, address_text(address));
     if (head.record_bytes != 0)
@@ -94,6 +97,7 @@ static bool request_is_pending_at(const struct entities *e, const struct address
 static struct pending *pending_find(struct entities *e, const struct address *address, uint64_t number)
 {
     if (e->replies->request.number == number && request_is_pending_at(e, address)) return &e->replies->request;
+
     struct pending *pending =
         bsearch(&number, e->replies->pending, e->replies->count, sizeof *pending, pending_compare);
     return pending != NULL && pending->deadline_ns != 0 ? pending : NULL;
@@ -113,13 +117,16 @@ static void pending_settle(struct entities *e, const struct address *address, st
 {
     char key[UINT8_MAX];
     pending->deadline_ns = 0;
+
+    /* If the deferring command is still running, the result becomes its ordinary reply, and nothing needs storing. */
     if (pending == &e->replies->request) {
         e->replies->request_code = code;
         e->reply_end = mempcpy(e->reply, result.text, result.bytes);
         return;
     }
+
     e->metadata.pending_replies--;
-    e->run_queue->turns++; /* Y5: one timer or turn can give thousands of results */
+    e->run_queue->turns++; /* counts against the budget: one turn can settle thousands of replies (Y5) */
     kept_start_key_timer(e, address, pending->key);
     kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, result);
     pending_announce(e, pending->number);
@@ -129,9 +136,9 @@ static void pending_fail(struct entities *e, const struct address *address, stru
                          const char *why)
 {
     char *error = e->replies->text;
-    pending_settle(
-        e, address, pending, code,
-        word_between(error, pb_write(error, &(struct pb_error){.code = (uint32_t)code, .message = word_of(why)})));
+    const char *end = pb_write(error, &(struct pb_error){.code = (uint32_t)code, .message = word_of(why)});
+
+    pending_settle(e, address, pending, code, word_between(error, end));
 }
 
 /* --- in a turn --- */
@@ -140,10 +147,12 @@ int32_t replies_defer(struct entities *e, const struct address *address, const s
                       uint64_t timeout_ns, struct pending *ret)
 {
     lk_assert(e->replies->request.number == 0);
+
     pending_load(e, address);
     if (e->replies->count == LOCKSTEP_PENDING_REPLIES_MAX)
         return REFUSE(e, LOCKSTEP_TOO_MANY, "%d clients wait for its replies already; try again later",
                       LOCKSTEP_PENDING_REPLIES_MAX);
+
     /* As with a job's id (Y17), log time keeps a restored cluster from using the number of a lost command. */
     uint64_t microseconds = e->time_ns / 1000 % (UINT64_C(1) << 52);
     *ret = (struct pending){.number = MAX(e->metadata.last_reply + 1, microseconds),
@@ -160,22 +169,26 @@ struct reply_check {
     int32_t code;
 };
 
-/* Fails the turn if the client's rule has declared another answer, and this version still has that answer. */
+/* Fail the turn if a reply does not match the answer that the client's rule declared, provided that this version
+ * still has that answer. Always returns false, so that run_queue_sift() removes nothing. */
 static bool reply_check(struct entities *e, const struct envelope *reply, const void *record, void *context)
 {
     struct reply_check *check = context;
     (void)record;
     if (reply->kind != ENVELOPE_REPLY || reply->code != 0) return false;
+
     const struct pending *pending = reply->reply_number == check->deferred->number
                                         ? check->deferred
                                         : pending_find(e, &reply->to, reply->reply_number);
     if (pending == NULL || pending->answer == 0) return false;
+
     const struct lockstep_layout *declared = NULL;
     for (const struct lockstep_rule *rule = e->types[reply->to.type].behaviour->rules; rule->kind != 0; rule++) {
         if (rule->answer == NULL || replies_hash(rule->answer->name) != pending->answer) continue;
         if (layout_equal(rule->answer, reply->layout)) return false;
         declared = rule->answer;
     }
+
     if (declared != NULL) check->code = message_refuse_answer(e, reply->layout, declared);
     return false;
 }
@@ -192,6 +205,7 @@ static bool reply_deliver(struct entities *e, const struct envelope *reply, cons
 {
     struct pending *pending = reply->kind == ENVELOPE_REPLY ? pending_find(e, &reply->to, reply->reply_number) : NULL;
     if (pending == NULL) return false;
+
     char *text = e->replies->text;
     if (reply->code != 0)
         pending_fail(e, &reply->to, pending, reply->code, (const char *)record + offsetof(struct refusal, why));
@@ -210,6 +224,7 @@ void replies_commit(struct entities *e, const struct address *address, size_t co
         e->replies->request_address = address;
         e->metadata.last_reply = deferred->number;
     }
+
     run_queue_sift(e, count, reply_deliver, &phase);
     if (e->metadata.pending_replies != pending_replies) pending_store(e, address);
 }
@@ -233,9 +248,12 @@ int32_t replies_conclude(struct entities *e)
     struct replies *replies = e->replies;
     const struct pending request = replies->request;
     lk_assert(request.number != 0);
+
     replies->request = (struct pending){0};
     e->has_error = true;
     if (request.deadline_ns == 0) return replies->request_code;
+
+    /* No turn of this command has replied. Store the pending reply, and tell the client how to wait for it. */
     pending_load(e, replies->request_address);
     lk_assert(replies->count < LOCKSTEP_PENDING_REPLIES_MAX); /* only a command's first turn adds a reply */
     replies->pending[replies->count++] = request;
@@ -248,6 +266,7 @@ void replies_end(struct entities *e, const struct address *address)
 {
     const char *why = "it has taken the message, but has ended or restarted before it replied";
     if (request_is_pending_at(e, address)) pending_fail(e, address, &e->replies->request, LOCKSTEP_ENDED, why);
+
     pending_load(e, address);
     for (size_t i = 0; i < e->replies->count; i++)
         pending_fail(e, address, &e->replies->pending[i], LOCKSTEP_ENDED, why);
@@ -259,10 +278,12 @@ void replies_timer(struct entities *e, const struct row *row)
     struct address address;
     address_set(&address, (struct word){row_key(row), row->key_bytes});
     pending_load(e, &address);
+
     for (struct pending *pending = e->replies->pending; pending < e->replies->pending + e->replies->count; pending++)
         if (pending->deadline_ns <= e->time_ns)
             pending_fail(e, &address, pending, LOCKSTEP_NO_REPLY,
                          "it has taken the message, but has not replied in time; the outcome is unknown");
+
     pending_store(e, &address);
 }
 
@@ -295,6 +316,7 @@ int32_t replies_query(struct entities *e, const struct pb_pending_reply *request
     const uint64_t number = request->number;
     if (code == 0) code = address_check_served(e, &address);
     if (code != 0) return code;
+
     uint32_t client = replies_hash(e->client);
     struct runtime_answer result;
     if (kept_find_result(e, replies_result_key(&address, number, key), client, &result)) {
@@ -302,9 +324,11 @@ int32_t replies_query(struct entities *e, const struct pb_pending_reply *request
         e->has_error = true;
         return result.code;
     }
+
     pending_load(e, &address);
     const struct pending *pending = pending_find(e, &address, number);
     if (pending != NULL && pending->client == client) return replies_say_pending(e, &address, number);
+
     return REFUSE(e, LOCKSTEP_NO_REPLY,
                   "this client has no such reply, or it is no longer kept; the outcome is unknown");
 }

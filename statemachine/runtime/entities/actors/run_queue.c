@@ -23,6 +23,7 @@ static struct envelope *run_queue_queued(const struct run_queue *queue, size_t *
 void run_queue_begin(struct entities *e)
 {
     lk_assert(e->has_failed || buffer_count(&e->run_queue->envelopes) == 0);
+
     if (buffer_count(&e->run_queue->records) != 0) buffer_clear(&e->run_queue->records);
     e->run_queue->count = e->run_queue->turns = e->run_queue->steps = 0;
     cause_end(e->cause);
@@ -33,9 +34,12 @@ void run_queue_begin(struct entities *e)
 bool run_queue_has_budget(const struct entities *e)
 {
     const struct run_queue *queue = e->run_queue;
-    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? rows_undo_bytes(e->rows) + rows_undo_bytes(e->system_rows) : 0);
-    return queue->turns < e->metadata.limits.turns && queue->steps < BUDGET_STEPS && queue->count <= BUDGET_MESSAGES &&
-           buffer_count(&queue->records) <= BUDGET_BYTES && bytes < queue->begun_bytes + BUDGET_BYTES;
+    uint64_t bytes = usage_bytes(e);
+    if (e->is_dry_run) bytes += rows_undo_bytes(e->rows) + rows_undo_bytes(e->system_rows);
+
+    if (queue->turns >= e->metadata.limits.turns || queue->steps >= BUDGET_STEPS) return false;
+    if (queue->count > BUDGET_MESSAGES || buffer_count(&queue->records) > BUDGET_BYTES) return false;
+    return bytes < queue->begun_bytes + BUDGET_BYTES;
 }
 
 void *run_queue_post(struct entities *e, struct envelope *envelope, const void *record)
@@ -43,10 +47,12 @@ void *run_queue_post(struct entities *e, struct envelope *envelope, const void *
     struct run_queue *queue = e->run_queue;
     uint32_t bytes = envelope->layout->bytes;
     envelope->record_at = (uint32_t)buffer_count(&queue->records);
+
     uint8_t *copy = buffer_claim(&queue->records, bytes + 1); /* an empty record has an address, too */
     void *place = buffer_claim(&queue->envelopes, sizeof *envelope);
     e->has_failed |= copy == NULL || place == NULL;
     if (e->has_failed) return NULL;
+
     envelope_copy(place, envelope);
     buffer_commit(&queue->envelopes, sizeof *envelope);
     if (bytes != 0) memcpy(copy, record, bytes);
@@ -60,9 +66,11 @@ void run_queue_withdraw(struct entities *e, size_t count)
     struct run_queue *queue = e->run_queue;
     size_t queued;
     if (queue->count == count) return;
+
     const struct envelope *envelopes = run_queue_queued(queue, &queued);
     lk_assert(queue->count - count <= queued);
     size_t kept = queued - (queue->count - count);
+
     buffer_truncate(&queue->records, envelopes[kept].record_at);
     buffer_truncate(&queue->envelopes, kept * sizeof *envelopes);
     queue->count = count;
@@ -76,12 +84,14 @@ void run_queue_sift(struct entities *e, size_t count,
     struct run_queue *queue = e->run_queue;
     size_t queued;
     if (queue->count == count) return;
+
     struct envelope *envelopes = run_queue_queued(queue, &queued);
     lk_assert(queue->count - count <= queued);
     size_t kept = queued - (queue->count - count);
     for (size_t i = kept; i < queued; i++)
         if (!takes(e, &envelopes[i], buffer_bytes(&queue->records) + envelopes[i].record_at, context))
             envelopes[kept++] = envelopes[i];
+
     buffer_truncate(&queue->envelopes, kept * sizeof *envelopes);
     queue->count -= queued - kept;
 }
@@ -100,11 +110,16 @@ void run_queue_commit(struct entities *e, size_t count, bool sender_ends)
 {
     size_t queued, sent = e->run_queue->count - count, references = 0;
     if (sent == 0) return;
+
     struct envelope *end = run_queue_queued(e->run_queue, &queued);
     lk_assert(sent <= queued);
     end += queued;
+
     e->metadata.caused += sent;
     e->cause->messages += sent;
+
+    /* Bind the messages to incarnations, so that nothing reaches a later entity at the same address (Y25). A message
+     * that can return is first marked as ended, which is final if the sender ends in this turn. */
     for (struct envelope *envelope = end - sent; envelope < end; envelope++) {
         if (envelope_can_return(e, envelope)) {
             envelope->incarnation = INCARNATION_ENDED;
@@ -115,6 +130,8 @@ void run_queue_commit(struct entities *e, size_t count, bool sender_ends)
         }
     }
     if (references == 0 || sender_ends) return;
+
+    /* The sender lives on. Take all references in a single update of its row. */
     uint64_t incarnation = sender_hold(e, &end[-1].from, references);
     for (struct envelope *envelope = end - sent; envelope < end; envelope++)
         if (envelope->kind != ENVELOPE_CONTROL && envelope->incarnation != 0) envelope->incarnation = incarnation;
@@ -128,14 +145,18 @@ void run_queue_settle(struct entities *e, const struct envelope *envelope, uint6
                        copies);
 }
 
-/* Y7: choose a pair of entities at random, and move the pair's first message to the front. */
+/* For tests: choose a sender and receiver at random, and move their first message to the front. This explores the
+ * orders that Y7 allows. */
 static void run_queue_mix(const struct entities *e, struct envelope *queued, size_t count)
 {
     const uint64_t place[] = {e->position, e->run_queue->turns};
-    const struct envelope *pair = &queued[XXH3_64bits_withSeed(place, sizeof place, e->run_queue->mix_seed) %
-                                          (count < MIX_WINDOW ? count : MIX_WINDOW)];
+    const uint64_t random = XXH3_64bits_withSeed(place, sizeof place, e->run_queue->mix_seed);
+    const size_t window = count < MIX_WINDOW ? count : MIX_WINDOW;
+    const struct envelope *pair = &queued[random % window];
+
     size_t i = 0;
     while (strcmp(queued[i].from.text, pair->from.text) != 0 || strcmp(queued[i].to.text, pair->to.text) != 0) i++;
+
     struct envelope chosen = queued[i];
     memmove(queued + 1, queued, i * sizeof *queued);
     queued[0] = chosen;
@@ -146,10 +167,13 @@ bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capa
     struct run_queue *queue = e->run_queue;
     size_t count;
     if (buffer_count(&queue->envelopes) == 0 || e->has_failed) return false;
+
     struct envelope *queued = run_queue_queued(queue, &count);
     if (queue->mix_seed != 0) run_queue_mix(e, queued, count);
     envelope_copy(ret, queued);
     buffer_consume(&queue->envelopes, sizeof *ret);
+
+    /* Copy the record, because the turn may post messages and thereby move the buffer. */
     lk_assert(ret->record_at + ret->layout->bytes <= buffer_count(&queue->records));
     memcpy(ret_record, buffer_bytes(&queue->records) + ret->record_at, ret->layout->bytes);
     return true;
@@ -158,13 +182,19 @@ bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capa
 bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
                           const void *context)
 {
+    /* The undo logs cover only the rows. Save everything else that the work may change. */
     struct metadata metadata = e->metadata;
     struct lockstep_replies *events = e->events;
-    uint64_t bytes = usage_bytes(e), index_bytes = e->index_bytes, entities = rows_total(e->rows);
+    uint64_t bytes = usage_bytes(e);
+    uint64_t index_bytes = e->index_bytes;
+    uint64_t entities = rows_total(e->rows);
     uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
     bool may_keep = !usage_keeps_too_much(e);
-    uint32_t turns = e->run_queue->turns, steps = e->run_queue->steps;
-    size_t queued_count = e->run_queue->count, queued_bytes = buffer_count(&e->run_queue->records);
+    uint32_t turns = e->run_queue->turns;
+    uint32_t steps = e->run_queue->steps;
+    size_t queued_count = e->run_queue->count;
+    size_t queued_bytes = buffer_count(&e->run_queue->records);
+
     lk_assert(!e->is_dry_run);
     lk_assert(e->has_failed || buffer_count(&e->run_queue->envelopes) == 0);
     e->events = NULL;
@@ -172,12 +202,18 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
     rows_begin_undo(e->rows);
     rows_begin_undo(e->system_rows);
     rows_begin_undo(e->kept_rows);
+
     work(e, context);
-    uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0); /* Y33 */
+
+    /* Kept replies are exempt while they stay within their share of the quota (Y33). Otherwise every message with an
+     * idempotency key would count as growth. */
+    uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0);
     bool grows = usage_bytes(e) > allowed_bytes && rows_total(e->rows) >= entities;
+
     rows_undo(e->rows);
     rows_undo(e->system_rows);
     rows_undo(e->kept_rows);
+
     e->is_dry_run = false;
     e->events = events;
     e->metadata = metadata;
@@ -186,6 +222,7 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
     e->run_queue->steps = steps;
     e->run_queue->count = queued_count;
     buffer_truncate(&e->run_queue->records, queued_bytes);
+
     lk_assert(entities_have_failed(e) || usage_bytes(e) == bytes);
     return grows;
 }

@@ -31,6 +31,7 @@ static void sender_write(struct entities *e, const struct address *address, stru
 uint64_t sender_hold(struct entities *e, const struct address *address, uint64_t references)
 {
     lk_assert(references > 0);
+
     struct sender sender = sender_read(e, address);
     if (sender.incarnation == 0) sender.incarnation = system_row_new_number(e, SYSTEM_ROW_SENDER);
     sender.references += references;
@@ -42,6 +43,7 @@ void sender_release(struct entities *e, const struct address *address, uint64_t 
 {
     struct sender sender = sender_read(e, address);
     if (sender.incarnation != incarnation) return;
+
     sender.references -= references;
     sender_write(e, address, sender);
 }
@@ -76,6 +78,7 @@ void sender_unpack(struct entities *e, struct word key, struct word record)
     struct sender sender = {0};
     address_set(&address, key);
     memcpy(&sender, record.text, record.bytes < sizeof sender ? record.bytes : sizeof sender);
+
     sender.waiting = sender_read(e, &address).waiting;
     sender_write(e, &address, sender);
 }

@@ -27,6 +27,7 @@ static void supervision_stop(struct entities *e, const struct address *address, 
 {
     struct row head = slot->row != NULL ? *slot->row : (struct row){.due_ns = entity_timer_ns(e, slot->type, 0)};
     struct record_capacity record;
+
     head.condition = CONDITION_STOPPED;
     entity_load(e, slot->type, slot->row, &record);
     entity_store(e, address, slot, head, &record);
@@ -38,19 +39,23 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
     struct lockstep_fault fault = {"", ""};
     strcpy(fault.message, failed->layout->name);
     strcpy(fault.why, e->why);
+
     size_t posted = e->run_queue->count;
     if (address_make(e, word_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
         (void)run_queue_post(e, &envelope, &fault);
     run_queue_commit(e, posted, false);
 }
 
+/* Count the fault, and log at most one per type every 10 seconds. */
 static void supervision_report(struct entities *e, struct type *type, const struct envelope *failed)
 {
     char line[2 * WHY_BYTES], address[WHY_BYTES];
     if (e->is_dry_run) return;
+
     type->faults++;
     if (e->time_ns < type->quiet_until_ns) return;
     type->quiet_until_ns = e->time_ns + LOCKSTEP_SECONDS(10);
+
     why_say(address, "%.*s", WORD_SHOWN(address_text(&failed->to)));
     snprintf(line, sizeof line, "fault of %.60s at %s: %s", address, failed->layout->name, e->why);
     e->host->log(e->host->context, line);
@@ -61,6 +66,7 @@ void supervision_fault(struct entities *e, const struct envelope *envelope, cons
     struct type *type = &e->types[slot->type];
     uint32_t strategy = type->behaviour->on_fault;
     supervision_report(e, type, envelope);
+
     if (strategy == LOCKSTEP_RESTART && slot->row != NULL) supervision_restart(e, &envelope->to, slot);
     if (strategy == LOCKSTEP_STOP || strategy == LOCKSTEP_ESCALATE) supervision_stop(e, &envelope->to, slot);
     if (strategy == LOCKSTEP_ESCALATE) supervision_escalate(e, envelope, type->behaviour->supervisor);
@@ -74,16 +80,20 @@ int32_t supervision_control(struct entities *e, const struct envelope *envelope,
     struct row head = *slot->row;
     if (head.condition == CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is not stopped, so only its own rules can change it");
+
     *ret_phase = envelope->layout == &layout_of_restart ? 0 : head.phase;
     entity_load(e, slot->type, slot->row, &record);
+
     if (envelope->layout == &layout_of_restart) {
         supervision_restart(e, &envelope->to, slot);
     } else if (envelope->layout == &layout_of_end) {
         supervision_end(e, &envelope->to, slot, head.phase, &record);
     } else {
+        /* A timer that came due while the entity was stopped fires at the next tick. */
         if (head.condition == CONDITION_OVERDUE) head.due_ns = e->time_ns + 1;
         head.condition = CONDITION_RUNNING;
         entity_store(e, &envelope->to, slot, head, &record);
     }
+
     return 0;
 }

@@ -8,10 +8,11 @@
 
 /* The oldest work. */
 struct work {
-    const struct rows *timers; /* whose earliest timer this is; NULL = the work is the first waiting message */
+    const struct rows *timers; /* the store with this timer; NULL = the work is the first waiting message */
     uint64_t due_ns;
 };
 
+/* Above twice the quota, the timers of entities are held back (Y40). Leases and reply deadlines still expire. */
 static struct work tick_next_timer(const struct entities *e)
 {
     bool is_entity = rows_due_ns(e->rows) < rows_due_ns(e->system_rows) && !usage_is_above_twice(e);
@@ -27,6 +28,7 @@ uint64_t tick_timer_ns(const struct entities *e)
 static uint32_t work_bucket(const struct entities *e, struct work work)
 {
     if (work.timers == NULL) return e->metadata.waiting.first % BUCKETS;
+
     const struct row *row = rows_earliest(work.timers);
     return work.timers == e->rows ? bucket_of_key(row_key(row), row->key_bytes)
                                   : system_row_bucket(row->type, row_key(row), row->key_bytes) % BUCKETS;
@@ -36,9 +38,11 @@ static uint32_t work_bucket(const struct entities *e, struct work work)
 static struct work tick_next(const struct entities *e)
 {
     struct work next = tick_next_timer(e);
+
     uint64_t message_ns = waiting_since_ns(e);
     if (message_ns < e->metadata.waiting_due_ns && usage_is_above_twice(e)) message_ns = e->metadata.waiting_due_ns;
     if (message_ns < next.due_ns) next = (struct work){NULL, message_ns};
+
     if (e->shards != NULL && next.due_ns != NEVER && !bucket_is_served(e, work_bucket(e, next))) next.due_ns = NEVER;
     return next;
 }
@@ -46,6 +50,7 @@ static struct work tick_next(const struct entities *e)
 uint64_t tick_due_ns(const struct entities *e)
 {
     if (e->shards != NULL && e->shards->busy_count > 0) return e->time_ns;
+
     uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
     return work_ns < kept_ns ? work_ns : kept_ns;
 }
@@ -56,6 +61,7 @@ static void tick_set_timer(struct entities *e, const struct address *address, ui
     struct slot slot = entity_find(e, address);
     struct record_capacity record;
     lk_assert(slot.row != NULL);
+
     entity_load(e, slot.type, slot.row, &record);
     entity_store(e, address, &slot, (struct row){.due_ns = due_ns, .phase = slot.row->phase, .condition = condition},
                  &record);
@@ -77,7 +83,9 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
     address_of_row(e, row, &envelope.to);
     char phase[LOCKSTEP_WORD_BYTES] = ""; /* the timer's message */
     strcpy(phase, e->types[row->type].behaviour->phases[row->phase]);
+
     if (row->condition != CONDITION_RUNNING) {
+        /* A stopped entity takes no turn. Remember the timer, to fire it when the entity resumes. */
         tick_set_timer(e, &envelope.to, NEVER, CONDITION_OVERDUE);
     } else if (is_blamed) {
         e->types[row->type].faults++;
@@ -88,9 +96,14 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
     } else {
         int32_t code = turn_take(e, &envelope, phase);
         if (code == 0) return;
+
+        /* If the fault restarted the entity, the dead letter must not reach the new incarnation (Y25). */
         if (code == LOCKSTEP_FAULTED && e->types[envelope.to.type].behaviour->on_fault == LOCKSTEP_RESTART)
             envelope.incarnation = INCARNATION_ENDED;
         tick_keep_timer(e, &envelope, phase, code);
+
+        /* A failed turn does not advance the timer, which would fire again immediately. Look the row up again,
+         * because supervision may have moved it. */
         row = entity_find(e, &envelope.to).row;
         if (row != NULL && row->due_ns <= e->time_ns)
             tick_set_timer(e, &envelope.to, entity_repeat_ns(e, row), row->condition);
@@ -103,8 +116,8 @@ static void tick_deliver(struct entities *e, const void *is_blamed)
     dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
 }
 
-/* Y40: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
- * would now count the answer's own text as a saving, so the answer is not tested again. */
+/* Whether the oldest message must keep waiting for space (Y40). An answer waits because it would add more than its
+ * job freed. A second dry run would count the answer's own stored text as a saving, so answers are not tested again. */
 static bool tick_holds_message(struct entities *e)
 {
     const bool is_blamed = false;
@@ -113,7 +126,8 @@ static bool tick_holds_message(struct entities *e)
     return waiting_first_is_answer(e) || run_queue_would_grow(e, tick_deliver, &is_blamed);
 }
 
-/* A message that lacks only the rest of this tick's budget is tried again by the next tick. */
+/* Deliver the oldest waiting message, or postpone it. If this tick has already used part of its budget, that may be
+ * why the message failed the test, so the next tick retries. Otherwise the retry comes after a second. */
 static void tick_message(struct entities *e, bool is_blamed)
 {
     const char *client = e->client;
@@ -136,6 +150,7 @@ void tick_on_do_work(struct background *b, bool is_blamed)
     struct entities *e = entities_of(b);
     const struct work work = tick_next(e);
     lk_assert(work.due_ns <= e->time_ns); /* Y11: never early */
+
     const struct row *row = work.timers != NULL ? rows_earliest(work.timers) : NULL;
     if (row == NULL)
         tick_message(e, is_blamed);
@@ -145,12 +160,15 @@ void tick_on_do_work(struct background *b, bool is_blamed)
         tick_job(e, row, is_blamed);
     else
         replies_timer(e, row);
+
     dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
 }
 
+/* The fingerprint uses the type's name, because an upgrade may renumber the types. */
 static uint64_t tick_mark(const struct entities *e, struct work work)
 {
     if (work.timers == NULL) return e->metadata.waiting.first;
+
     const struct row *row = rows_earliest(work.timers);
     const char *type = work.timers == e->rows ? e->types[row->type].behaviour->type : "";
     return XXH3_64bits_withSeed(row_key(row), row->key_bytes, XXH3_64bits(type, strlen(type))) ^ row->due_ns;
@@ -161,6 +179,7 @@ bool tick_on_find_work(struct background *b, uint64_t *ret_mark)
     const struct entities *e = entities_of(b);
     const struct work work = tick_next(e);
     if (work.due_ns > e->time_ns || entities_have_failed(e)) return false;
+
     if (ret_mark != NULL) *ret_mark = tick_mark(e, work);
     return true;
 }
@@ -182,6 +201,7 @@ static uint64_t rewind_row(void *context, const struct row *row, char *record)
     const struct rewind *rewind = context;
     const struct entities *e = rewind->e;
     const struct lockstep_rule *rule = row->type < SYSTEM_ROW_FIRST ? e->types[row->type].timers[row->phase] : NULL;
+
     if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, rewind->old_ns, record, row->record_bytes);
     if (row->type == SYSTEM_ROW_JOB) jobs_rewind(&e->background, record, row->record_bytes);
     if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(e, record, row->record_bytes);
@@ -196,9 +216,11 @@ uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct
 void tick_rewind(struct entities *e, uint64_t old_ns)
 {
     lk_assert(e->time_ns < old_ns);
+
     struct rewind rewind = {e, old_ns};
     rows_change_all(e->rows, rewind_row, &rewind);
     rows_change_all(e->system_rows, rewind_row, &rewind);
+
     e->metadata.waiting_due_ns = e->tick_ns = 0;
     for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
 }

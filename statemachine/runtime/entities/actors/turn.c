@@ -19,12 +19,13 @@ enum { LAYOUTS_REMEMBERED = 61 };
 struct turn {
     struct lockstep_turn handle; /* must be first: the handler gets a pointer to this member */
     struct entities *e;
-    const struct lockstep_layout *checked_layouts[LAYOUTS_REMEMBERED];
+    const struct lockstep_layout
+        *checked_layouts[LAYOUTS_REMEMBERED]; /* a cache of the layouts that passed layout_check() */
     struct record_capacity record, converted, answer_record;
     const struct envelope *envelope;
     size_t queued_count, queued_bytes; /* before the turn */
     uint32_t next_phase;
-    bool ends, sets_timer;   /* a turn begins with zeros from here on */
+    bool ends, sets_timer;   /* turn_call() zeroes all members from here on */
     bool has_replies;        /* the handler has deferred a reply, or has given a deferred reply */
     struct pending deferred; /* all zero = none */
     uint64_t timer_ns;
@@ -56,6 +57,7 @@ static bool turn_accepts(struct entities *e, const struct lockstep_layout *layou
 {
     const struct lockstep_layout **sound = &e->turn->checked_layouts[(uintptr_t)layout % LAYOUTS_REMEMBERED];
     if (e->turn->code != 0) return false;
+
     if ((layout == NULL || *sound != layout) && !layout_check(layout, e->why))
         turn_fail(e, e->why);
     else if (message == NULL && layout->bytes != 0)
@@ -67,14 +69,15 @@ static bool turn_accepts(struct entities *e, const struct lockstep_layout *layou
 
 static void turn_post(struct entities *e, struct envelope *envelope, const void *message)
 {
-    if (e->run_queue->count - e->turn->queued_count >= LOCKSTEP_MESSAGES_MAX ||
-        buffer_count(&e->run_queue->records) - e->turn->queued_bytes + envelope->layout->bytes >
-            LOCKSTEP_MESSAGES_BYTES_MAX) {
+    const size_t sent_count = e->run_queue->count - e->turn->queued_count;
+    const size_t sent_bytes = buffer_count(&e->run_queue->records) - e->turn->queued_bytes;
+    if (sent_count >= LOCKSTEP_MESSAGES_MAX || sent_bytes + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
         e->turn->code =
             REFUSE(e, LOCKSTEP_TOO_MANY,
                    "a turn may send 10,000 messages and jobs with 4 MiB in all; go on with a message to itself");
         return;
     }
+
     address_copy(&envelope->from, &e->turn->envelope->to);
     void *copy = run_queue_post(e, envelope, message);
     if (copy != NULL && !record_clean(envelope->layout, copy, e->why)) turn_fail(e, e->why);
@@ -85,9 +88,11 @@ static void turn_post_to(struct entities *e, uint32_t kind, const struct lockste
 {
     struct envelope envelope;
     envelope_begin(&envelope, kind, layout);
+
     char digits[20];
     struct word key = to->text != NULL ? (struct word){to->text, strnlen(to->text, LOCKSTEP_KEY_BYTES_MAX + 1)}
                                        : (struct word){digits, (size_t)(format_number(digits, to->number) - digits)};
+
     if (!name_is_valid(to->type))
         turn_fail(e, "the type in an address must have " NAME_FORM "; a client is no entity");
     else if (address_make(e, word_of(to->type), key, &envelope.to) != 0)
@@ -109,8 +114,10 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
     struct entities *e = turn_machine(handle);
     struct envelope envelope;
     envelope_begin(&envelope, ENVELOPE_JOB, layout);
+
     if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
     if (!turn_accepts(e, layout, message)) return;
+
     address_set(&envelope.to, word_of(queue));
     turn_post(e, &envelope, message);
 }
@@ -119,8 +126,10 @@ static void turn_answer(struct lockstep_turn *handle, const struct lockstep_layo
 {
     struct entities *e = turn_machine(handle);
     if (!turn_accepts(e, layout, message)) return;
+
     const struct lockstep_layout *declared = e->turn->handle.rule->answer;
     if (declared != NULL && !layout_equal(layout, declared)) e->turn->code = message_refuse_answer(e, layout, declared);
+
     e->turn->answer = layout;
     if (layout->bytes != 0) memcpy(&e->turn->answer_record, message, layout->bytes);
     if (!record_clean(layout, &e->turn->answer_record, e->why)) turn_fail(e, e->why);
@@ -137,12 +146,16 @@ static void turn_become(struct lockstep_turn *handle, uint32_t phase)
     turn_machine(handle)->turn->next_phase = phase;
 }
 
-/* A time in the past means the next tick, so that each tick has an end. */
+/* A time in the past means the next tick. Otherwise a timer could keep rescheduling itself within one tick. */
 static void turn_timer_at(struct lockstep_turn *handle, uint64_t time_ns)
 {
     struct entities *e = turn_machine(handle);
     e->turn->sets_timer = true;
-    e->turn->timer_ns = time_ns == 0 ? NEVER : time_ns > e->time_ns ? time_ns : e->time_ns + 1;
+
+    if (time_ns == 0)
+        e->turn->timer_ns = NEVER;
+    else
+        e->turn->timer_ns = time_ns > e->time_ns ? time_ns : e->time_ns + 1;
 }
 
 static void turn_end(struct lockstep_turn *handle)
@@ -156,9 +169,12 @@ static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t
     const struct address *self = &e->turn->envelope->to;
     uint8_t number = type != NULL ? types_find(e, word_of(type)) : TYPE_UNKNOWN;
     const char *supervisor = number != TYPE_UNKNOWN ? e->types[number].behaviour->supervisor : NULL;
+
     if (supervisor == NULL || strcmp(supervisor, e->types[self->type].behaviour->type) != 0)
         turn_fail(e, "lockstep_decide() names a type that this entity does not supervise");
     if (strategy > LOCKSTEP_STOP) turn_fail(e, "lockstep_decide() takes RESUME, RESTART or STOP");
+
+    /* Escalation has already stopped the supervised entity, so STOP needs no message. */
     if (e->turn->code != 0 || strategy == LOCKSTEP_STOP) return;
     turn_post_to(e, ENVELOPE_CONTROL, &(struct lockstep_address){type, address_key(self).text, 0},
                  strategy == LOCKSTEP_RESUME ? &layout_of_resume : &layout_of_restart, NULL);
@@ -171,6 +187,7 @@ static uint64_t turn_defer(struct lockstep_turn *handle, uint64_t timeout_ns)
         turn_fail(e, "lockstep_defer() takes 1 ms to 24 hours; write a duration such as LOCKSTEP_SECONDS(30)");
     if (e->turn->envelope->kind == LOCKSTEP_QUERY) turn_fail(e, "a query cannot defer its reply");
     if (e->turn->code != 0 || !e->turn->envelope->is_request) return 0;
+
     e->turn->has_replies = true;
     e->turn->code =
         replies_defer(e, &e->turn->envelope->to, e->turn->handle.rule->answer, timeout_ns, &e->turn->deferred);
@@ -181,6 +198,7 @@ static void turn_post_reply(struct entities *e, uint64_t number, int32_t code, c
                             const void *record)
 {
     if (!turn_accepts(e, layout, record) || number == 0) return;
+
     struct envelope reply = {
         .kind = ENVELOPE_REPLY, .code = code, .reply_number = number, .layout = layout, .to = e->turn->envelope->to};
     e->turn->has_replies = true;
@@ -200,6 +218,7 @@ static void turn_refuse_deferred(struct lockstep_turn *handle, uint64_t number, 
     struct entities *e = turn_machine(handle);
     struct refusal refusal = {.code = code};
     if (code <= 0 || code >= LOCKSTEP_NO_RULE) turn_fail(e, "lockstep_refuse_deferred() takes a code of 1 to 999");
+
     why_say(refusal.why, "%.*s", WHY_BYTES - 1, why != NULL ? why : "");
     turn_post_reply(e, number, code, &refusal_layout, &refusal);
 }
@@ -209,6 +228,7 @@ static void turn_log(struct lockstep_turn *handle, const char *text)
     struct entities *e = turn_machine(handle);
     char line[2 * WHY_BYTES], address[WHY_BYTES], printable[WHY_BYTES];
     if (e->is_dry_run) return;
+
     why_say(address, "%.*s", WORD_SHOWN(address_text(&e->turn->envelope->to)));
     why_say(printable, "%.*s", WHY_BYTES - 1, text != NULL ? text : "");
     snprintf(line, sizeof line, "%.200s: %s", address, printable);
@@ -238,27 +258,40 @@ static struct lockstep_address address_for_handler(const struct entities *e, con
                                                    char *scratch)
 {
     if (address->bytes == 0) return (struct lockstep_address){NULL, NULL, 0};
-    if (address->type == TYPE_UNKNOWN) *(char *)mempcpy(scratch, address->text, address->key_at - 1u) = 0;
+
+    const char *type = scratch;
+    if (address->type == TYPE_UNKNOWN) {
+        const size_t type_bytes = address->key_at - 1u;
+        memcpy(scratch, address->text, type_bytes);
+        scratch[type_bytes] = 0;
+    } else {
+        type = e->types[address->type].behaviour->type;
+    }
+
     struct word key = address_key(address);
-    return (struct lockstep_address){address->type == TYPE_UNKNOWN ? scratch : e->types[address->type].behaviour->type,
-                                     key.text, word_to_number(key)};
+    return (struct lockstep_address){type, key.text, word_to_number(key)};
 }
 
+/* Find the rule that handles the message. An entity that does not exist yet is in its first phase (Y2). */
 static int32_t turn_find_rule(struct entities *e, const struct envelope *envelope, const void *message,
                               const struct slot *slot, const struct lockstep_rule **ret)
 {
     const struct type *type = &e->types[slot->type];
     uint32_t phase = slot->row != NULL ? slot->row->phase : 0;
     const char *phase_name = type->behaviour->phases[phase];
+
     if (slot->row != NULL && slot->row->condition != CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_STOPPED, "it was stopped after a fault, and takes .resume, .restart, .end");
     if (envelope->kind == LOCKSTEP_TIMER && strcmp(message, phase_name) != 0)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
+
     *ret = type_rule(type, phase, envelope_rule_kind(envelope), envelope->layout);
     if (*ret != NULL && (*ret)->access > envelope_access(e, envelope))
         return REFUSE(e, LOCKSTEP_INTERNAL, "only entities%s and operators send this message",
                       (*ret)->access == LOCKSTEP_WORKERS ? ", workers" : "");
     if (*ret != NULL) return entity_check_space(e, slot);
+
+    /* There is no rule. Where the sender has a choice, list the messages that would work. */
     if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE && envelope->kind != LOCKSTEP_QUERY)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);
     if (slot->row != NULL)
@@ -277,6 +310,7 @@ __attribute__((noinline)) static int32_t turn_convert(struct entities *e, const 
     struct path_text lost;
     if (!conversion_plan(given, wanted, NULL, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
     if (conversion_run(&conversion, message, &e->turn->converted, &lost)) return 0;
+
     return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, lost.text);
 }
 
@@ -287,17 +321,20 @@ static int32_t turn_message(struct entities *e, const struct envelope *envelope,
     const struct lockstep_layout *wanted = rule->kind == LOCKSTEP_FAULT ? &layout_of_fault : rule->message;
     *ret = rule->kind != LOCKSTEP_TIMER && wanted->bytes != 0 ? message : NULL;
     if (*ret == NULL || envelope->layout == wanted || layout_equal(envelope->layout, wanted)) return 0;
+
     *ret = &e->turn->converted;
     return turn_convert(e, envelope->layout, wanted, message);
 }
 
-/* Y4: the code of a turn whose handler has returned `result`. */
+/* Decide the outcome of a turn after its handler has returned `result`: 0, a rejection code, or LOCKSTEP_FAULTED
+ * (Y4). */
 static int32_t turn_judge(struct entities *e, const struct type *type, int result)
 {
     const struct turn *turn = e->turn;
     if (turn->code != 0) return turn->code;
     if (result != 0 && e->why[0] == 0) why_say(e->why, "the handler returned %d", result);
     if (result != 0) return result > 0 && result < LOCKSTEP_NO_RULE ? result : LOCKSTEP_FAULTED;
+
     if (turn->next_phase >= type->phase_count)
         return REFUSE(e, LOCKSTEP_FAULTED, "there is no phase %u", turn->next_phase);
     if (turn->sets_timer && turn->timer_ns != NEVER && type->timers[turn->next_phase] == NULL)
@@ -305,19 +342,21 @@ static int32_t turn_judge(struct entities *e, const struct type *type, int resul
                       type->behaviour->phases[turn->next_phase]);
     if (turn->deferred.number != 0 && turn->answer != NULL)
         return REFUSE(e, LOCKSTEP_FAULTED, "after lockstep_defer(), answer with LOCKSTEP_ANSWER_DEFERRED");
+
     if (!record_clean(type->behaviour->record, &e->turn->record, e->why)) return LOCKSTEP_FAULTED;
     return turn->has_replies ? replies_check(e, &turn->envelope->to, turn->queued_count, &turn->deferred) : 0;
 }
 
-/* Y36: the code of a query whose turn has this code. */
+/* Discard any effects of a query's handler, and reject the query if there were some (Y36). */
 static int32_t turn_end_query(struct entities *e, int32_t code)
 {
     const struct turn *turn = e->turn;
     bool has_effects = e->run_queue->count != turn->queued_count || turn->ends || turn->sets_timer ||
                        turn->next_phase != turn->handle.phase;
     run_queue_withdraw(e, turn->queued_count);
-    return code == 0 && has_effects ? REFUSE(e, LOCKSTEP_READ_ONLY, "the handler of a query may only answer or refuse")
-                                    : code;
+
+    if (code != 0 || !has_effects) return code;
+    return REFUSE(e, LOCKSTEP_READ_ONLY, "the handler of a query may only answer or refuse");
 }
 
 const char *turn_phase(const struct entities *e)
@@ -332,6 +371,7 @@ void turn_reply(struct entities *e)
     e->reply_end = message_write_reply(e, e->reply_end, turn_phase(e), e->turn->answer, &e->turn->answer_record);
 }
 
+/* Run the handler on a copy of the record. Nothing is stored yet, so a failed turn needs no undo (Y3). */
 static int32_t turn_call(struct entities *e, const struct envelope *envelope, const struct slot *slot,
                          const struct lockstep_rule *rule, const void *message)
 {
@@ -349,20 +389,28 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                                              .steps = e->run_queue->steps,
                                              .client = e->client,
                                              .resumed_ns = bucket_resumed_ns(e, slot_bucket(slot))};
+
     e->turn->envelope = envelope;
     e->turn->queued_count = e->run_queue->count;
     e->turn->queued_bytes = buffer_count(&e->run_queue->records);
     e->turn->next_phase = rule->next;
+
     /* One assignment of the whole turn would clear it with `rep stos`, which is slow to start. */
     memset(&e->turn->ends, 0, sizeof *e->turn - offsetof(struct turn, ends));
     e->why[0] = 0;
     entity_load(e, slot->type, slot->row, &e->turn->record);
+
     int result = rule->handler != NULL ? rule->handler(&e->turn->handle, &e->turn->record, message) : 0;
     e->run_queue->steps = e->turn->handle.steps;
     if (e->turn->next_phase == LOCKSTEP_SAME) e->turn->next_phase = phase;
+
     int32_t code = turn_judge(e, &e->types[slot->type], result);
-    if (e->turn->answer == NULL && (e->turn->answer = rule->answer) != NULL)
+
+    /* A declared answer is always present in the reply. If the handler gave none, all fields are zero (Y9). */
+    if (e->turn->answer == NULL && rule->answer != NULL) {
+        e->turn->answer = rule->answer;
         memset(&e->turn->answer_record, 0, rule->answer->bytes);
+    }
     return code;
 }
 
@@ -387,25 +435,34 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope, const voi
     const struct lockstep_rule *rule = NULL;
     lk_assert(envelope->kind != ENVELOPE_JOB && envelope->kind != ENVELOPE_REPLY);
     lk_assert(envelope->layout != NULL);
+
     e->run_queue->turns++;
     if (e->shards != NULL) load_sample(e, &envelope->to);
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
+
+    /* Answers, returns and decisions belong to one incarnation, and must not reach a later entity at the same
+     * address (Y25). */
     if (envelope->kind != LOCKSTEP_MESSAGE && envelope->incarnation != 0 &&
         !sender_is_present(e, &envelope->to, envelope->incarnation))
-        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */
+        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since");
+
     struct slot slot = entity_find(e, &envelope->to);
     if (envelope->kind == ENVELOPE_CONTROL) return turn_control(e, envelope, &slot);
     if (envelope->kind == LOCKSTEP_QUERY && slot.row == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "it does not exist");
+
     int32_t code = turn_find_rule(e, envelope, message, &slot, &rule);
     if (code == 0) code = turn_message(e, envelope, rule, message, &message);
     if (code != 0) return code;
 
     code = turn_call(e, envelope, &slot, rule, message);
     if (envelope->kind == LOCKSTEP_QUERY) return turn_end_query(e, code);
+
+    /* Withdraw before supervision, which may post a message of its own. */
     if (code != 0) run_queue_withdraw(e, e->turn->queued_count);
     if (code == LOCKSTEP_FAULTED) supervision_fault(e, envelope, &slot);
     if (code != 0) return code;
 
+    /* Commit the turn. Replies go first, because ending the entity fails every reply that is still pending. */
     uint8_t phase = (uint8_t)e->turn->next_phase;
     if (e->turn->has_replies)
         replies_commit(e, &envelope->to, e->turn->queued_count, &e->turn->deferred, turn_phase(e));

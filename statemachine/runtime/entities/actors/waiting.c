@@ -20,6 +20,7 @@ static uint64_t waiting_size(struct word text)
     return sizeof(struct row) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
 }
 
+/* A waiting message belongs to its sender's bucket, which also holds the sender's count of waiting messages. */
 static uint32_t waiting_bucket(const struct envelope *envelope)
 {
     return address_bucket(envelope->from.bytes != 0 ? &envelope->from : &envelope->to);
@@ -28,6 +29,8 @@ static uint32_t waiting_bucket(const struct envelope *envelope)
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
     struct cause *cause = e->cause;
+
+    /* The cause now outlives its command, and needs a row. cause_leave() writes that row. */
     if (cause->number == 0) {
         *cause = (struct cause){.number = system_row_new_number(e, SYSTEM_ROW_CAUSE),
                                 .messages = cause->messages,
@@ -37,12 +40,14 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
         snprintf(cause->client, sizeof cause->client, "%s", e->client);
     }
     cause->waiting++;
+
     uint64_t number = system_row_new_number_in(e, SYSTEM_ROW_WAITING, waiting_bucket(envelope));
     struct waiting_head head = {list_append(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, number),
                                 e->time_ns, cause->number, envelope->incarnation};
     char *to = e->scratch.waiting.added;
     const struct word text = word_between(to, envelope_format(to, envelope, 0, message));
     system_row_store(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head, text, NEVER);
+
     cause->waiting_bytes += waiting_size(text);
     sender_count_waiting(e, &envelope->from, 1);
 }
@@ -51,6 +56,7 @@ void waiting_rewind(const struct entities *e, char *record, size_t bytes)
 {
     struct waiting_head head;
     if (bytes < sizeof head) return;
+
     memcpy(&head, record, sizeof head);
     if (head.since_ns > e->time_ns) head.since_ns = e->time_ns;
     memcpy(record, &head, sizeof head);
@@ -60,9 +66,10 @@ uint64_t waiting_since_ns(const struct entities *e)
 {
     struct waiting_head head;
     uint64_t first = e->metadata.waiting.first;
-    return first != 0 && system_row_read(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(first), &head, sizeof head)
-               ? head.since_ns
-               : NEVER;
+    if (first == 0) return NEVER;
+    if (!system_row_read(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(first), &head, sizeof head)) return NEVER;
+
+    return head.since_ns;
 }
 
 bool waiting_first_is_answer(struct entities *e)
@@ -72,6 +79,7 @@ bool waiting_first_is_answer(struct entities *e)
     struct word text;
     (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);
+
     (void)envelope_read(e, text, head.incarnation, &envelope);
     return envelope.kind == ENVELOPE_ANSWER;
 }
@@ -83,9 +91,11 @@ bool waiting_ends_first_cause(struct entities *e)
     (void)system_row_read(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head,
                           sizeof head);
     (void)system_row_read(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+
     cause_match_cascade(e, &cause);
     if (cause.messages > e->metadata.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
     if (!usage_is_too_much_for_one(e, cause.waiting_bytes, cause.fan_out)) return false;
+
     cause.messages = CAUSE_FILLED_STATE;
     system_row_write(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     return true;
@@ -96,14 +106,19 @@ struct word waiting_take(struct entities *e, uint64_t number, struct envelope *r
     struct cause *cause = e->cause;
     struct waiting_head head;
     struct word text;
+
     (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);
     list_remove(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, head.links);
     system_row_remove(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number));
+
+    /* Resume the original cause, so that the message limit spans ticks (Y39), and the handler sees the original
+     * client. */
     (void)system_row_read(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;
     e->client = cause->client;
     cause_match_cascade(e, cause);
+
     struct word message = envelope_read(e, text, head.incarnation, ret);
     cause->waiting--;
     cause->waiting_bytes -= waiting_size(text);
@@ -115,8 +130,10 @@ char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucke
 {
     struct envelope envelope;
     if (number % BUCKETS != bucket) return NULL;
+
     struct word message = waiting_take(e, number, &envelope);
     to = message_format_carried(e, to, &envelope, e->cause->messages, message);
+
     cause_leave(e);
     e->client = "";
     e->metadata.settled++;
@@ -131,6 +148,7 @@ void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
         waiting_add(e, &envelope, message);
         e->metadata.caused++;
     }
+
     cause_leave(e);
     e->client = "";
 }
@@ -143,6 +161,7 @@ static void waiting_reply(struct background *b, uint64_t number)
     struct address addresses[2];
     (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);
+
     const struct pb_waiting_message item = {head.since_ns, envelope_describe(text, addresses)};
     (void)REPLY(e, &(struct pb_list_waiting_response){.messages = PB_ITEMS(&item, 1)});
 }

@@ -34,6 +34,7 @@ void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, s
 {
     lk_assert(chunk.bytes > 0 && chunk.bytes <= CHUNK_BYTES_MAX);
     lk_assert(bucket->state == BUCKET_STATE_PACKING || bucket->state == BUCKET_STATE_RECEIVING);
+
     system_row_write(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_end++)),
                      chunk.text, chunk.bytes);
     bucket->bytes += chunk.bytes;
@@ -63,7 +64,7 @@ struct chosen_row {
     char key[UINT8_MAX];
 };
 
-static bool packing_goes_on(const struct packing *packing)
+static bool packing_has_budget(const struct packing *packing)
 {
     return packing->rows_left > 0 && packing->bucket->chunk_end < packing->chunk_limit &&
            !entities_have_failed(packing->e);
@@ -82,8 +83,10 @@ static void packing_add(struct packing *packing, struct row head, const char *ke
 {
     struct entities *e = packing->e;
     lk_assert(packing->rows_left > 0);
+
     size_t bytes = sizeof head + head.key_bytes + head.record_bytes;
     if (packing->bytes + bytes > CHUNK_BYTES_MAX) packing_flush(packing);
+
     char *to = mempcpy(e->scratch.chunks.chunk + packing->bytes, &head, sizeof head);
     memcpy(mempcpy(to, key, head.key_bytes), e->scratch.chunks.item, head.record_bytes);
     packing->bytes += bytes;
@@ -97,8 +100,11 @@ static bool packing_walk(struct packing *packing, const struct list *list, uint8
     struct entities *e = packing->e;
     struct links links;
     uint64_t *next = &packing->bucket->cursor;
+
+    /* Start from the beginning if this is the first step, or if the row at the cursor has been removed since. */
     if (!system_row_read(&e->background, type, NUMBER_KEY(*next), &links, sizeof links)) *next = list->first;
-    for (unsigned i = 0; *next != 0 && i < STEP_LINKS && packing_goes_on(packing); i++, *next = links.next) {
+
+    for (unsigned i = 0; *next != 0 && i < STEP_LINKS && packing_has_budget(packing); i++, *next = links.next) {
         char *item = e->scratch.chunks.item, *end = NULL;
         if (system_row_read(&e->background, type, NUMBER_KEY(*next), &links, sizeof links))
             end = pack(e, item, *next, packing->number);
@@ -119,15 +125,19 @@ static void packing_take(struct packing *packing, struct rows *rows, const struc
     struct entities *e = packing->e;
     char *item = e->scratch.chunks.item;
     struct slot slot = rows_find(rows, chosen->type, chosen->key, chosen->key_bytes);
-    if (slot.row == NULL) return; /* it has left with its job */
+    if (slot.row == NULL) return; /* already packed together with its job */
+
     struct row head = *slot.row;
     if (head.type == SYSTEM_ROW_JOB || head.type == SYSTEM_ROW_WORKER) {
         if (jobs_pack(e, chosen->key, &head, item)) packing_add(packing, head, chosen->key);
         return;
     }
+
     memcpy(item, row_record(slot.row), head.record_bytes);
     if (rows == e->rows) indexes_update(e, &slot, NULL, NULL);
-    if (rows == e->kept_rows) head.due_ns = kept_time_left_ns(e, head.due_ns);
+    if (rows == e->kept_rows)
+        head.due_ns = kept_time_left_ns(e, head.due_ns); /* each shard has its own clock for replies */
+
     rows_remove(rows, &slot);
     item_account(e, &head, chosen->key, item, -1);
     packing_add(packing, head, chosen->key);
@@ -158,10 +168,11 @@ static bool packing_empty(struct packing *packing, struct rows *rows)
 {
     buffer_clear(&packing->chosen);
     rows_sample(rows, packing->number, STEP_ROWS, packing_choose, packing);
+
     size_t count = buffer_count(&packing->chosen) / sizeof(struct chosen_row);
     struct chosen_row *chosen = (void *)packing->chosen.memory;
     if (count > 0) qsort(chosen, count, sizeof *chosen, chosen_row_compare);
-    for (size_t i = 0; i < count && packing_goes_on(packing); i++) packing_take(packing, rows, &chosen[i]);
+    for (size_t i = 0; i < count && packing_has_budget(packing); i++) packing_take(packing, rows, &chosen[i]);
     return rows_count_in_bucket(rows, packing->number) == 0;
 }
 
@@ -181,9 +192,10 @@ static bool packing_do_stage(struct packing *packing)
 bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket)
 {
     lk_assert(!bucket_is_served(e, number)); /* SH7: no turn changes what is packed */
+
     struct packing packing = {e, number, bucket, 0, STEP_ROWS, bucket->chunk_end + STEP_CHUNKS, {0}};
     buffer_open(&packing.chosen, INT32_MAX);
-    while (bucket->stage < STAGES && packing_goes_on(&packing) && packing_do_stage(&packing)) bucket->stage++;
+    while (bucket->stage < STAGES && packing_has_budget(&packing) && packing_do_stage(&packing)) bucket->stage++;
     packing_flush(&packing);
     buffer_close(&packing.chosen);
     return bucket->stage >= STAGES;
@@ -205,6 +217,7 @@ static bool item_is_sound_entity(struct entities *e, struct item *item)
     if (key_flaw((struct word){item->key, item->head.key_bytes}) != NULL || item->head.phase >= type->phase_count ||
         item->head.condition > CONDITION_OVERDUE || item->record.bytes > layout->bytes)
         return false;
+
     entity_load(e, item->head.type, NULL, &item->entity);
     memcpy(&item->entity, item->record.text, item->record.bytes);
     return record_clean(layout, &item->entity, e->why) &&
@@ -217,12 +230,15 @@ static bool item_read(struct entities *e, uint32_t bucket, struct word *chunk, s
     struct row *head = &ret->head;
     if (chunk->bytes < sizeof *head) return false;
     memcpy(head, chunk->text, sizeof *head);
+
     size_t bytes = sizeof *head + head->key_bytes + head->record_bytes;
     if (bytes > chunk->bytes || head->record_bytes > (head->type == SYSTEM_ROW_JOB ? ITEM_BYTES_MAX : LINE_BYTES_MAX))
         return false;
+
     ret->key = chunk->text + sizeof *head;
     ret->record = (struct word){ret->key + head->key_bytes, head->record_bytes};
     *chunk = word_between(chunk->text + bytes, chunk->text + chunk->bytes);
+
     if (head->type < e->type_count)
         return bucket_of_key(ret->key, head->key_bytes) == bucket && item_is_sound_entity(e, ret);
     if (head->type == SYSTEM_ROW_WAITING || head->type == SYSTEM_ROW_DEAD_LETTER) return true;
@@ -243,19 +259,22 @@ static void item_put(struct entities *e, struct item *item)
     struct rows *rows = entities_store_of(e, item->head.type);
     struct slot slot = rows_find(rows, item->head.type, item->key, item->head.key_bytes);
     if (slot.row != NULL) return;
+
     if (rows == e->rows) indexes_update(e, &slot, &item->head, &item->entity);
     rows_put(rows, &slot, item->head, rows == e->rows ? (const void *)&item->entity : item->record.text);
     item_account(e, &item->head, item->key, item->record.text, 1);
 }
 
-/* packed_ns  the log time at which the item was packed; later than now only after a rewind */
+/* Insert one item. `packed_ns` is the log time at which the item was packed, and is only in the future after a
+ * rewind. */
 static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, uint64_t packed_ns)
 {
-    /* The record lies in e->scratch.chunks.chunk. */
+    /* Get a writable pointer to the record, which lies in e->scratch.chunks.chunk. */
     char *record = e->scratch.chunks.chunk + (item->record.text - e->scratch.chunks.chunk);
     if (packed_ns > e->time_ns && item->head.type < KEPT_ROW_RESULT && item->head.type != SYSTEM_ROW_WAITING)
         item->head.due_ns = tick_rewind_row(e, packed_ns, &item->head, record);
     if (entities_store_of(e, item->head.type) == e->kept_rows) kept_unpack(e, &item->head, record);
+
     switch (item->head.type) {
     case SYSTEM_ROW_WAITING: waiting_unpack(e, item->record, bucket); break;
     case SYSTEM_ROW_DEAD_LETTER: dead_letters_unpack(e, item->record); break;
@@ -269,8 +288,10 @@ bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket)
 {
     lk_assert(bucket->state == BUCKET_STATE_UNPACKING);
     struct item item;
+
     for (unsigned rows = 0, chunks = 0;
          bucket->chunk_first < bucket->chunk_end && rows < STEP_ROWS && chunks < STEP_CHUNKS; chunks++) {
+        /* Work on a copy, because unpacking changes the store that holds the chunk. */
         struct word chunk = chunks_find(e, number, bucket->chunk_first);
         chunk.text = memcpy(e->scratch.chunks.chunk, chunk.text, chunk.bytes);
         system_row_remove(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));

@@ -19,6 +19,7 @@ static void delivery_run(struct entities *e, const void *context)
     (void)message_read_carried(e, delivery->text, &envelope, &message);
     if (delivery->has_filled_state) e->cause->messages = CAUSE_FILLED_STATE;
     cause_match_cascade(e, e->cause);
+
     lk_assert(bucket_is_served(e, delivery->pair.to));
     handled_write(e, delivery->pair, delivery->seq);
     e->metadata.caused++;
@@ -34,6 +35,7 @@ static bool delivery_read(struct entities *e, const struct pb_carried_message *c
     ret->text = carried->content;
     if (!message_read_carried(e, ret->text, &envelope, &message) || envelope.from.bytes == 0) return false;
     ret->pair = envelope_pair(&envelope);
+
     const struct cause *cause = e->cause;
     ret->has_filled_state =
         usage_is_above_twice(e) && usage_can_take_dead_letters(e) &&
@@ -41,14 +43,17 @@ static bool delivery_read(struct entities *e, const struct pb_carried_message *c
     return envelope.kind == LOCKSTEP_MESSAGE || envelope.kind == LOCKSTEP_RETURN;
 }
 
+/* Confirm the pair's progress to the sender, or tell the sender where the receiving bucket has moved. */
 static void delivery_report(struct entities *e, struct bucket_pair pair)
 {
     const struct bucket_owner *hint = &e->shards->buckets[pair.to].hint;
     const struct pb_bucket_owner owner = {pair.to, hint->epoch, (uint32_t)hint->shard};
     const struct pb_pair_count count = {.from = pair.from, .to = pair.to, .handled = handled_read(e, pair)};
-    const bool is_served = bucket_is_served(e, pair.to);
-    (void)REPLY(e,
-                &(struct pb_confirmation){.pairs = PB_ITEMS(&count, is_served), .moved = PB_ITEMS(&owner, !is_served)});
+
+    if (bucket_is_served(e, pair.to))
+        (void)REPLY(e, &(struct pb_confirmation){.pairs = PB_ITEMS(&count, 1)});
+    else
+        (void)REPLY(e, &(struct pb_confirmation){.moved = PB_ITEMS(&owner, 1)});
 }
 
 /* A message that cannot be read ends the batch. No machine writes such a message. */
@@ -58,19 +63,28 @@ int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch)
     struct bucket_pair previous = {BUCKET_NONE, BUCKET_NONE};
     struct pb_list messages = batch->messages;
     struct pb_carried_message carried;
+
     int32_t code = shards_check_origin(e, batch->origin);
     if (code != 0) return code;
+
     (void)REPLY(e, &(struct pb_confirmation){.origin = shards_origin(e)});
     for (uint32_t i = 0; i < OUTBOX_BATCH_MESSAGES_MAX && (i == 0 || run_queue_has_budget(e)); i++) {
         if (!pb_next(&messages, &carried) || !delivery_read(e, &carried, &delivery)) break;
+
+        /* A batch groups its messages by pair. Report each pair once, after its last message. */
         if (previous.from != BUCKET_NONE && (previous.from != delivery.pair.from || previous.to != delivery.pair.to))
             delivery_report(e, previous);
         previous = delivery.pair;
+
+        /* Accepting only the next number drops duplicates and keeps the order (SH3). */
         if (!bucket_is_served(e, delivery.pair.to) || delivery.seq != handled_read(e, delivery.pair) + 1) continue;
+
+        /* A full shard leaves the message in the sender's outbox (SH6). */
         if (!delivery.has_filled_state && usage_holds_deliveries(e) && run_queue_would_grow(e, delivery_run, &delivery))
             break; /* a dry run may have cost a whole budget; the next batch begins with another pair */
         delivery_run(e, &delivery);
     }
+
     if (previous.from != BUCKET_NONE) delivery_report(e, previous);
     cause_end(e->cause);
     return shards_reply_step(e, KIND_CONFIRM);

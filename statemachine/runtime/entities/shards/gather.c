@@ -14,12 +14,18 @@ bool gather_begin(struct entities *e, struct gather *gather, const struct pb_lis
     if (covered.bytes != 0 && covered.bytes != sizeof gather->covered)
         return why_say(e->why, "`gathered` is no page of another shard");
     memcpy(gather->covered, covered.text, covered.bytes);
+
+    /* Counting down leaves the lowest uncovered bucket in `missing`. */
     for (uint32_t bucket = BUCKETS; bucket-- > 0;) {
         if (gather->covered[bucket / 8] >> bucket % 8 & 1) continue;
+
         gather->own[bucket] = bucket_is_served(e, bucket);
-        gather->own_count += gather->own[bucket];
-        gather->covered[bucket / 8] |= (uint8_t)(gather->own[bucket] << bucket % 8);
-        if (!gather->own[bucket]) gather->missing = bucket;
+        if (gather->own[bucket]) {
+            gather->own_count++;
+            gather->covered[bucket / 8] |= (uint8_t)(1 << bucket % 8);
+        } else {
+            gather->missing = bucket;
+        }
     }
     return true;
 }
@@ -37,7 +43,11 @@ static struct word gather_merge(struct entities *e, const struct gather *gather,
                                 struct word own_bound)
 {
     const struct pb_gathered *earlier = &gather->request->gathered;
-    struct word bound = gather_is_before(gather, own_bound, earlier->bound) ? own_bound : earlier->bound, last = bound;
+
+    /* Each page is complete only up to its bound, so the merged page must stop at the earlier of the two. */
+    struct word bound = gather_is_before(gather, own_bound, earlier->bound) ? own_bound : earlier->bound;
+    struct word last = bound;
+
     struct pb_list lists[2] = {earlier->entities, own};
     struct pb_placed_entity heads[2];
     bool has[2] = {pb_next(&lists[0], &heads[0]), pb_next(&lists[1], &heads[1])};
@@ -47,9 +57,11 @@ static struct word gather_merge(struct entities *e, const struct gather *gather,
         if (gather_is_before(gather, bound, first->place)) break;
         if ((count > 0 && count == gather->request->count) || e->reply_end - e->reply >= REPLY_BYTES_FULL / 2)
             return last;
-        (void)(gather->missing == BUCKET_NONE
-                   ? REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&first->entity, 1)})
-                   : REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(first, 1)}));
+
+        if (gather->missing == BUCKET_NONE)
+            (void)REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&first->entity, 1)});
+        else
+            (void)REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(first, 1)});
         last = first->place;
         has[is_own] = pb_next(&lists[is_own], &heads[is_own]);
     }
@@ -61,7 +73,9 @@ void gather_send_on(struct entities *e, const struct pb_list_request *request)
     struct pb_error error;
     char *begin = e->reply_end;
     (void)pb_read(word_between(e->reply, begin), &error);
-    e->reply_end = pb_write(begin, request); /* may point into the scratch memory of the reply */
+
+    /* Encode the request first: its fields may point into the scratch memory that entities_take_reply() overwrites. */
+    e->reply_end = pb_write(begin, request);
     const struct word both = entities_take_reply(e);
     error.moved.request = word_between(both.text + (begin - e->reply), both.text + both.bytes);
     (void)entities_reply_error(e, error);
@@ -74,6 +88,8 @@ int32_t gather_end(struct entities *e, struct gather *gather, struct word *bound
     (void)pb_read(entities_take_reply(e), &own);
     *bound = gather_merge(e, gather, own.entities, *bound);
     if (gather->missing == BUCKET_NONE) return 0;
+
+    /* Redirect the client to the owner of an uncovered bucket, with the page so far in the request. */
     (void)REPLY(
         e, &(struct pb_gathered){.covered = {(const char *)gather->covered, sizeof gather->covered}, .bound = *bound});
     (void)pb_read(entities_take_reply(e), &next.gathered);

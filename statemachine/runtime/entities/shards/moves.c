@@ -18,6 +18,7 @@
 
 #define CLOCK_GAP_NS_MAX LOCKSTEP_SECONDS(5)
 
+/* A fingerprint of the plugin's name, version and format. Both ends of a move must have the same one. */
 static uint64_t moves_version(const struct entities *e)
 {
     const struct lockstep_entities *definition = e->host->definition;
@@ -52,6 +53,7 @@ static void moves_advance(struct entities *e, uint32_t number, struct bucket *bu
     } else if (bucket->state == BUCKET_STATE_AWAY) {
         (void)chunks_drop(e, number, bucket);
     }
+
     bucket_store(e, number, bucket);
 }
 
@@ -68,6 +70,7 @@ static void bucket_begin(const struct entities *e, struct bucket *bucket, enum p
 {
     lk_assert(state == BUCKET_STATE_PACKING || state == BUCKET_STATE_RECEIVING);
     lk_assert(epoch > bucket->epoch);
+
     *bucket = (struct bucket){.state = (uint8_t)state,
                               .epoch = epoch,
                               .peer = (uint16_t)peer,
@@ -84,6 +87,7 @@ static int32_t moves_give_one(struct entities *e, struct pb_bucket_owner move)
     const uint64_t epoch = move.epoch, receiver = move.shard;
     int32_t code = moves_check_bucket(e, number, epoch);
     if (code != 0) return code;
+
     struct bucket bucket = e->shards->buckets[number];
     const struct shard *shard = shards_find(e, receiver);
     if (shard == NULL || shard->status != SHARD_STATUS_ACTIVE || receiver == e->metadata.shard.number)
@@ -91,6 +95,8 @@ static int32_t moves_give_one(struct entities *e, struct pb_bucket_owner move)
     if (!bucket_is_served(e, number) || bucket.epoch != epoch)
         return REFUSE(e, LOCKSTEP_ABSENT, "this shard does not have bucket %" PRIu32 " in epoch %" PRIu64, number,
                       epoch);
+
+    /* Store the new state before packing, so that the bucket is no longer served (SH7). */
     bucket_begin(e, &bucket, BUCKET_STATE_PACKING, epoch + 1, (uint32_t)receiver);
     bucket_set_hint(&bucket, receiver, bucket.epoch);
     bucket_store(e, number, &bucket);
@@ -101,8 +107,10 @@ static int32_t moves_give_one(struct entities *e, struct pb_bucket_owner move)
 /* The buckets before a refused one stay given. */
 int32_t moves_give(struct entities *e, struct pb_list moves)
 {
-    int32_t code = moves.count <= MOVES_AT_ONCE ? shards_check_running(e)
-                                                : REFUSE(e, LOCKSTEP_TOO_MANY, "give fewer buckets at once");
+    if (moves.count > MOVES_AT_ONCE) return REFUSE(e, LOCKSTEP_TOO_MANY, "give fewer buckets at once");
+
+    int32_t code = shards_check_running(e);
+
     for (struct pb_bucket_owner move; code == 0 && pb_next(&moves, &move);) code = moves_give_one(e, move);
     return code;
 }
@@ -112,9 +120,11 @@ int32_t moves_pin(struct entities *e, struct pb_pin_request request)
     int32_t code = shards_check_running(e);
     if (code == 0) code = moves_check_bucket(e, request.bucket, 0);
     if (code != 0) return code;
+
     struct bucket bucket = e->shards->buckets[request.bucket];
     if (!bucket_is_served(e, request.bucket))
         return REFUSE(e, LOCKSTEP_ABSENT, "bucket %" PRIu32 " has moved on; try again", request.bucket);
+
     bucket.is_pinned = request.pinned;
     bucket_store(e, request.bucket, &bucket);
     return 0;
@@ -125,8 +135,10 @@ int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id)
     int32_t code = shards_check_running(e);
     if (code == 0) code = moves_check_bucket(e, id.bucket, id.epoch);
     if (code != 0) return code;
+
     const struct bucket *bucket = &e->shards->buckets[id.bucket];
     if (bucket->state != BUCKET_STATE_OFFERED || bucket->epoch != id.epoch) return 0;
+
     const uint64_t *last = e->metadata.last_numbers;
     id.number = MIN(id.number, bucket->chunk_end);
     (void)REPLY(e, &(struct pb_offer){.origin = shards_origin(e),
@@ -151,13 +163,21 @@ int32_t moves_settle(struct entities *e, const struct pb_settlement *settlement)
     int32_t code = shards_check_origin(e, settlement->origin);
     if (code == 0) code = moves_check_bucket(e, settlement->bucket, settlement->epoch);
     if (code != 0) return code;
+
+    /* A relay may deliver a settlement late or twice. Ignore all but the one for the open offer (SH5). */
     struct bucket bucket = e->shards->buckets[settlement->bucket];
     if (bucket.state != BUCKET_STATE_OFFERED || bucket.epoch != settlement->epoch ||
         bucket.peer != settlement->origin.shard || decline >= pb_decline.count)
         return 0;
+
     bucket.decline = (uint8_t)decline;
     bucket.state = decline == DECLINE_NONE ? BUCKET_STATE_AWAY : BUCKET_STATE_UNPACKING;
-    if (decline != DECLINE_NONE) bucket_set_hint(&bucket, e->metadata.shard.number, ++bucket.epoch);
+    if (decline != DECLINE_NONE) {
+        /* The bucket comes back in a new epoch, which overrides every hint that names the receiver. */
+        bucket.epoch++;
+        bucket_set_hint(&bucket, e->metadata.shard.number, bucket.epoch);
+    }
+
     moves_advance(e, settlement->bucket, &bucket);
     return REPLY(e, &(struct pb_relay_step){.progressed = true});
 }
@@ -181,11 +201,14 @@ static enum pb_decline import_judge(struct entities *e, const struct pb_offer *o
 {
     if (offer->version != moves_version(e) || offer->layouts != types_hash(e)) return DECLINE_VERSION;
     if (offer->time_ns > e->time_ns + CLOCK_GAP_NS_MAX) return DECLINE_CLOCK;
+
     /* The rows take about twice the bytes of their chunks. */
     uint64_t bytes = 2 * MIN(offer->bytes, UINT64_MAX / 4) - MIN(bucket->bytes, offer->bytes);
     return offer->bytes != 0 && !usage_can_take(e, bytes) ? DECLINE_QUOTA : DECLINE_NONE;
 }
 
+/* Continue numbering above the giver's counters, so that new jobs, incarnations and replies cannot collide with
+ * imported ones. */
 static void import_raise_numbers(struct entities *e, const struct pb_offer *offer)
 {
     uint64_t *jobs = &e->metadata.background.last_job;
@@ -202,6 +225,7 @@ static int32_t import_decide(struct entities *e, const struct pb_offer *offer, s
 {
     lk_assert(bucket->state == BUCKET_STATE_RECEIVING);
     lk_assert(bucket->epoch == offer->id.epoch);
+
     bucket->decline = (uint8_t)decline;
     bucket->state = decline == DECLINE_NONE ? BUCKET_STATE_UNPACKING : BUCKET_STATE_AWAY;
     if (decline == DECLINE_NONE) {
@@ -210,6 +234,7 @@ static int32_t import_decide(struct entities *e, const struct pb_offer *offer, s
     } else {
         bucket_set_hint(bucket, bucket->peer, offer->id.epoch + 1);
     }
+
     moves_advance(e, offer->id.bucket, bucket);
     return import_reply_decision(e, offer, decline);
 }
@@ -219,13 +244,17 @@ static int32_t import_chunk(struct entities *e, const struct pb_offer *offer, st
     const uint32_t number = offer->id.bucket;
     enum pb_decline decline = offer->broken ? DECLINE_SKIPPED : import_judge(e, offer, bucket);
     if (decline != DECLINE_NONE) return import_decide(e, offer, bucket, decline);
+
+    /* Accept only the next chunk. Others are duplicates or out of order, and the reply asks for the right one. */
     if (offer->id.number == bucket->chunk_end && offer->id.number < offer->chunks) {
         if (!chunks_are_sound(e, number, offer->chunk)) return import_decide(e, offer, bucket, DECLINE_CORRUPT);
         chunks_append(e, number, bucket, offer->chunk);
     }
+
     /* The decision waits until log time has reached the giver's, so that time never falls for an entity. */
     if (bucket->chunk_end >= offer->chunks && offer->time_ns <= e->time_ns)
         return import_decide(e, offer, bucket, bucket->sum == offer->sum ? DECLINE_NONE : DECLINE_CORRUPT);
+
     bucket_store(e, number, bucket);
     return bucket->chunk_end < offer->chunks ? import_ask_for_chunk(e, offer, bucket->chunk_end) : 0;
 }
@@ -238,13 +267,18 @@ int32_t moves_import(struct entities *e, const struct pb_offer *offer)
     if (code != 0) return code;
     if (offer->shard != e->metadata.shard.number)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the offer is for shard %" PRIu32, offer->shard);
+
     struct bucket bucket = e->shards->buckets[number];
     /* A higher epoch exists only if the offer was taken, or if its giver knows the decision. */
     if (offer->id.epoch < bucket.epoch) return import_reply_decision(e, offer, DECLINE_NONE);
+
+    /* The same epoch means a repeated offer, which must get the same decision (SH7). */
     if (offer->id.epoch == bucket.epoch && bucket.peer != origin)
         return REFUSE(e, LOCKSTEP_FENCED, "this shard has another record of the epoch; run `lockstep shard rejoin`");
     if (offer->id.epoch == bucket.epoch && bucket.state != BUCKET_STATE_RECEIVING)
         return import_reply_decision(e, offer, bucket.decline);
+
+    /* A new offer. Chunks from an earlier move must go first, which may take several commands. */
     if (offer->id.epoch > bucket.epoch) {
         if (bucket.state != BUCKET_STATE_AWAY && bucket.state != BUCKET_STATE_OFFERED)
             return REFUSE(e, LOCKSTEP_FENCED, "this shard has the bucket already; run `lockstep shard rejoin`");
@@ -253,9 +287,11 @@ int32_t moves_import(struct entities *e, const struct pb_offer *offer)
             bucket_store(e, number, &bucket);
             return import_ask_for_chunk(e, offer, 0);
         }
+
         bucket_begin(e, &bucket, BUCKET_STATE_RECEIVING, offer->id.epoch, origin);
         bucket_set_hint(&bucket, e->metadata.shard.number, offer->id.epoch);
     }
+
     return import_chunk(e, offer, &bucket);
 }
 
@@ -270,20 +306,26 @@ int32_t moves_assign(struct entities *e, struct pb_bucket_owner wanted)
     int32_t code = shards_check_member(e);
     if (code == 0) code = moves_check_bucket(e, number, epoch);
     if (code != 0) return code;
+
     struct bucket bucket = e->shards->buckets[number];
     bool is_own = owner == e->metadata.shard.number;
     if (!e->metadata.shard.is_rejoining || shards_find(e, owner) == NULL || epoch <= bucket.epoch)
         return REFUSE(e, LOCKSTEP_NO_RULE, "a bucket is assigned during a rejoin, to a shard, with a higher epoch");
+
+    /* Unfinished work on the bucket's chunks must complete first. The caller retries while the reply says busy. */
     if (is_own && bucket.state == BUCKET_STATE_RECEIVING) bucket.state = BUCKET_STATE_AWAY;
     if (bucket.state == BUCKET_STATE_PACKING || bucket.state == BUCKET_STATE_UNPACKING ||
         (bucket.state == BUCKET_STATE_AWAY && !chunks_drop(e, number, &bucket))) {
         bucket_store(e, number, &bucket);
         return REPLY(e, &(struct pb_assign_response){.busy = true});
     }
+
+    /* A deletion packs the bucket without a peer, after which ticks drop the chunks. */
     if (bucket.state == BUCKET_STATE_SERVED && !is_own)
         bucket_begin(e, &bucket, BUCKET_STATE_PACKING, epoch, 0);
     else
         bucket.state = is_own ? BUCKET_STATE_UNPACKING : BUCKET_STATE_AWAY;
+
     bucket.epoch = epoch;
     bucket.peer = bucket.decline = 0;
     bucket.is_held = is_own;

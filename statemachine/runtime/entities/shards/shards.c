@@ -10,27 +10,31 @@
 
 #include "statemachine/runtime/entities/shards/shards.h"
 
-/* Write the rows that differ from e->shards->map. */
+/* Persist e->shards->map: the row of every known shard, and the hints that are newer than the stored ones. */
 static void shards_store_map(struct entities *e)
 {
     struct shards *shards = e->shards;
     shards->is_published = false;
+
     for (uint32_t number = 1; number <= shards->map.last; number++) {
         const struct shard *shard = &shards->map.shards[number];
         if (shard->status != SHARD_STATUS_UNKNOWN)
             system_row_write(&e->background, SYSTEM_ROW_SHARD, NUMBER_KEY(number), shard,
                              offsetof(struct shard, endpoints) + strlen(shard->endpoints));
     }
+
     for (uint32_t number = 0; number < BUCKETS; number++) shards_hint(e, number, shards->map.owners[number]);
 }
 
 static bool shards_open(struct entities *e)
 {
     lk_assert(e->shards == NULL);
+
     e->shards = calloc(1, sizeof *e->shards);
     e->outbox = calloc(1, sizeof *e->outbox);
     e->has_failed |= e->shards == NULL || e->outbox == NULL;
     if (e->has_failed) return false;
+
     e->shards->map.self = (uint32_t)e->metadata.shard.number;
     e->shards->map.group = e->metadata.shard.group;
     return true;
@@ -51,14 +55,20 @@ bool shards_restore(struct entities *e)
 {
     if (e->metadata.shard.number == 0) return !e->metadata.shard.is_rejoining;
     if (e->metadata.shard.number > SHARDS_MAX || !shards_open(e)) return false;
+
     struct shard_map *map = &e->shards->map;
     e->cluster_id = e->metadata.shard.cluster_id;
+
+    /* Rebuild the cached records from the rows, and validate them: the snapshot may be corrupt. */
     for (uint32_t number = 1; number <= SHARDS_MAX; number++) {
         struct shard shard;
         if (!system_row_read(&e->background, SYSTEM_ROW_SHARD, NUMBER_KEY(number), &shard, sizeof shard)) continue;
         if (shard.status >= pb_shard_status.count || shard.endpoints[sizeof shard.endpoints - 1] != 0) return false;
-        map->shards[map->last = number] = shard;
+
+        map->shards[number] = shard;
+        map->last = number;
     }
+
     for (uint32_t number = 0; number < BUCKETS; number++) {
         struct bucket bucket;
         (void)system_row_read(&e->background, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), &bucket, sizeof bucket);
@@ -67,6 +77,7 @@ bool shards_restore(struct entities *e)
             return false;
         bucket_remember(e->shards, number, &bucket);
     }
+
     outbox_restore(e);
     return shards_find(e, map->self) != NULL;
 }
@@ -76,7 +87,9 @@ static enum pb_shard_mode shards_mode(const struct entities *e)
     bool is_fenced = shards_are_fenced(e);
     for (uint32_t number = 0; e->metadata.shard.is_rejoining && number < BUCKETS; number++)
         is_fenced |= e->shards->buckets[number].is_held;
-    return is_fenced ? SHARD_MODE_FENCED : e->metadata.shard.is_rejoining ? SHARD_MODE_REJOINING : SHARD_MODE_SERVING;
+
+    if (is_fenced) return SHARD_MODE_FENCED;
+    return e->metadata.shard.is_rejoining ? SHARD_MODE_REJOINING : SHARD_MODE_SERVING;
 }
 
 /* --- maps --- */
@@ -85,6 +98,7 @@ int32_t shards_describe_map(struct entities *e)
 {
     static_assert(SHARD_MAP_BYTES_MAX + 256 < sizeof e->reply, "the map fits, also into a RelayStep or a MarkState");
     if (e->shards == NULL) return 0;
+
     e->shards->map.mode = shards_mode(e);
     e->shards->map.mark = e->metadata.shard.mark;
     e->reply_end = shard_map_write(e->reply_end, &e->shards->map);
@@ -111,6 +125,8 @@ static int32_t shards_check_ids(struct entities *e, const struct shard_map *map)
     if (map->shards[e->metadata.shard.number].cluster_id != e->cluster_id)
         return REFUSE(e, LOCKSTEP_FENCED,
                       "the map does not name this cluster; after a restore, run `lockstep shard rejoin`");
+
+    /* Two concurrent `shard add` commands can give the same number to different clusters. */
     for (uint32_t number = 1; number <= map->last; number++) {
         const struct shard *own = shards_find(e, number), *other = &map->shards[number];
         if (own != NULL && own->version == other->version && own->cluster_id != other->cluster_id)
@@ -138,7 +154,11 @@ static int32_t shards_check_removals(struct entities *e, const struct shard_map 
     for (uint32_t number = 1; number <= map->last; number++) {
         const struct shard *own = shards_find(e, number), *other = &map->shards[number];
         if (own == NULL || (own->status == SHARD_STATUS_REMOVED) == (other->status == SHARD_STATUS_REMOVED)) continue;
-        if (own->status == SHARD_STATUS_REMOVED ? other->returns > own->returns : own->returns > other->returns)
+
+        /* The maps disagree. That is a conflict if the side without the removal has seen more cancellations. */
+        const struct shard *removed = own->status == SHARD_STATUS_REMOVED ? own : other;
+        const struct shard *remaining = own->status == SHARD_STATUS_REMOVED ? other : own;
+        if (remaining->returns > removed->returns)
             return REFUSE(e, LOCKSTEP_NO_RULE, "the removal of shard %" PRIu32 " has %s meanwhile", number,
                           own->status == SHARD_STATUS_REMOVED ? "ended" : "been taken back");
     }
@@ -147,16 +167,19 @@ static int32_t shards_check_removals(struct entities *e, const struct shard_map 
 
 static int32_t shards_learn_map(struct entities *e, const struct shard_map *map, bool is_from_operator)
 {
+    /* Record the unknown shard's endpoints, which GetHistory reports to a rejoin. */
     if (!is_from_operator && shards_meet_stranger(e, map)) {
         const char *endpoints = map->shards[map->self].endpoints;
         system_row_write(&e->background, SYSTEM_ROW_STRANGER, word_of(""), endpoints, strlen(endpoints));
         return 0;
     }
+
     if (shards_map_is_outdated(e, map))
         return REFUSE(e, LOCKSTEP_NO_RULE, "the shards have rejoined meanwhile; try again");
     int32_t code = is_from_operator ? shards_check_removals(e, map) : shards_check_running(e);
     if (code == 0) code = shards_check_ids(e, map);
     if (code != 0) return code;
+
     shards_raise_mark(e, map->mark);
     if (shard_map_merge(&e->shards->map, map)) shards_store_map(e);
     return 0;
@@ -176,15 +199,21 @@ int32_t shards_gossip(struct entities *e)
 {
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
+
     (void)shards_describe_map(e);
     (void)REPLY(e, &(struct pb_shard_map){.secret_hash = XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES)});
     return shards_reply_step(e, KIND_COMPARE);
 }
 
-/* stays  this shard learns the message; otherwise the writer of the message learns this shard's map */
+/* Ask the relay for a Learn request. With `stays`, this shard learns `message`; otherwise the sender learns this
+ * shard's map. */
 static int32_t shards_reply_learn(struct entities *e, const struct pb_shard_map *message, bool stays)
 {
-    (void)(stays ? REPLY(e, message) : shards_describe_map(e));
+    if (stays)
+        (void)REPLY(e, message);
+    else
+        (void)shards_describe_map(e);
+
     (void)shards_reply_step(e, KIND_LEARN);
     return REPLY(e, &(struct pb_relay_step){.stays = stays});
 }
@@ -195,24 +224,32 @@ static int32_t shards_reply_fence(struct entities *e, const struct shard_map *ma
     return shards_reply_step(e, KIND_FENCE);
 }
 
+/* Compare another shard's map with the local one, and tell the relay the next step: fence the sender, let one side
+ * learn, or nothing. */
 static int32_t shards_compare_map(struct entities *e, const struct pb_shard_map *message, struct shard_map *map)
 {
-    /* SH17: shard 1 has gone back to before the first `shard add`. That cluster serves all buckets, or has begun a later application. */
+    /* The same secret without the same group means that shard 1 was restored to before the first `shard add`. That
+     * cluster serves all buckets again, or has started a new group, so the sender must be fenced (SH17). */
     const bool has_same_origin = message->secret_hash == XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES);
     if (has_same_origin && e->shards == NULL) return shards_reply_fence(e, map, UINT64_MAX);
     if (has_same_origin && map->group != e->metadata.shard.group && !shards_are_fenced(e) &&
         shards_map_is_outdated(e, map))
         return shards_reply_fence(e, map, shard_map_generation(&e->shards->map));
+
     if (shards_check_application(e, map) != 0) return LOCKSTEP_NO_RULE;
     if (shards_meet_stranger(e, map)) return shards_reply_learn(e, message, true);
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
+
+    /* A sender that a later rejoin left out or replaced must stop serving (SH17). */
     const struct shard *writer = shards_find(e, map->self), *said = &map->shards[map->self];
     const bool is_outdated = shards_map_is_outdated(e, map);
-    if (is_outdated && (writer == NULL || writer->cluster_id != said->cluster_id)) /* SH17 */
+    if (is_outdated && (writer == NULL || writer->cluster_id != said->cluster_id))
         return shards_reply_fence(e, map, shard_map_generation(&e->shards->map));
-    if (!is_outdated && (code = shards_check_ids(e, map)) != 0) return code;
-    /* SH13: no other shard may be able to ask the writer of the map, so this shard learns the writer's record at once. */
+    if (!is_outdated) code = shards_check_ids(e, map);
+    if (code != 0) return code;
+
+    /* The sender may be unreachable at its old endpoints, so learn its newer record immediately (SH13). */
     const bool stays = !is_outdated && writer != NULL && writer->version < said->version;
     return stays || shard_map_merge(map, &e->shards->map) ? shards_reply_learn(e, message, stays) : 0;
 }
@@ -229,6 +266,8 @@ int32_t shards_compare(struct entities *e, const struct pb_shard_map *message)
 int32_t shards_fence(struct entities *e, struct pb_fence_request request)
 {
     int32_t code = shards_check_running(e);
+
+    /* Any stored id other than the actual one makes shards_are_fenced() true. */
     if (code == 0 && request.cluster_id == e->cluster_id && request.generation > shard_map_generation(&e->shards->map))
         e->metadata.shard.cluster_id = ~e->cluster_id;
     return code;
@@ -240,10 +279,13 @@ int32_t shards_publish(struct entities *e, struct word endpoints)
     if (code != 0) return code;
     if (!shard_endpoints_are_valid(endpoints.text, endpoints.bytes))
         return REFUSE(e, LOCKSTEP_MALFORMED, "the endpoints of a shard have 1 to 1,023 bytes, without blanks");
+
     struct shard *own = &e->shards->map.shards[e->metadata.shard.number];
     if (word_is(endpoints, own->endpoints)) return 0;
+
     own->version++;
-    memcpy(memset(own->endpoints, 0, sizeof own->endpoints), endpoints.text, endpoints.bytes);
+    memset(own->endpoints, 0, sizeof own->endpoints);
+    memcpy(own->endpoints, endpoints.text, endpoints.bytes);
     shards_store_map(e);
     return 0;
 }
@@ -262,6 +304,7 @@ static int32_t shards_check_join(struct entities *e, const struct shard_map *map
         return REFUSE(e, LOCKSTEP_NO_RULE, "the map does not name this cluster as shard %" PRIu32, map->self);
     for (uint32_t number = 0; number < BUCKETS; number++)
         if (map->owners[number].shard == 0) return REFUSE(e, LOCKSTEP_MALFORMED, "the map lacks some buckets");
+
     if (e->shards != NULL && (metadata->shard.group != map->group || metadata->shard.number != map->self))
         return REFUSE(e, LOCKSTEP_NO_RULE, "this cluster is shard %" PRIu64 " already", metadata->shard.number);
     if (e->shards == NULL && map->self != 1 && (rows_total(e->rows) != 0 || metadata->caused != metadata->settled))
@@ -277,16 +320,21 @@ static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct
     if (secret.bytes != (map->self != 1 ? sizeof joined.secret : 0))
         return REFUSE(e, LOCKSTEP_MALFORMED, "each shard but the first needs the secret of shard 1");
     memcpy(joined.secret, secret.text, secret.bytes);
+
     int32_t code = shards_check_join(e, map);
-    if (code != 0 || e->shards != NULL) return code;
+    if (code != 0 || e->shards != NULL) return code; /* a repeated Join changes nothing */
+
     e->metadata.shard = joined;
     if (!shards_open(e)) return 0;
     shards_share_order(e);
     e->metadata.background.last_dead_letter += (map->self - 1) * DEAD_LETTERS_OF_A_SHARD;
+
+    /* Shard 1 starts with all buckets. The others get theirs through moves. */
     for (uint32_t number = 0; number < BUCKETS; number++)
         bucket_store(e, number,
                      &(struct bucket){.state = map->self == 1 ? BUCKET_STATE_SERVED : BUCKET_STATE_AWAY,
                                       .hint = map->owners[number]});
+
     (void)shard_map_merge(&e->shards->map, map);
     shards_store_map(e);
     return 0;
@@ -311,6 +359,7 @@ int32_t shards_describe_mark(struct entities *e)
                                   .last_position = e->position,
                                   .time_ns = e->time_ns,
                                   .version = word_of(definition->version)};
+
     (void)shards_describe_map(e);
     (void)pb_read(entities_take_reply(e), &state.map);
     return REPLY(e, &state);
@@ -319,8 +368,10 @@ int32_t shards_describe_mark(struct entities *e)
 int32_t shards_mark_for_backup(struct entities *e, uint64_t mark)
 {
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
+
     /* This limit rises by itself, so no request can leave a mark that later rounds cannot exceed. */
     if (mark > e->time_ns) return REFUSE(e, LOCKSTEP_MALFORMED, "the mark is higher than the log time in nanoseconds");
+
     shards_raise_mark(e, mark);
     return shards_describe_mark(e);
 }
@@ -330,6 +381,7 @@ int32_t shards_mark_for_backup(struct entities *e, uint64_t mark)
 void shards_note_fence(struct entities *e)
 {
     if (e->metadata.shard.fenced_position != 0) return;
+
     e->metadata.shard.fenced_position = e->position;
     e->metadata.shard.fenced_ns = e->time_ns;
 }
@@ -338,6 +390,7 @@ int32_t shards_describe_history(struct entities *e)
 {
     const struct membership *own = &e->metadata.shard;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
+
     const struct row *stranger = system_row_find(e, SYSTEM_ROW_STRANGER, word_of("")).row;
     for (uint32_t number = 1; number <= e->shards->map.last; number++) {
         struct seen seen;
@@ -345,6 +398,7 @@ int32_t shards_describe_history(struct entities *e)
         const struct pb_origin origin = {number, seen.cluster_id, seen.position, seen.time_ns, 0};
         (void)REPLY(e, &(struct pb_shard_history){.seen = PB_ITEMS(&origin, is_there)});
     }
+
     return REPLY(e, &(struct pb_shard_history){
                         .own = {.shard = (uint32_t)own->number,
                                 .cluster_id = own->cluster_id,
@@ -368,18 +422,23 @@ int32_t shards_release(struct entities *e, uint64_t cluster_id)
 {
     bool is_rejoined = cluster_id == e->cluster_id;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
+
     bool holds = shards_mode(e) == SHARD_MODE_FENCED;
     if (holds && !is_rejoined) return shards_refuse_fenced(e);
+
     e->metadata.shard.cluster_id = e->cluster_id;
     e->metadata.shard.is_rejoining = false;
     e->metadata.shard.fenced_position = e->metadata.shard.fenced_ns = 0;
     system_row_remove(&e->background, SYSTEM_ROW_STRANGER, word_of(""));
+
+    /* Restart the clock of each served bucket, so that the time spent fenced does not count against job leases. */
     for (uint32_t number = 0; holds && number < BUCKETS; number++) {
         struct bucket bucket = e->shards->buckets[number];
         bucket.is_held = false;
-        bucket.time_ns = bucket.state == BUCKET_STATE_SERVED ? e->time_ns : bucket.time_ns;
+        if (bucket.state == BUCKET_STATE_SERVED) bucket.time_ns = e->time_ns;
         bucket_store(e, number, &bucket);
     }
+
     shards_wake_relay(e);
     return 0;
 }
@@ -392,7 +451,7 @@ static void shards_reply_task(struct entities *e, uint64_t number, enum pb_kind 
     (void)REPLY(e, &(struct pb_list_tasks_response){PB_ITEMS(&task, 1)});
 }
 
-/* The active shard after so many others, without this shard. 0 = there is none. */
+/* Choose a gossip partner among the other active shards, round-robin by `turn`. Returns 0 if there is none. */
 static uint32_t shards_partner(const struct entities *e, uint64_t turn)
 {
     const struct shard_map *map = &e->shards->map;
@@ -403,12 +462,14 @@ static uint32_t shards_partner(const struct entities *e, uint64_t turn)
     return 0;
 }
 
-/* SH5 */
+/* Tell the relay its work: outboxes to deliver, buckets to offer, and a gossip partner. The relay has no state, so
+ * the list is derived from this shard's (SH5). */
 int32_t shards_list_tasks(struct entities *e, uint64_t turn)
 {
     bool has_messages[SHARDS_MAX + 1] = {false};
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
+
     for (uint32_t number = 0; number < BUCKETS && !background_reply_is_full(&e->background); number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
         if (e->outbox->pair_counts[number] != 0 && !has_messages[bucket->hint.shard]) {
@@ -418,6 +479,7 @@ int32_t shards_list_tasks(struct entities *e, uint64_t turn)
         if (bucket->state == BUCKET_STATE_OFFERED && shards_find(e, bucket->peer) != NULL)
             shards_reply_task(e, bucket->peer, KIND_READ_CHUNK, (struct pb_chunk_id){number, bucket->epoch, 0});
     }
+
     if (turn != 0 && shards_partner(e, turn) != 0)
         shards_reply_task(e, shards_partner(e, turn), KIND_GOSSIP, (struct pb_chunk_id){0});
     return 0;
@@ -430,6 +492,7 @@ void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint
     struct shards *shards = ((struct entities *)machine)->shards;
     if (shards == NULL || shards->is_published) return;
     shards->is_published = true;
+
     for (uint32_t number = 0; number < BUCKETS; number++) {
         const struct bucket *bucket = &shards->buckets[number];
         atomic_store_explicit(&served_epochs[number],
@@ -464,17 +527,20 @@ struct application_shard shards_report(const struct entities *e)
                                        .mode = shards_mode(e),
                                        .outbox_messages = rows_count(e->system_rows, SYSTEM_ROW_OUTBOX),
                                        .outbox_bytes = e->metadata.shard.outbox_bytes};
+
     for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
         bool is_moving = bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_SERVED;
         uint64_t since_ns = e->outbox->pair_counts[number] != 0 ? e->outbox->since_ns[number] : 0;
-        report.buckets += bucket->state == BUCKET_STATE_SERVED;
-        report.moves += is_moving;
+
+        if (bucket->state == BUCKET_STATE_SERVED) report.buckets++;
+        if (is_moving) report.moves++;
         if (is_moving && (report.move_ns == 0 || bucket->time_ns < report.move_ns)) report.move_ns = bucket->time_ns;
         if (since_ns != 0 && (report.outbox_ns == 0 || since_ns < report.outbox_ns)) report.outbox_ns = since_ns;
     }
+
     for (uint32_t number = 1; e->shards != NULL && number <= e->shards->map.last; number++)
-        report.shards += shard_map_has(&e->shards->map, number);
+        if (shard_map_has(&e->shards->map, number)) report.shards++;
     return report;
 }
 

@@ -18,7 +18,9 @@ void bucket_remember(struct shards *shards, uint32_t number, const struct bucket
 {
     lk_assert(bucket->state < BUCKET_STATE_DELETING);
     lk_assert(bucket->chunk_first <= bucket->chunk_end);
-    shards->busy_count += (uint32_t)(bucket_is_busy(bucket) - bucket_is_busy(&shards->buckets[number]));
+
+    if (bucket_is_busy(&shards->buckets[number])) shards->busy_count--;
+    if (bucket_is_busy(bucket)) shards->busy_count++;
     shards->buckets[number] = *bucket;
     shards->is_published = false;
     shards->map.owners[number] = bucket->hint;
@@ -28,7 +30,8 @@ void bucket_store(struct entities *e, uint32_t number, const struct bucket *buck
 {
     lk_assert(number < BUCKETS);
     lk_assert(!e->is_dry_run);                                    /* the copy could not be undone */
-    lk_assert(bucket->epoch >= e->shards->buckets[number].epoch); /* SH2 */
+    lk_assert(bucket->epoch >= e->shards->buckets[number].epoch); /* epochs never decrease (SH2) */
+
     system_row_write(&e->background, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), bucket, sizeof *bucket);
     bucket_remember(e->shards, number, bucket);
 }
@@ -45,6 +48,7 @@ void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner)
 {
     struct bucket bucket = e->shards->buckets[number];
     if (owner.epoch <= bucket.hint.epoch || shards_find(e, owner.shard) == NULL) return;
+
     bucket.hint = owner;
     bucket_store(e, number, &bucket);
 }
@@ -74,12 +78,18 @@ void load_sample(struct entities *e, const struct address *address)
 {
     struct load *load = &e->shards->load;
     struct busy_key *key, *end = load->keys + LOAD_KEYS, *free_slot = NULL;
+
+    /* Sample at random, so that a periodic workload cannot hide a key. */
     load->random = load->random * UINT64_C(6364136223846793005) + 1;
     if (load->random >> (64 - LOAD_SAMPLE_BITS) != 0 || e->is_dry_run) return;
+
+    /* Let old samples decay. */
     const uint64_t halvings = MIN((e->time_ns - load->halved_ns) / LOAD_HALF_LIFE_NS, 63);
     if (halvings > 0) load->halved_ns = e->time_ns;
     for (key = load->keys; halvings > 0 && key < end; key++) key->samples >>= halvings;
     load->samples = (load->samples >> halvings) + 1;
+
+    /* Misra-Gries: count the key if it has a slot or one is free, and otherwise decrement every counter. */
     const struct word wanted = load_key_of(address);
     for (key = load->keys; key < end && !word_equals(load_key_of(&key->address), wanted); key++)
         if (key->samples == 0) free_slot = key;
@@ -104,6 +114,7 @@ void load_describe(struct entities *e)
     for (const struct busy_key *key = load->keys; key < load->keys + LOAD_KEYS_SHOWN; key++) {
         if (key->samples < MAX(LOAD_SAMPLES_MIN, load->samples / LOAD_KEYS)) return;
         if (!bucket_is_served(e, address_bucket(&key->address))) continue;
+
         char text[3 * ADDRESS_BYTES];
         struct address alone;
         address_set(&alone, load_key_of(&key->address));
@@ -134,9 +145,9 @@ int32_t shards_refuse_bucket(struct entities *e, uint32_t number)
     const struct bucket *bucket = &e->shards->buckets[number];
     char thing[96];
     if (shards_are_fenced(e) || bucket->is_held) return shards_refuse_fenced(e);
-    sprintf(thing, "bucket %" PRIu32 "%s", number,
-            bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_SERVED ? ", once its move has ended"
-                                                                                       : "");
+
+    const bool is_moving = bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_SERVED;
+    sprintf(thing, "bucket %" PRIu32 "%s", number, is_moving ? ", once its move has ended" : "");
     return shards_redirect(
         e, (struct pb_moved){.shard = (uint32_t)bucket->hint.shard, .bucket = number, .epoch = bucket->hint.epoch},
         thing);
@@ -154,8 +165,10 @@ int32_t shards_check_fence(struct entities *e)
 
 int32_t shards_check_dead_letter(struct entities *e, uint64_t number)
 {
+    /* Each shard numbers its dead letters in a separate range. */
     uint64_t shard = number / DEAD_LETTERS_OF_A_SHARD + 1;
     if (e->shards == NULL || shard == e->metadata.shard.number || shards_find(e, shard) == NULL) return 0;
+
     return shards_redirect(e, (struct pb_moved){.shard = (uint32_t)shard, .bucket = BUCKET_NONE}, "this dead letter");
 }
 
@@ -168,6 +181,7 @@ int32_t shards_check_running(struct entities *e)
 {
     int32_t code = shards_check_member(e);
     if (code == 0) code = shards_check_fence(e);
+
     if (code != 0 || !e->metadata.shard.is_rejoining) return code;
     return REFUSE(e, LOCKSTEP_FENCED, "this shard waits for `lockstep shard rejoin` to end");
 }
@@ -183,6 +197,7 @@ int32_t shards_reply_step(struct entities *e, enum pb_kind kind)
 void shards_raise_mark(struct entities *e, uint64_t mark)
 {
     if (mark <= e->metadata.shard.mark) return;
+
     e->metadata.shard.mark = mark;
     e->metadata.shard.mark_position = e->position - 1;
 }
@@ -196,13 +211,19 @@ struct pb_origin shards_origin(const struct entities *e)
 int32_t shards_check_origin(struct entities *e, struct pb_origin origin)
 {
     int32_t code = shards_check_running(e);
-    const struct shard *shard = code == 0 ? shards_find(e, origin.shard) : NULL;
     if (code != 0) return code;
+
+    const struct shard *shard = shards_find(e, origin.shard);
     if (shard == NULL || shard->cluster_id != origin.cluster_id)
         return REFUSE(e, LOCKSTEP_FENCED, "this shard knows no shard %" PRIu32 " with the cluster id %016" PRIx64,
                       origin.shard, origin.cluster_id);
-    struct seen seen;
+
+    /* The restore point must precede every effect of a request that was sent after the mark (SH10). */
     shards_raise_mark(e, origin.mark);
+
+    /* Remember the sender's newest position. If the sender is later restored to an earlier one, a rejoin can detect
+     * the loss (SH9). */
+    struct seen seen;
     (void)system_row_read(&e->background, SYSTEM_ROW_SEEN, NUMBER_KEY(origin.shard), &seen, sizeof seen);
     if (seen.cluster_id != origin.cluster_id || seen.position < origin.position)
         system_row_write(&e->background, SYSTEM_ROW_SEEN, NUMBER_KEY(origin.shard),

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* buckets.h - what a shard knows about the buckets and the other shards, and the refusals that follow from that.
- * Unless a function says otherwise, it needs e->shards. */
+/* buckets.h - a shard's view of the buckets and of the other shards, and the checks that redirect or reject
+ * requests.
+ * Unless noted otherwise, these functions require a sharded cluster (e->shards != NULL). */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_BUCKETS_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_BUCKETS_H
 
@@ -9,8 +10,8 @@
 
 /* SH2: a shard's record of a bucket, which is a system row. */
 struct bucket {
-    uint64_t epoch; /* the last that this shard has given, taken, declined or begun to receive */
-    struct bucket_owner hint;
+    uint64_t epoch;                  /* the last that this shard has given, taken, declined or begun to receive */
+    struct bucket_owner hint;        /* the best known owner, for redirects */
     uint64_t time_ns;                /* of the last change of `state` */
     uint64_t cursor;                 /* while packing: the next row of a list */
     uint64_t bytes, sum, layouts;    /* of the chunks: their size, their hash, and types_hash() of their writer */
@@ -31,6 +32,7 @@ struct shards {
     bool is_published;   /* by entities_publish_shards(), since the last change */
     bool delays_all;     /* for an author's tests */
     uint32_t busy_count; /* of the buckets with work for moves_step() */
+
     /* A sample of the turns, which is no part of the state. Source: Misra and Gries, "Finding repeated elements" (1982). */
     struct load {
         uint64_t random, halved_ns, samples;
@@ -39,10 +41,11 @@ struct shards {
             struct address address;
         } keys[LOAD_KEYS];
     } load;
+
     struct shard_map map;
 };
 
-/* Count a turn of this entity, now and then. */
+/* Sample one in 16 turns, to find the busiest partition keys. */
 void load_sample(struct entities *e, const struct address *address);
 /* Add the busiest partition keys to a reply that is a ShardState. */
 void load_describe(struct entities *e);
@@ -52,13 +55,14 @@ struct seen {
     uint64_t cluster_id, position, time_ns;
 };
 
-/* SH9. Takes a cluster that is no shard. */
+/* Whether this shard was restored or left out of the group, and must not serve until it rejoins (SH9). False in an
+ * unsharded cluster. */
 static inline bool shards_are_fenced(const struct entities *e)
 {
     return e->shards != NULL && e->cluster_id != e->metadata.shard.cluster_id;
 }
 
-/* Whether the entities of this bucket may take turns here. Takes a cluster that is no shard. */
+/* Whether the entities of this bucket may take turns here. Always true in an unsharded cluster. */
 static inline bool bucket_is_served(const struct entities *e, uint32_t number)
 {
     if (e->shards == NULL) return true;
@@ -69,7 +73,7 @@ static inline bool bucket_is_served(const struct entities *e, uint32_t number)
 /* Write the refusal for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
 int32_t shards_refuse_bucket(struct entities *e, uint32_t number);
 
-/* SH2: refuses unless the bucket is served. Takes a cluster that is no shard. */
+/* Reject the request unless this shard serves the bucket (SH2). Also works in an unsharded cluster. */
 int32_t bucket_check_served(struct entities *e, uint32_t number);
 
 static inline int32_t address_check_served(struct entities *e, const struct address *address)
@@ -77,14 +81,15 @@ static inline int32_t address_check_served(struct entities *e, const struct addr
     return e->shards != NULL ? bucket_check_served(e, address_bucket(address)) : 0;
 }
 
-/* M8, for a bucket: nobody could renew a lease during the bucket's move. Takes a cluster that is no shard. */
+/* The end of the bucket's last outage (M8). A move counts as an outage, because nobody could renew a lease
+ * meanwhile. Also works in an unsharded cluster. */
 static inline uint64_t bucket_resumed_ns(const struct entities *e, uint32_t number)
 {
     uint64_t arrived_ns = e->shards != NULL ? e->shards->buckets[number].time_ns : 0;
     return arrived_ns > e->resumed_ns && arrived_ns <= e->time_ns ? arrived_ns : e->resumed_ns;
 }
 
-/* Change the copy of a bucket's record; or the copy and the row. */
+/* bucket_remember() updates only the cached record; bucket_store() also writes the system row. */
 void bucket_remember(struct shards *shards, uint32_t number, const struct bucket *bucket);
 void bucket_store(struct entities *e, uint32_t number, const struct bucket *bucket);
 uint32_t shards_first_busy(const struct entities *e);
@@ -92,19 +97,19 @@ uint32_t shards_first_busy(const struct entities *e);
 void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner);
 const struct shard *shards_find(const struct entities *e, uint64_t number); /* NULL = not known */
 void shards_wake_relay(struct entities *e);
-/* SH5: end the reply, which is the relay's next request so far. */
+/* Wrap the reply so far into a RelayStep, as the request that the relay carries to the other shard (SH5). */
 int32_t shards_reply_step(struct entities *e, enum pb_kind kind);
 /* SH10: call this before a command changes anything for a request with this mark. */
 void shards_raise_mark(struct entities *e, uint64_t mark);
 /* The origin of the requests that this shard writes; and the check of another shard's command, which also records its origin. */
 struct pb_origin shards_origin(const struct entities *e);
 int32_t shards_check_origin(struct entities *e, struct pb_origin origin);
-/* The next functions take a cluster that is no shard. They refuse: if the shard is fenced; if another shard has the dead letter
- * with this id; if the cluster is no shard; and if it is no shard, or is fenced or rejoining. */
-int32_t shards_check_fence(struct entities *e);
-int32_t shards_check_dead_letter(struct entities *e, uint64_t number);
-int32_t shards_check_member(struct entities *e);
-int32_t shards_check_running(struct entities *e);
+
+/* These checks also work in an unsharded cluster. Each comment says when the check rejects the request. */
+int32_t shards_check_fence(struct entities *e);                        /* the shard is fenced */
+int32_t shards_check_dead_letter(struct entities *e, uint64_t number); /* another shard has the dead letter */
+int32_t shards_check_member(struct entities *e);                       /* the cluster is not a shard */
+int32_t shards_check_running(struct entities *e);                      /* not a shard, fenced, or rejoining */
 int32_t shards_refuse_fenced(struct entities *e);
 
 #endif

@@ -18,6 +18,7 @@ void entity_load(const struct entities *e, uint8_t type, const struct row *row, 
     lk_assert(type < e->type_count);
     const uint32_t bytes = e->types[type].behaviour->record->bytes;
     lk_assert(row == NULL || row->record_bytes <= bytes);
+
     memset(ret, 0, bytes);
     if (row != NULL) memcpy(ret, row_record(row), row->record_bytes);
 }
@@ -32,14 +33,17 @@ struct pb_entity entity_describe(struct entities *e, const struct row *head, con
                               .record = word_between(text, format_record(text, behaviour->record, record))};
 }
 
-/* Y19. SH12: an event names the epoch of a bucket that has moved. */
+/* Emit the event for a change (Y19). The bucket's epoch lets a watcher order events that come from different shards
+ * (SH12). */
 static void entity_announce(struct entities *e, const struct address *address, const struct slot *slot,
                             const struct row *head, bool has_ended, const void *record)
 {
     if (e->events == NULL) return;
+
     struct pb_entity entity = entity_describe(e, head, record);
     entity.ended = has_ended;
     entity.epoch = e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
+
     char *event = e->scratch.entity.event;
     e->events->event(e->events, address->text, address->bytes, event, (size_t)(pb_write(event, &entity) - event));
 }
@@ -49,12 +53,16 @@ void entity_store(struct entities *e, const struct address *address, const struc
 {
     lk_assert(head.phase < e->types[slot->type].phase_count);
     lk_assert(head.condition <= CONDITION_OVERDUE);
+
     head.type = slot->type;
     head.key_bytes = slot->key_bytes;
     head.record_bytes = record_stored_bytes(e->types[slot->type].behaviour->record, record);
+
+    /* A turn that changes nothing must not emit an event. */
     if (slot->row != NULL && slot->row->record_bytes == head.record_bytes &&
         memcmp(row_record(slot->row), record, head.record_bytes) == 0 && memcmp(slot->row, &head, sizeof head) == 0)
         return;
+
     if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head, record);
     rows_put(e->rows, slot, head, record);
     entity_announce(e, address, slot, &head, false, record);
@@ -78,8 +86,16 @@ uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)
 uint64_t entity_repeat_ns(const struct entities *e, const struct row *row)
 {
     uint64_t next_ns = entity_timer_ns(e, row->type, row->phase);
-    if (row->due_ns > e->time_ns) return row->due_ns != NEVER ? row->due_ns : next_ns; /* a dead letter, sent again */
-    return next_ns != NEVER ? next_ns - (e->time_ns - row->due_ns) % (next_ns - e->time_ns) : NEVER;
+
+    /* The timer is not due, so this turn comes from a resent dead letter. Leave a running timer alone. */
+    if (row->due_ns > e->time_ns) return row->due_ns != NEVER ? row->due_ns : next_ns;
+    if (next_ns == NEVER) return NEVER;
+
+    /* Keep the original schedule. After an outage the timer fires once, and the missed periods are skipped. */
+    uint64_t period_ns = next_ns - e->time_ns;
+    uint64_t late_ns = e->time_ns - row->due_ns;
+
+    return next_ns - late_ns % period_ns;
 }
 
 int32_t entity_check_space(struct entities *e, const struct slot *slot)
@@ -87,6 +103,7 @@ int32_t entity_check_space(struct entities *e, const struct slot *slot)
     const struct lockstep_behaviour *behaviour = e->types[slot->type].behaviour;
     uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_DEFAULT;
     if (slot->row != NULL || rows_count(e->rows, slot->type) < limit) return 0;
+
     return REFUSE(e, LOCKSTEP_TOO_MANY,
                   "type %s has reached its limit of %" PRIu64 " entities; end some, or upgrade to a higher count_max",
                   behaviour->type, limit);

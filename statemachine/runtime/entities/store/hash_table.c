@@ -10,6 +10,7 @@
 #define PLACE_MASK ((UINT64_C(1) << HASH_TABLE_PLACE_BITS) - 1)
 enum { SPARE_ENTRIES = 8 };
 
+/* Scale the tag to a home. Unlike a modulo, scaling preserves order, which keeps the whole subtable sorted. */
 static uint32_t subtable_home(uint32_t homes, uint64_t entry)
 {
     return (uint32_t)((entry >> HASH_TABLE_PLACE_BITS) * homes >> HASH_TABLE_TAG_BITS);
@@ -18,7 +19,9 @@ static uint32_t subtable_home(uint32_t homes, uint64_t entry)
 /* The first entry with this hash, or the entry at which the hash would be inserted. */
 static uint64_t *subtable_search(const struct subtable *subtable, uint64_t hash)
 {
-    uint64_t lowest = hash << HASH_TABLE_PLACE_BITS, *at = &subtable->entries[subtable_home(subtable->homes, lowest)];
+    uint64_t lowest = hash << HASH_TABLE_PLACE_BITS;
+    uint64_t *at = &subtable->entries[subtable_home(subtable->homes, lowest)];
+
     while (*at != 0 && *at < lowest) at++;
     return at;
 }
@@ -30,7 +33,8 @@ static uint64_t *subtable_entry(const struct subtable *subtable, uint64_t hash, 
     return at;
 }
 
-/* Copy the entries into a table with so many homes, and return the space that they need. to: NULL = only count. */
+/* Copy the entries into a table with `homes` homes, and return the capacity that they need. If `to` is NULL, only
+ * measure. */
 static uint32_t subtable_spread(const struct subtable *subtable, uint32_t homes, uint64_t *to)
 {
     uint32_t end = 0;
@@ -47,10 +51,11 @@ static uint32_t subtable_spread(const struct subtable *subtable, uint32_t homes,
 /* Afterwards three fifths of the homes are in use. */
 static bool subtable_resize(struct subtable *subtable)
 {
-    uint32_t homes = subtable->count / 3 * 5 + SPARE_ENTRIES,
-             capacity = subtable_spread(subtable, homes, NULL) + SPARE_ENTRIES;
+    uint32_t homes = subtable->count / 3 * 5 + SPARE_ENTRIES;
+    uint32_t capacity = subtable_spread(subtable, homes, NULL) + SPARE_ENTRIES;
     uint64_t *entries = calloc(capacity, sizeof *entries);
     if (entries == NULL) return false;
+
     (void)subtable_spread(subtable, homes, entries);
     free(subtable->entries);
     *subtable = (struct subtable){entries, homes, capacity, subtable->count};
@@ -69,6 +74,7 @@ bool hash_table_seek(const struct hash_table *table, uint64_t *hash)
     for (uint64_t from = *hash, i = from >> HASH_TABLE_TAG_BITS; i < HASH_TABLE_SUBTABLES; i++, from = 0) {
         const struct subtable *subtable = &table->subtables[i];
         if (subtable->count == 0) continue;
+
         for (const uint64_t *at = subtable_search(subtable, from); at < subtable->entries + subtable->capacity; at++) {
             if (*at == 0) continue;
             *hash = i << HASH_TABLE_TAG_BITS | *at >> HASH_TABLE_PLACE_BITS;
@@ -84,15 +90,20 @@ void hash_table_sample(const struct hash_table *table, uint32_t number, uint32_t
     const struct subtable *subtable = &table->subtables[number];
     const uint32_t stride = (subtable->count + count - 1) / count;
     uint64_t taken_tag = UINT64_MAX, previous_tag = UINT64_MAX;
+
     for (uint32_t i = 0, nth = 0, next = 0; i < subtable->capacity; i++) {
-        uint64_t entry = subtable->entries[i], tag = entry >> HASH_TABLE_PLACE_BITS;
+        uint64_t entry = subtable->entries[i];
+        uint64_t tag = entry >> HASH_TABLE_PLACE_BITS;
         if (entry == 0) continue;
-        if (nth++ >= next && tag != previous_tag) {
+
+        /* The order among equal tags differs between replicas, so only start at the first entry of a tag. */
+        if (nth >= next && tag != previous_tag) {
             taken_tag = tag;
             next += stride;
         }
         if (tag == taken_tag) visit(context, entry & PLACE_MASK);
         previous_tag = tag;
+        nth++;
     }
 }
 
@@ -100,6 +111,7 @@ void hash_table_prefetch(const struct hash_table *table, uint64_t hash)
 {
     const struct subtable *subtable = &table->subtables[hash >> HASH_TABLE_TAG_BITS];
     if (subtable->count == 0) return;
+
     const uint64_t *home = &subtable->entries[subtable_home(subtable->homes, hash << HASH_TABLE_PLACE_BITS)];
     __builtin_prefetch(home);
     __builtin_prefetch(home + SPARE_ENTRIES - 1);
@@ -108,10 +120,15 @@ void hash_table_prefetch(const struct hash_table *table, uint64_t hash)
 bool hash_table_add(struct hash_table *table, uint64_t hash, uint64_t place)
 {
     struct subtable *subtable = &table->subtables[hash >> HASH_TABLE_TAG_BITS];
+
+    /* Grow at a load of five sixths, or when the insert could fill the last entry, which terminates every search. */
     bool is_full =
         subtable->count >= subtable->homes - subtable->homes / 6 || subtable->entries[subtable->capacity - 2] != 0;
     if (is_full && !subtable_resize(subtable)) return false;
-    uint64_t *at = subtable_search(subtable, hash), *end = at;
+
+    /* Shift the following entries up to the next free one, to keep the order. */
+    uint64_t *at = subtable_search(subtable, hash);
+    uint64_t *end = at;
     while (*end != 0) end++;
     memmove(at + 1, at, (size_t)(end - at) * sizeof *at);
     *at = hash << HASH_TABLE_PLACE_BITS | place;
@@ -129,11 +146,14 @@ void hash_table_remove(struct hash_table *table, uint64_t hash, uint64_t place)
 {
     struct subtable *subtable = &table->subtables[hash >> HASH_TABLE_TAG_BITS];
     uint64_t *at = subtable_entry(subtable, hash, place);
+
+    /* Close the gap by moving displaced entries back towards their homes, so that no tombstones are needed. */
     for (; at[1] != 0 && subtable_home(subtable->homes, at[1]) <= at - subtable->entries; at++) at[0] = at[1];
     *at = 0;
     subtable->count--;
+
     if (subtable->count + SPARE_ENTRIES < subtable->homes / 4)
-        (void)subtable_resize(subtable); /* the large table works, too */
+        (void)subtable_resize(subtable); /* failing to shrink is harmless */
 }
 
 void hash_table_close(struct hash_table *table)

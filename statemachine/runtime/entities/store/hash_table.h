@@ -23,9 +23,9 @@ enum {
 /* All zero = empty. */
 struct hash_table {
     struct subtable {
-        uint64_t
-            *entries;   /* the tag (the rest of the hash), then the place; 0 = free. The last entry is always free. */
-        uint32_t homes; /* a search begins at one of so many entries */
+        /* Each entry is the tag (the rest of the hash), then the place; 0 = free. The last entry is always free. */
+        uint64_t *entries;
+        uint32_t homes; /* how many entries can be a hash's home, where a search starts */
         uint32_t capacity, count;
     } subtables[HASH_TABLE_SUBTABLES];
 };

@@ -14,6 +14,8 @@ uint8_t *index_entry_write_number(uint8_t *to, uint64_t number, bool is_negative
 {
     uint64_t magnitude = is_negative ? ~number : number;
     unsigned bytes = magnitude != 0 ? 8 - (unsigned)__builtin_clzll(magnitude) / 8 : 0;
+
+    /* The length comes first, so that a longer positive number sorts later and a longer negative number earlier. */
     *to++ = (uint8_t)(is_negative ? NUMBER_ZERO - 1 - bytes : NUMBER_ZERO + bytes);
     while (bytes-- > 0) *to++ = (uint8_t)(number >> 8 * bytes);
     return to;
@@ -43,14 +45,16 @@ size_t index_entry_value_bytes(const uint8_t *value, bool is_text)
 
 /* --- keys --- */
 
+/* Whether a part of a key sorts numerically: up to 20 digits without a leading zero (Y38). */
 static bool key_part_is_number(struct word part)
 {
     for (size_t i = 0; i < part.bytes; i++)
         if (part.text[i] < '0' || part.text[i] > '9') return false;
+
     return part.bytes == 1 || (part.bytes > 1 && part.bytes <= KEY_DIGITS_MAX && part.text[0] != '0');
 }
 
-/* digits  of the number that begins with this part; 0 = the part is a text */
+/* Write a part of a key. `digits` is the length of the number that starts with this part, or 0 if the part is text. */
 static uint8_t *key_part_write(uint8_t *to, struct word part, size_t digits)
 {
     if (digits != 0) {

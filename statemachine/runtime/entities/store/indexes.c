@@ -35,6 +35,7 @@ static bool index_find_field(const struct lockstep_layout *layout, struct word p
     while (field < end && !word_is(name, field->name)) field++;
     if (field == end) return index_refuse_field(layout, why);
     if (field->items_max != 0) return why_say(why, "%s is a list, and an index needs a single value", field->name);
+
     if (field->kind == LOCKSTEP_STRUCT) {
         if (path.bytes == 0)
             return why_say(why, "%s is a struct; name a field of it, as in %s.FIELD", field->name, field->name);
@@ -42,10 +43,12 @@ static bool index_find_field(const struct lockstep_layout *layout, struct word p
         ret->offset += field->offset;
         return true;
     }
+
     if (name.text[name.bytes] == '.') return why_say(why, "%s is no struct", field->name);
     if (field->bytes > INDEX_TEXT_BYTES_MAX)
         return why_say(why, "an indexed text may have %d bytes, and %s has %u", INDEX_TEXT_BYTES_MAX, field->name,
                        field->bytes);
+
     *ret = *field;
     return true;
 }
@@ -55,9 +58,12 @@ static bool index_read(const struct lockstep_layout *layout, struct word item, s
 {
     struct word first = word_before(item, '+'), by = item;
     *ret = (struct index){.has_phase = word_is(first, "phase")};
+
+    /* "phase" alone is short for "phase+key". */
     if (ret->has_phase)
         by = first.bytes < item.bytes ? word_between(first.text + first.bytes + 1, item.text + item.bytes)
                                       : word_of("key");
+
     if (by.bytes >= sizeof ret->by) return why_say(why, "its name may have %zu bytes", sizeof ret->by - 1);
     memcpy(ret->by, by.text, by.bytes);
     return word_is(by, "key") || index_find_field(layout, word_of(ret->by), &ret->field, why);
@@ -67,16 +73,22 @@ bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[I
                   char *why)
 {
     uint32_t count = 0;
-    for (const char *at = behaviour->indexes; at != NULL && *(at += strspn(at, ", ")) != 0; count++) {
+    for (const char *at = behaviour->indexes; at != NULL; count++) {
+        at += strspn(at, ", ");
+        if (*at == 0) break;
+
         struct word item = {at, strcspn(at, ", ")};
         at += item.bytes;
+
         if (count == INDEXES_MAX) return why_say(why, "it has more than %d indexes", INDEXES_MAX);
         if (!index_read(behaviour->record, item, &ret[count], why))
             return why_say(why, "index `%.*s`: %s", WORD_SHOWN(item), why);
+
         for (const struct index *other = ret; other < ret + count; other++)
             if (other->has_phase == ret[count].has_phase && strcmp(other->by, ret[count].by) == 0)
                 return why_say(why, "index `%.*s`: an earlier index is the same", WORD_SHOWN(item));
     }
+
     *ret_count = count;
     return true;
 }
@@ -84,9 +96,14 @@ bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[I
 bool indexes_open(struct entities *e)
 {
     for (struct type *type = e->types; type < e->types + e->type_count; type++) {
-        lk_assert(indexes_read(type->behaviour, type->indexes, &type->index_count, e->why));
-        for (uint32_t i = 0; i < type->index_count; i++)
-            if ((type->indexes[i].tree = tree_open()) == NULL) return false;
+        /* entities_check() has accepted the list when the plugin was loaded. */
+        const bool is_read = indexes_read(type->behaviour, type->indexes, &type->index_count, e->why);
+        lk_assert(is_read);
+
+        for (uint32_t i = 0; i < type->index_count; i++) {
+            type->indexes[i].tree = tree_open();
+            if (type->indexes[i].tree == NULL) return false;
+        }
     }
     return true;
 }
@@ -104,14 +121,17 @@ struct index_entry {
     uint8_t at[INDEX_ENTRY_BYTES_MAX];
 };
 
-/* bytes  of the record as it is stored. Y21: a text at its end is stored without its 0. */
+/* Write the indexed field. `bytes` is the stored size of the record, in which a final text lacks its terminator
+ * (Y21). */
 static uint8_t *index_write_value(uint8_t *to, const struct lockstep_field *field, const char *record, size_t bytes)
 {
     lk_assert(field->offset + (field->kind != LOCKSTEP_TEXT ? field->bytes : 0) <= bytes);
     const char *text = record + field->offset;
+
     if (field->kind == LOCKSTEP_TEXT)
         return index_entry_write_text(to, (struct word){text, strnlen(text, bytes - field->offset)});
     if (field->kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, field_double(field, record, 0));
+
     uint64_t number = field_item(field, record, 0);
     return index_entry_write_number(to, number, field->kind == LOCKSTEP_SIGNED && number > INT64_MAX);
 }
@@ -163,6 +183,7 @@ static void index_remove(struct entities *e, const struct index *index, const st
     lk_assert(e->index_bytes >= entry->bytes + ENTRY_OVERHEAD_BYTES);
     e->index_bytes -= entry->bytes + ENTRY_OVERHEAD_BYTES;
     if (e->is_dry_run) return;
+
     (void)tree_remove(index->tree, (struct lockstep_bytes){entry->at, entry->bytes}, &old);
     lk_assert(old != NULL);
     free(old);
@@ -177,9 +198,12 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
         struct index_entry before, after;
         index_begin_entry(index, slot->row, slot->row != NULL ? row_record(slot->row) : NULL, &before);
         index_begin_entry(index, head, record, &after);
+
+        /* The key never changes, so an unchanged phase and value mean an unchanged entry. */
         if (slot->row != NULL && head != NULL && before.bytes == after.bytes &&
             memcmp(before.at, after.at, before.bytes) == 0)
             continue;
+
         index_end_entry(&before, key);
         index_end_entry(&after, key);
         if (slot->row != NULL) index_remove(e, index, &before);
@@ -203,7 +227,8 @@ struct index_build {
     size_t count;
 };
 
-/* X9: no bytes of the snapshot move any more, and the node must not take a long build for a hang. */
+/* Report progress. The snapshot has been read by now, and the node would otherwise mistake a long build for a hang
+ * (X9). */
 static void index_build_progresses(const struct index_build *build)
 {
     build->e->host->progress(build->e->host->context);
@@ -225,9 +250,13 @@ static void index_build_sort(struct index_build *build, struct sorted_entry *ent
         if (bytes > depth) memcpy(&head, entry->pair->bytes + depth, MIN(bytes - depth, sizeof head));
         entry->head = be64toh(head);
     }
+
     qsort_r(entries, count, sizeof *entries, sorted_entry_compare, build);
+
+    /* Entries that tie in these 8 bytes are sorted by the next 8. */
     for (size_t first = 0, end; first < count; first = end) {
-        for (end = first + 1; end < count && entries[end].head == entries[first].head;) end++;
+        end = first + 1;
+        while (end < count && entries[end].head == entries[first].head) end++;
         if (end - first > 1) index_build_sort(build, entries + first, end - first, depth + sizeof entries->head);
     }
 }
@@ -239,6 +268,7 @@ static void index_build_visit(void *context, const struct row *row)
     index_begin_entry(build->index, row, row_record(row), &entry);
     index_end_entry(&entry, (struct word){row_key(row), row->key_bytes});
     build->e->index_bytes += entry.bytes + ENTRY_OVERHEAD_BYTES;
+
     struct pair *pair = index_allocate_entry(build->e, &entry);
     if (pair != NULL) build->entries[build->count++].pair = pair;
     index_build_progresses(build);
@@ -249,13 +279,16 @@ static bool index_build(struct entities *e, uint8_t type, const struct index *in
     enum { PREFETCHED = 16 };
     struct index_build build = {e, index, malloc(rows_count(e->rows, type) * sizeof *build.entries), 0};
     if (build.entries == NULL) return false;
+
     rows_each(e->rows, type, index_build_visit, &build);
     index_build_sort(&build, build.entries, build.count, 0);
+
     for (size_t i = 0; i < build.count; i++) {
         if (i + PREFETCHED < build.count) __builtin_prefetch(build.entries[i + PREFETCHED].pair);
         index_insert(e, index, build.entries[i].pair);
         index_build_progresses(&build);
     }
+
     free(build.entries);
     return !e->has_failed;
 }

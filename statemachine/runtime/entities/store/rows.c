@@ -22,11 +22,11 @@
 
 enum {
     SIZE_CLASSES = 128,
-    NUMBER_BITS =
-        HASH_TABLE_PLACE_BITS - 7, /* a place is the size class's number, then the row's number in the size class */
-    SMALL_ROW_BYTES_MAX = 1024,    /* a page has 64 small rows, or 4 large rows */
-    HASH_TABLE_BYTES = 16,         /* for each row, roughly */
-    LOCKS = 32,                    /* so that the two threads rarely want the same lock */
+    /* A place is the number of the size class in 7 bits, followed by the row's number within that class. */
+    NUMBER_BITS = HASH_TABLE_PLACE_BITS - 7,
+    SMALL_ROW_BYTES_MAX = 1024, /* a page has 64 small rows, or 4 large rows */
+    HASH_TABLE_BYTES = 16,      /* for each row, roughly */
+    LOCKS = 32,                 /* so that the two threads rarely want the same lock */
     CURSOR_HALF_BITS = (HASH_TABLE_HASH_BITS + 1) / 2,
     CURSOR_ROUNDS = 8,
     UNLINKED_ROWS_MAX = 32,
@@ -60,7 +60,7 @@ struct rows {
     uint64_t total, used_bytes;
     struct {
         uint64_t hash, place;
-    } unlinked[UNLINKED_ROWS_MAX]; /* restored rows that the hash table lacks. Together their cache misses overlap */
+    } unlinked[UNLINKED_ROWS_MAX]; /* restored rows, batched so that their hash table inserts can be prefetched */
     uint32_t unlinked_count;
     bool keeps_undo;
     struct buffer undo; /* for each change: the key, the record, and a struct undo */
@@ -90,6 +90,7 @@ uint32_t row_bytes(const struct row *head)
 {
     uint64_t used = sizeof *head + head->key_bytes + (uint64_t)head->record_bytes;
     if (used > ROW_BYTES_MAX) return 0;
+
     uint32_t step = 1u << size_step_bits((uint32_t)used);
     return ((uint32_t)used + step - 1) & ~(step - 1);
 }
@@ -122,8 +123,9 @@ static struct row *rows_at(const struct rows *rows, uint64_t place)
 /* The used bytes of a page, if the size class has `count` rows. */
 static size_t page_bytes(const struct size_class *size_class, uint32_t page, uint32_t count)
 {
-    uint32_t first = page << size_class->page_shift, end = (page + 1) << size_class->page_shift;
-    return count > first ? (size_t)((count < end ? count : end) - first) * size_class->row_bytes : 0;
+    uint32_t first = page << size_class->page_shift;
+    uint32_t end = (page + 1) << size_class->page_shift;
+    return count > first ? (size_t)(MIN(count, end) - first) * size_class->row_bytes : 0;
 }
 
 /* Y23: the state's hash is the sum of the rows' hashes. sign: 1 or -1. */
@@ -136,22 +138,27 @@ static void row_hash_add(struct lockstep_hash *sum, const struct row *row, int s
 
 /* --- snapshots --- */
 
-/* The caller holds the page's lock. Without memory the snapshot fails, and the machine goes on. */
+/* Copy a page for the current snapshot, unless already copied. The caller holds the page's lock. If memory runs out,
+ * only the snapshot fails. */
 static struct page_copy *page_copy_once(const struct rows *rows, struct size_class *size_class, uint32_t page)
 {
     struct page_copy *copy = &size_class->copies[page];
     if (copy->snapshot == rows->snapshot) return copy;
+
     size_t bytes = page_bytes(size_class, page, size_class->frozen_count);
     *copy = (struct page_copy){rows->snapshot, malloc(bytes)};
     if (copy->bytes != NULL) memcpy(copy->bytes, size_class->pages[page], bytes);
     return copy;
 }
 
-/* Y22: every change of a row begins here. */
+/* Return a writable row, after saving its page for a snapshot in progress. Every change to a row must go through
+ * here (Y22). */
 static struct row *rows_unfreeze(struct rows *rows, uint64_t place)
 {
     struct size_class *size_class = &rows->size_classes[place >> NUMBER_BITS];
-    uint32_t number = place_number(place), page = number >> size_class->page_shift;
+    uint32_t number = place_number(place);
+    uint32_t page = number >> size_class->page_shift;
+
     if (number < size_class->frozen_count) {
         pthread_mutex_lock(&rows->locks[page % LOCKS]);
         (void)page_copy_once(rows, size_class, page);
@@ -163,6 +170,7 @@ static struct row *rows_unfreeze(struct rows *rows, uint64_t place)
 uint64_t rows_freeze(struct rows *rows)
 {
     for (unsigned i = 0; i < SIZE_CLASSES; i++) rows->size_classes[i].frozen_count = rows->size_classes[i].count;
+
     rows->snapshot++;
     rows->is_written = false;
     rows->unwritten = rows->hash;
@@ -184,11 +192,13 @@ static int size_class_write(struct rows *rows, struct size_class *size_class, st
 {
     int rc = 0;
     for (uint32_t page = 0; rc == 0 && page << size_class->page_shift < size_class->frozen_count; page++) {
+        /* Take ownership of the copy under the lock, but write it outside, because the writer may block. */
         pthread_mutex_lock(&rows->locks[page % LOCKS]);
         struct page_copy *copy = page_copy_once(rows, size_class, page);
         uint8_t *bytes = copy->bytes;
         copy->bytes = NULL;
         pthread_mutex_unlock(&rows->locks[page % LOCKS]);
+
         rc = bytes != NULL
                  ? page_write(rows, size_class, bytes, page_bytes(size_class, page, size_class->frozen_count), writer)
                  : LOCKSTEP_ENOMEM;
@@ -204,6 +214,8 @@ int rows_write(struct rows *rows, struct lockstep_writer *writer)
          size_class++)
         if (size_class->frozen_count != 0) rc = size_class_write(rows, size_class, writer);
     rows->is_written = rc == 0;
+
+    /* Every written row was subtracted from the frozen hash. A remainder means that memory was corrupted. */
     return rc == 0 && (rows->unwritten.low | rows->unwritten.high) != 0 ? LOCKSTEP_ECORRUPT : rc;
 }
 
@@ -211,6 +223,7 @@ void rows_thaw(struct rows *rows)
 {
     for (struct size_class *size_class = rows->size_classes; size_class < rows->size_classes + SIZE_CLASSES;
          size_class++) {
+        /* A complete snapshot has already freed all copies. */
         for (uint32_t page = 0; !rows->is_written && page << size_class->page_shift < size_class->frozen_count;
              page++) {
             free(size_class->copies[page].bytes);
@@ -238,12 +251,15 @@ static const struct row *page_earliest(const struct size_class *size_class, uint
 static void rows_set_due(struct rows *rows, uint64_t place, struct row *row, uint64_t due_ns)
 {
     if (row->due_ns == due_ns) return;
+
     struct size_class *size_class = &rows->size_classes[place >> NUMBER_BITS];
     uint32_t page = place_number(place) >> size_class->page_shift;
     uint64_t page_ns = timers_get(&size_class->timers, page);
     bool was_earliest = row->due_ns == page_ns;
     row->due_ns = due_ns;
     if (due_ns >= page_ns && !was_earliest) return;
+
+    /* The page only needs a scan if its earliest timer was postponed. */
     timers_set(&size_class->timers, page, due_ns < page_ns ? due_ns : page_earliest(size_class, page, page_ns)->due_ns);
     timers_set(&rows->timers, (uint32_t)(place >> NUMBER_BITS), timers_earliest_ns(&size_class->timers));
 }
@@ -264,6 +280,7 @@ void rows_change_all(struct rows *rows, uint64_t (*change)(void *context, const 
                      void *context)
 {
     lk_assert(!rows->keeps_undo);
+
     for (uint64_t size_class = 0; size_class < SIZE_CLASSES && !rows->failed; size_class++)
         for (uint32_t number = 0; number < rows->size_classes[size_class].count; number++) {
             uint64_t place = size_class << NUMBER_BITS | number;
@@ -276,7 +293,8 @@ void rows_change_all(struct rows *rows, uint64_t (*change)(void *context, const 
 
 /* --- finding --- */
 
-/* Y18. XXH3 gets a whole secret, because some keys collide under every seed. */
+/* The hash starts with the bucket, so that each bucket has its own subtable. XXH3 gets a whole secret instead of a
+ * seed, because some keys collide under every seed (Y18). */
 uint64_t rows_address_hash(const struct rows *rows, uint8_t type, const char *key, size_t key_bytes)
 {
     uint64_t hash = XXH3_64bits_withSecret(key, key_bytes, rows->secrets.addresses, sizeof rows->secrets.addresses);
@@ -290,10 +308,13 @@ static struct slot rows_find_by_hash(const struct rows *rows, uint8_t type, cons
 {
     lk_assert(key_bytes <= UINT8_MAX);
     struct slot slot = {NULL, key, type, (uint8_t)key_bytes, hash, 0};
-    for (uint32_t nth = 0; slot.row == NULL && (slot.place = hash_table_place(&rows->table, slot.hash, nth)) != 0;
-         nth++) {
+
+    for (uint32_t nth = 0; slot.row == NULL; nth++) {
+        slot.place = hash_table_place(&rows->table, slot.hash, nth);
+        if (slot.place == 0) break;
+
         const struct row *row = rows_at(rows, slot.place);
-        /* Y1: equal hashes do not make equal addresses */
+        /* Different addresses can have the same hash (Y1). */
         if (row->type == type && row->key_bytes == key_bytes && memcmp(row_key(row), key, key_bytes) == 0)
             slot.row = row;
     }
@@ -308,6 +329,8 @@ struct slot rows_find(const struct rows *rows, uint8_t type, const char *key, si
 void rows_prefetch(const struct rows *rows, uint64_t *hashes, size_t count)
 {
     uint64_t *places = hashes;
+
+    /* Each pass depends on the memory that the previous pass requested, so the cache misses within a pass overlap. */
     for (size_t i = 0; i < count; i++) hash_table_prefetch(&rows->table, hashes[i]);
     for (size_t i = 0; i < count; i++) places[i] = hash_table_place(&rows->table, hashes[i], 0);
     for (size_t i = 0; i < count; i++) {
@@ -324,7 +347,8 @@ const struct row *rows_next(const struct rows *rows, uint8_t type, uint64_t *cur
     for (; *cursor >> 32 < SIZE_CLASSES; *cursor = (*cursor | UINT32_MAX) + 1) {
         const struct size_class *size_class = &rows->size_classes[*cursor >> 32];
         while ((uint32_t)*cursor < size_class->count) {
-            const struct row *row = size_class_row(size_class, (uint32_t)(*cursor)++);
+            const struct row *row = size_class_row(size_class, (uint32_t)*cursor);
+            (*cursor)++;
             if (row->type == type) return row;
         }
     }
@@ -361,6 +385,7 @@ static uint64_t cursor_permute(const struct rows *rows, uint64_t number, bool is
 {
     const uint64_t mask = (1u << CURSOR_HALF_BITS) - 1;
     uint64_t halves[2] = {number & mask, number >> CURSOR_HALF_BITS};
+
     for (unsigned i = 0; i < CURSOR_ROUNDS; i++) {
         unsigned round = is_inverse ? CURSOR_ROUNDS - 1 - i : i;
         const uint64_t input[2] = {halves[round % 2], round};
@@ -395,12 +420,18 @@ uint32_t rows_cursor_bucket(const struct rows *rows, uint64_t cursor)
 uint64_t rows_walk(const struct rows *rows, uint64_t from, uint32_t end,
                    bool (*visit)(void *context, const struct row *row), void *context)
 {
-    bool goes_on = true;
-    for (uint64_t hash = cursor_to_hash(rows, from), place;
-         hash_table_seek(&rows->table, &hash) && hash >> HASH_TABLE_TAG_BITS < end; hash++) {
-        if (!goes_on) return cursor_of_hash(rows, hash);
-        for (uint32_t nth = 0; (place = hash_table_place(&rows->table, hash, nth)) != 0; nth++)
-            goes_on &= visit(context, rows_at(rows, place));
+    bool wants_more = true;
+
+    for (uint64_t hash = cursor_to_hash(rows, from); hash_table_seek(&rows->table, &hash); hash++) {
+        if (hash >> HASH_TABLE_TAG_BITS >= end) break;
+        if (!wants_more) return cursor_of_hash(rows, hash);
+
+        /* A cursor cannot point between rows with the same hash, so visit all of them. */
+        for (uint32_t nth = 0;; nth++) {
+            uint64_t place = hash_table_place(&rows->table, hash, nth);
+            if (place == 0) break;
+            wants_more &= visit(context, rows_at(rows, place));
+        }
     }
     return rows_cursor_of(rows, end);
 }
@@ -414,7 +445,7 @@ static void rows_account(struct rows *rows, const struct row *row, int sign)
     if (row->condition != 0) rows->stopped_counts[row->type] += (uint64_t)sign;
 }
 
-/* A row of so many bytes comes or goes. */
+/* Account for a row that is added (sign 1) or removed (sign -1). */
 static void rows_account_size(struct rows *rows, uint8_t type, uint32_t bytes, int sign)
 {
     rows->counts[type] += (uint64_t)sign;
@@ -427,15 +458,20 @@ static void rows_keep_undo(struct rows *rows, const struct slot *slot)
 {
     struct undo undo = {{.type = slot->type, .key_bytes = slot->key_bytes}, slot->row != NULL};
     if (undo.existed) undo.head = *slot->row;
-    rows->failed |= !buffer_append(&rows->undo, undo.existed ? row_key(slot->row) : slot->key,
-                                   undo.head.key_bytes + undo.head.record_bytes) ||
-                    !buffer_append(&rows->undo, &undo, sizeof undo);
+
+    /* The struct comes last, so that rows_undo() can read the log backwards. */
+    const char *key_and_record = undo.existed ? row_key(slot->row) : slot->key;
+    bool is_saved = buffer_append(&rows->undo, key_and_record, undo.head.key_bytes + undo.head.record_bytes) &&
+                    buffer_append(&rows->undo, &undo, sizeof undo);
+    if (!is_saved) rows->failed = true;
 }
 
 /* Double the capacity for pages. The writer's thread uses the lists, so they move only under all locks. */
 static bool size_class_grow(struct rows *rows, struct size_class *size_class)
 {
-    uint32_t before = size_class->timers.capacity, capacity = before != 0 ? 2 * before : 1;
+    uint32_t before = size_class->timers.capacity;
+    uint32_t capacity = before != 0 ? 2 * before : 1;
+
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_lock(&rows->locks[i]);
     uint8_t **pages = realloc(size_class->pages, capacity * sizeof *pages);
     struct page_copy *copies = realloc(size_class->copies, capacity * sizeof *copies);
@@ -443,6 +479,7 @@ static bool size_class_grow(struct rows *rows, struct size_class *size_class)
     if (copies != NULL) size_class->copies = copies;
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_unlock(&rows->locks[i]);
     if (pages == NULL || copies == NULL) return false;
+
     memset(copies + before, 0, (capacity - before) * sizeof *copies);
     return timers_grow(&size_class->timers, capacity);
 }
@@ -455,14 +492,16 @@ static uint64_t rows_append(struct rows *rows, uint32_t bytes)
         size_class->row_bytes = bytes;
         size_class->page_shift = bytes <= SMALL_ROW_BYTES_MAX ? 6 : 2;
     }
+
     if (size_class_offset(size_class, size_class->count) == 0) {
         uint32_t page = size_class->count >> size_class->page_shift;
-        if (size_class->count == SIZE_CLASS_ROWS_MAX ||
-            (page == size_class->timers.capacity && !size_class_grow(rows, size_class)))
-            return 0;
+        if (size_class->count == SIZE_CLASS_ROWS_MAX) return 0;
+        if (page == size_class->timers.capacity && !size_class_grow(rows, size_class)) return 0;
+
         size_class->pages[page] = malloc((size_t)bytes << size_class->page_shift);
         if (size_class->pages[page] == NULL) return 0;
     }
+
     uint64_t place = (uint64_t)size_class_number(bytes) << NUMBER_BITS | size_class->count++;
     rows_unfreeze(rows, place)->due_ns = NEVER;
     return place;
@@ -472,18 +511,24 @@ void rows_remove(struct rows *rows, const struct slot *slot)
 {
     if (slot->row == NULL || rows->failed) return;
     if (rows->keeps_undo) rows_keep_undo(rows, slot);
+
     struct size_class *size_class = &rows->size_classes[slot->place >> NUMBER_BITS];
     uint64_t last_place = slot->place - place_number(slot->place) + size_class->count - 1;
-    struct row *row = rows_unfreeze(rows, slot->place), *last = rows_unfreeze(rows, last_place);
+    struct row *row = rows_unfreeze(rows, slot->place);
+    struct row *last = rows_unfreeze(rows, last_place);
+
     rows_account(rows, row, -1);
     rows_account_size(rows, row->type, size_class->row_bytes, -1);
     hash_table_remove(&rows->table, slot->hash, slot->place);
+
+    /* Move the last row into the hole. Without gaps, a restore puts every row back in the same place (Y23). */
     if (row != last) {
         hash_table_move(&rows->table, rows_address_hash(rows, last->type, row_key(last), last->key_bytes), last_place,
                         slot->place);
         rows_set_due(rows, slot->place, row, last->due_ns);
         memcpy(row, last, size_class->row_bytes);
     }
+
     rows_set_due(rows, last_place, last, NEVER);
     size_class->count--;
     if (size_class_offset(size_class, size_class->count) == 0)
@@ -495,7 +540,10 @@ static void rows_fill(struct rows *rows, uint64_t place, struct row head, const 
     struct row *row = rows_unfreeze(rows, place);
     rows_set_due(rows, place, row, head.due_ns);
     *row = head;
-    char *end = mempcpy(mempcpy(row + 1, key, head.key_bytes), record, head.record_bytes);
+
+    /* The padding is written to snapshots, and must therefore be zero. */
+    char *end = mempcpy(row + 1, key, head.key_bytes);
+    end = mempcpy(end, record, head.record_bytes);
     memset(end, 0, (size_t)((char *)row + rows->size_classes[place >> NUMBER_BITS].row_bytes - end));
     rows_account(rows, row, 1);
 }
@@ -504,11 +552,14 @@ void rows_put(struct rows *rows, const struct slot *slot, struct row head, const
 {
     if (rows->keeps_undo) rows_keep_undo(rows, slot);
     if (rows->failed) return;
+
     head.type = slot->type;
     head.key_bytes = slot->key_bytes;
     uint32_t bytes = row_bytes(&head);
     uint64_t place = slot->place;
     lk_assert(bytes != 0);
+
+    /* Overwrite in place, unless the row moves to another size class. */
     if (slot->row != NULL && row_bytes(slot->row) == bytes) {
         rows_account(rows, slot->row, -1);
     } else {
@@ -525,11 +576,15 @@ bool rows_restore(struct rows *rows, struct row head, const char *key, const voi
 {
     const uint32_t bytes = row_bytes(&head);
     lk_assert(bytes != 0);
-    const uint64_t hash = rows_address_hash(rows, head.type, key, head.key_bytes), place = rows_append(rows, bytes);
+
+    const uint64_t hash = rows_address_hash(rows, head.type, key, head.key_bytes);
+    const uint64_t place = rows_append(rows, bytes);
     rows->failed |= place == 0;
     if (rows->failed) return false;
+
     rows_account_size(rows, head.type, bytes, 1);
     rows_fill(rows, place, head, key, record);
+
     rows->unlinked[rows->unlinked_count].hash = hash;
     rows->unlinked[rows->unlinked_count++].place = place;
     return rows->unlinked_count < UNLINKED_ROWS_MAX || rows_link_restored(rows);
@@ -539,6 +594,7 @@ bool rows_link_restored(struct rows *rows)
 {
     const uint32_t count = rows->unlinked_count;
     rows->unlinked_count = 0;
+
     for (uint32_t i = 0; i < count; i++) hash_table_prefetch(&rows->table, rows->unlinked[i].hash);
     for (uint32_t i = 0; i < count && !rows->failed; i++) {
         const struct row *row = rows_at(rows, rows->unlinked[i].place);
@@ -566,20 +622,23 @@ void rows_undo(struct rows *rows)
 {
     struct undo undo;
     rows->keeps_undo = false;
+
     for (size_t end = buffer_count(&rows->undo); end > 0 && !rows->failed;) {
         memcpy(&undo, buffer_bytes(&rows->undo) + end - sizeof undo, sizeof undo);
         end -= sizeof undo + undo.head.key_bytes + undo.head.record_bytes;
         const char *key = (const char *)buffer_bytes(&rows->undo) + end;
+
         struct slot slot = rows_find(rows, undo.head.type, key, undo.head.key_bytes);
         if (undo.existed)
             rows_put(rows, &slot, undo.head, key + undo.head.key_bytes);
         else
             rows_remove(rows, &slot);
     }
+
     buffer_close(&rows->undo);
 }
 
-/* --- the whole --- */
+/* --- totals, open and close --- */
 
 bool rows_have_failed(const struct rows *rows)
 {
@@ -626,7 +685,8 @@ void rows_name_type(struct rows *rows, uint8_t type, const char *name)
     rows->seeds[type] = XXH3_64bits(name, strlen(name));
 }
 
-/* XXH3_generateSecret() is no stable part of its library, and all builds must compute the same cursors. */
+/* The secrets are derived by hand. XXH3_generateSecret() is not a stable part of xxHash, and all builds must compute
+ * the same cursors. */
 void rows_change_secret(struct rows *rows, const uint8_t secret[LOCKSTEP_SECRET_BYTES])
 {
     lk_assert(rows->total == 0);
@@ -640,11 +700,13 @@ struct rows *rows_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES], row_bucket_f
 {
     struct rows *rows = calloc(1, sizeof *rows);
     if (rows == NULL) return NULL;
+
     rows->bucket_of = bucket_of;
     rows_change_secret(rows, secret);
     for (uint64_t type = 0; type < ROW_TYPES; type++) rows->seeds[type] = XXH3_64bits(&type, sizeof type);
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_init(&rows->locks[i], NULL);
     if (timers_grow(&rows->timers, SIZE_CLASSES)) return rows;
+
     rows_close(rows);
     return NULL;
 }
@@ -652,6 +714,7 @@ struct rows *rows_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES], row_bucket_f
 void rows_close(struct rows *rows)
 {
     if (rows == NULL) return;
+
     rows_thaw(rows);
     for (struct size_class *size_class = rows->size_classes; size_class < rows->size_classes + SIZE_CLASSES;
          size_class++) {
@@ -661,6 +724,7 @@ void rows_close(struct rows *rows)
         free(size_class->copies);
         free(size_class->timers.tree);
     }
+
     free(rows->timers.tree);
     hash_table_close(&rows->table);
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_destroy(&rows->locks[i]);

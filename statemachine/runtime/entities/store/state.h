@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.h - the state of a machine of entities, and the command that is being applied. Every layer of the runtime takes this struct.
- * Thread: the machine's. A function that returns int32_t returns 0, or the code of a refusal with the reason in `why`. */
+/* state.h - the state of the entity runtime, and the command that is being applied. Every layer takes this struct.
+ * Thread: the state machine thread. A function that returns int32_t returns 0, or a rejection code with the reason
+ * in `why`. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STATE_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STATE_H
 
@@ -85,7 +86,7 @@ struct metadata {
         uint64_t number, group;              /* as in struct shard_map */
         uint64_t cluster_id;                 /* SH9: with any other id the shard is fenced */
         uint64_t fenced_position, fenced_ns; /* of the last command before the fence; 0 = no command has come since */
-        uint64_t mark, mark_position;        /* SH10 */
+        uint64_t mark, mark_position;        /* the current restore point, and the last position before it (SH10) */
         uint64_t is_rejoining, outbox_bytes;
         uint64_t ended[CASCADES_ENDED];        /* SH6: the latest cascades whose messages become dead letters */
         uint8_t secret[LOCKSTEP_SECRET_BYTES]; /* that of shard 1; all zero in shard 1 itself */
@@ -104,12 +105,12 @@ struct entities {
     /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
 
-    uint64_t index_bytes;                        /* Y37: the indexes follow from the rows */
+    uint64_t index_bytes;                        /* usage of the indexes, which are derived from the rows (Y37) */
     uint64_t cluster_id;                         /* of the present command or query */
-    uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* Y18: made from the cluster's secret, which so stays here */
+    uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* derived from the cluster's secret, which is never shared (Y18) */
     bool has_failed;                             /* out of memory, outside the rows */
 
-    /* The parts of the modules of these names. Both of the last two are NULL if the cluster is no shard. */
+    /* The private data of the modules with these names. The last two are NULL in an unsharded cluster. */
     struct turn *turn;
     struct replies *replies;
     struct run_queue *run_queue;
@@ -163,7 +164,8 @@ static inline bool entities_have_failed(const struct entities *e)
 /* The store for the rows of a type. */
 static inline struct rows *entities_store_of(const struct entities *e, uint8_t type)
 {
-    return type < SYSTEM_ROW_FIRST ? e->rows : type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
+    if (type < SYSTEM_ROW_FIRST) return e->rows;
+    return type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
 }
 
 /* Take the bytes out of the reply, so that they can become a part of another message. Valid until the next call. */

@@ -42,6 +42,7 @@ uint32_t system_row_bucket(uint8_t type, const char *key, size_t key_bytes)
     }
 }
 
+/* Only the types that a tick knows how to handle may have a timer. */
 bool system_row_is_sound(const struct row *head)
 {
     switch (head->type) {
@@ -74,6 +75,7 @@ void system_rows_on_write(struct background *b, uint8_t type, struct word key, s
 {
     struct entities *e = entities_of(b);
     lk_assert(head.bytes + text.bytes <= sizeof e->scratch.system_rows);
+
     const struct slot slot = system_row_find(e, type, key);
     if (text.bytes > 0) memcpy(mempcpy(e->scratch.system_rows, head.text, head.bytes), text.text, text.bytes);
     rows_put(entities_store_of(e, type), &slot,
@@ -85,6 +87,7 @@ void system_rows_on_remove(struct background *b, uint8_t type, struct word key)
 {
     struct entities *e = entities_of(b);
     if (rows_count(entities_store_of(e, type), type) == 0) return;
+
     const struct slot slot = system_row_find(e, type, key);
     rows_remove(entities_store_of(e, type), &slot);
 }

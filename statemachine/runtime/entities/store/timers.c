@@ -13,8 +13,10 @@ bool timers_grow(struct timers *timers, uint32_t capacity)
 {
     uint64_t *tree = malloc(2 * sizeof *tree * capacity);
     if (tree == NULL) return false;
+
     for (uint32_t i = 0; i < capacity; i++) tree[capacity + i] = i < timers->capacity ? timers_get(timers, i) : NEVER;
     for (uint32_t i = capacity - 1; i > 0; i--) tree[i] = timers_match(tree, i);
+
     free(timers->tree);
     *timers = (struct timers){tree, capacity};
     return true;
@@ -24,6 +26,8 @@ void timers_set(struct timers *timers, uint32_t number, uint64_t due_ns)
 {
     uint64_t *tree = timers->tree;
     tree[timers->capacity + number] = due_ns;
+
+    /* Propagate upwards until a minimum stays the same. */
     for (uint32_t i = (timers->capacity + number) / 2; i > 0 && tree[i] != timers_match(tree, i); i /= 2)
         tree[i] = timers_match(tree, i);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* timers.h - a row of times that knows its earliest time: a tournament tree. Among equal times the lowest number wins, so the
- * winner does not depend on the order of changes. Thread: the machine's. */
+/* timers.h - an array of times that tracks its minimum in a tournament tree. Among equal times the lowest index
+ * wins, so the winner does not depend on the order of changes. Thread: the state machine thread. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_TIMERS_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_TIMERS_H
 
@@ -11,7 +11,7 @@
 
 /* All zero = nothing is allocated yet. */
 struct timers {
-    uint64_t *tree; /* tree[i] is the minimum of tree[2i] and tree[2i + 1]; the row begins at tree[capacity] */
+    uint64_t *tree; /* tree[i] is the minimum of tree[2i] and tree[2i + 1]; the array begins at tree[capacity] */
     uint32_t capacity;
 };
 

@@ -30,6 +30,7 @@ static bool phases_check(const struct lockstep_behaviour *behaviour, char *why)
     uint32_t count = behaviour->phases != NULL ? behaviour_phase_count(behaviour) : 0;
     if (count == 0 || count > LOCKSTEP_PHASES_MAX)
         return why_say(why, "`phases` needs 1 to %d names, and then NULL", LOCKSTEP_PHASES_MAX);
+
     for (uint32_t i = 0; i < count; i++) {
         if (!name_is_valid(behaviour->phases[i]))
             return why_say(why, "the name of phase %u must have " NAME_FORM "; end the list with NULL", i);
@@ -52,6 +53,7 @@ static bool rule_check(const struct lockstep_behaviour *behaviour, const struct 
     if (rule->kind > LOCKSTEP_QUERY) return why_say(why, "this is no rule; end the rules with {0}");
     if ((rule->phase >= phases && rule->phase != LOCKSTEP_ANY) || (rule->next >= phases && rule->next != LOCKSTEP_SAME))
         return why_say(why, "it names an unknown phase; `phases` has %u names", phases);
+
     if (rule_has_message(rule) && !layout_check(rule->message, why)) return false;
     if ((rule->answer != NULL || rule->kind == LOCKSTEP_QUERY) && !layout_check(rule->answer, why)) return false;
     if (rule->access > (rule->kind == LOCKSTEP_MESSAGE ? LOCKSTEP_ENTITIES_ONLY : LOCKSTEP_PUBLIC))
@@ -59,6 +61,9 @@ static bool rule_check(const struct lockstep_behaviour *behaviour, const struct 
     if (rule->kind == LOCKSTEP_QUERY && rule->handler == NULL) return why_say(why, "a query needs a handler");
     if (rule->after_ns > INT64_MAX || (rule->after_ns != 0 && rule->after_ns < LOCKSTEP_MILLISECONDS(1)))
         return why_say(why, "a timer takes 1 ms to 290 years; write a duration such as LOCKSTEP_SECONDS(5)");
+
+    /* Compare with the earlier rules for the same message. Clients do not know the phase, so layouts and answers
+     * must agree across phases. */
     for (const struct lockstep_rule *other = behaviour->rules; other < rule; other++) {
         if (!rule_is_for(other, rule->kind, rule->message)) continue;
         if (other->phase == rule->phase)
@@ -76,8 +81,10 @@ static bool behaviour_check(const struct lockstep_behaviour *behaviour, char *wh
 {
     if (!layout_check(behaviour->record, why) || !phases_check(behaviour, why)) return false;
     if (behaviour->rules == NULL) return why_say(why, "it has no `rules`");
+
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++)
         if (!rule_check(behaviour, rule, why)) return why_say(why, "rule %td: %s", rule - behaviour->rules + 1, why);
+
     if (behaviour->on_fault > LOCKSTEP_ESCALATE) return why_say(why, "`on_fault` is not an enum lockstep_strategy");
     if ((behaviour->on_fault == LOCKSTEP_ESCALATE) != (behaviour->supervisor != NULL))
         return why_say(why, "`supervisor` and `on_fault = LOCKSTEP_ESCALATE` need each other");
@@ -101,6 +108,7 @@ static bool supervisors_check(const struct lockstep_behaviour *const *all, const
         behaviour = all[behaviours_find(all, name)];
         if (behaviour == NULL) return why_say(why, "the supervisor %.40s is no type", name);
         if (steps == LOCKSTEP_TYPES_MAX) return why_say(why, "its supervisors form a cycle");
+
         const struct lockstep_rule *rule = behaviour->rules;
         while (rule->kind != 0 && rule->kind != LOCKSTEP_FAULT) rule++;
         if (rule->kind == 0) return why_say(why, "the supervisor %s needs a rule LOCKSTEP_ON_FAULT", name);
@@ -112,6 +120,7 @@ bool entities_check(const struct lockstep_entities *definition, char *why)
 {
     const struct lockstep_behaviour *const *all = definition->behaviours;
     if (all == NULL || all[0] == NULL) return why_say(why, "it has no types");
+
     for (size_t i = 0; all[i] != NULL; i++) {
         if (i == LOCKSTEP_TYPES_MAX) return why_say(why, "it has more than %d types", LOCKSTEP_TYPES_MAX);
         if (all[i]->size < sizeof *all[i])
@@ -120,6 +129,8 @@ bool entities_check(const struct lockstep_entities *definition, char *why)
         if (behaviours_find(all, all[i]->type) != i) return why_say(why, "two types are named %s", all[i]->type);
         if (!behaviour_check(all[i], why)) return why_say(why, "type %s: %s", all[i]->type, why);
     }
+
+    /* Supervisors refer to other types, so check them once all types are known to be valid. */
     for (size_t i = 0; all[i] != NULL; i++)
         if (!supervisors_check(all, all[i], why)) return why_say(why, "type %s: %s", all[i]->type, why);
     return true;
@@ -134,6 +145,7 @@ bool types_prepare(struct entities *e, const struct lockstep_entities *definitio
         struct type *type = &e->types[e->type_count];
         type->behaviour = definition->behaviours[e->type_count];
         type->phase_count = behaviour_phase_count(type->behaviour);
+
         for (uint32_t phase = 0; phase < type->phase_count; phase++)
             type->timers[phase] = type_rule(type, phase, LOCKSTEP_TIMER, NULL);
         rows_name_type(e->rows, e->type_count, type->behaviour->type);
@@ -163,10 +175,12 @@ uint32_t type_phase(const struct type *type, const char *name)
     return phase;
 }
 
+/* A rule for the exact phase takes precedence over a rule for LOCKSTEP_ANY. */
 const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, uint32_t kind,
                                       const struct lockstep_layout *layout)
 {
     lk_assert(phase < type->phase_count);
+
     const struct lockstep_rule *general = NULL;
     for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++) {
         if (rule->phase == phase && rule_is_for(rule, kind, layout)) return rule;
@@ -182,14 +196,16 @@ static int stored_type_write(const struct type *type, struct lockstep_writer *wr
     struct stored_type stored = {.record = *type->behaviour->record};
     struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
     stored.nested_count = (uint64_t)(layout_detach(&stored.record, nested) - nested);
+
     strcpy(stored.type, type->behaviour->type);
     for (uint32_t i = 0; i < type->phase_count; i++) {
         strcpy(stored.phases[i], type->behaviour->phases[i]);
-        stored.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
+        if (type->timers[i] != NULL && type->timers[i]->after_ns != 0) stored.timed_phases |= UINT64_C(1) << i;
     }
+
     int rc = writer->write(writer, &stored, sizeof stored);
-    return rc == 0 && stored.nested_count > 0 ? writer->write(writer, nested, stored.nested_count * sizeof nested[0])
-                                              : rc;
+    if (rc != 0 || stored.nested_count == 0) return rc;
+    return writer->write(writer, nested, stored.nested_count * sizeof nested[0]);
 }
 
 int types_write(const struct entities *e, struct lockstep_writer *writer)

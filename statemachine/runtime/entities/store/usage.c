@@ -13,12 +13,14 @@ uint64_t usage_bytes(const struct entities *e)
     return rows_used_bytes(e->rows) + rows_used_bytes(e->system_rows) + rows_used_bytes(e->kept_rows) + e->index_bytes;
 }
 
-/* A size class that is full ends the machine. So the quota in force is at most the size at which a store has QUOTA_ROWS rows. */
+/* The quota in force. A full size class is fatal, so the quota is capped at the size at which a store would reach
+ * QUOTA_ROWS rows. */
 static uint64_t usage_quota_bytes(const struct entities *e)
 {
     enum { QUOTA_ROWS = SIZE_CLASS_ROWS_MAX / 16 * 7 };
     uint64_t quota = e->metadata.limits.quota != 0 ? e->metadata.limits.quota : e->host->first_quota_bytes;
     uint64_t rows = MAX(rows_total(e->rows), rows_total(e->system_rows) + rows_total(e->kept_rows));
+
     return rows < QUOTA_ROWS / 2 ? quota : MIN(quota, usage_bytes(e) / rows * QUOTA_ROWS);
 }
 
@@ -99,9 +101,12 @@ int32_t usage_set_limits(struct entities *e, const struct pb_limits *wanted)
 {
     struct limits *limits = &e->metadata.limits;
     if (wanted->turns > TURNS_MAX) return REFUSE(e, LOCKSTEP_MALFORMED, "`turns` may be %d at most", TURNS_MAX);
+
+    /* A limit of 0 stays unchanged. */
     if (wanted->quota != 0) limits->quota = wanted->quota;
     if (wanted->turns != 0) limits->turns = wanted->turns;
     if (wanted->messages != 0) limits->messages = wanted->messages;
+
     e->metadata.waiting_due_ns = 0; /* a message that was held for the old quota is tried at once */
     return usage_describe(e);
 }
