@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* configuration.c - the roles in a configuration, and which configuration may follow another. Pure functions.
  * Thread: any.
- *   before               next                   why each majority of `before` shares a member with each majority of
- *                        `next`
+ *   before               next                   why any two majorities overlap
  *   none                 any                    a joining node has no configuration yet
  *   not joint, voters V  the same voters V      the majorities are the same
  *   not joint, voters V  joint, old voters V    a joint decision needs a majority of V
@@ -19,8 +18,9 @@ uint32_t raft_configuration_find(const struct raft_configuration *configuration,
 
 bool raft_role_votes(uint8_t role, enum raft_half half)
 {
-    return role == RAFT_VOTER ||
-           (half == RAFT_NEW ? role == RAFT_INCOMING : role == RAFT_OUTGOING || role == RAFT_LEAVING);
+    if (role == RAFT_VOTER) return true;
+    if (half == RAFT_NEW) return role == RAFT_INCOMING;
+    return role == RAFT_OUTGOING || role == RAFT_LEAVING;
 }
 
 bool raft_configuration_votes_in(const struct raft_configuration *configuration, raft_member id, enum raft_half half)
@@ -44,27 +44,34 @@ bool raft_configuration_is_joint(const struct raft_configuration *configuration)
 
 bool raft_configuration_is_valid(const struct raft_configuration *configuration)
 {
-    uint32_t old_voters = 0, new_voters = 0;
     if (configuration->count > RAFT_MEMBERS_MAX) return false;
+
+    uint32_t old_voters = 0, new_voters = 0;
     for (uint32_t i = 0; i < configuration->count; i++) {
         uint8_t role = configuration->members[i].role;
         if (configuration->members[i].id == 0 || role < RAFT_VOTER || role > RAFT_LEAVING) return false;
-        if (raft_configuration_find(configuration, configuration->members[i].id) != i) return false;
-        old_voters += raft_role_votes(role, RAFT_OLD);
-        new_voters += raft_role_votes(role, RAFT_NEW);
+
+        bool is_duplicate = raft_configuration_find(configuration, configuration->members[i].id) != i;
+        if (is_duplicate) return false;
+
+        if (raft_role_votes(role, RAFT_OLD)) old_voters++;
+        if (raft_role_votes(role, RAFT_NEW)) new_voters++;
     }
+
     return old_voters > 0 && new_voters > 0;
 }
 
 bool raft_configuration_is_same(const struct raft_configuration *one, const struct raft_configuration *other)
 {
     if (one->count != other->count) return false;
+
     for (uint32_t i = 0; i < one->count; i++) {
         uint32_t k = raft_configuration_find(other, one->members[i].id);
-        if (k == other->count || other->members[k].role != one->members[i].role ||
-            other->members[k].priority != one->members[i].priority)
-            return false;
+        if (k == other->count) return false;
+        if (other->members[k].role != one->members[i].role) return false;
+        if (other->members[k].priority != one->members[i].priority) return false;
     }
+
     return true;
 }
 
@@ -74,9 +81,12 @@ void raft_configuration_leave(const struct raft_configuration *joint, struct raf
     for (uint32_t i = 0; i < joint->count; i++) {
         uint8_t role = joint->members[i].role;
         if (role == RAFT_LEAVING) continue;
+
         left.members[left.count] = joint->members[i];
-        left.members[left.count++].role = role == RAFT_VOTER || role == RAFT_INCOMING ? RAFT_VOTER : RAFT_LEARNER;
+        left.members[left.count].role = raft_role_votes(role, RAFT_NEW) ? RAFT_VOTER : RAFT_LEARNER;
+        left.count++;
     }
+
     *ret = left;
 }
 
@@ -94,10 +104,14 @@ static bool voters_within(const struct raft_configuration *one, enum raft_half h
 bool raft_configuration_may_follow(const struct raft_configuration *before, const struct raft_configuration *next)
 {
     if (before->count == 0) return true; /* a joining node has none yet */
+
+    /* A joint configuration has exactly one legal successor. */
     if (raft_configuration_is_joint(before)) {
         struct raft_configuration left;
         raft_configuration_leave(before, &left);
         return raft_configuration_is_same(&left, next);
     }
+
+    /* Without joint consensus every voter is an old voter, so this comparison covers both remaining cases. */
     return voters_within(before, RAFT_OLD, next, RAFT_OLD) && voters_within(next, RAFT_OLD, before, RAFT_OLD);
 }

@@ -11,25 +11,22 @@
  *   LEADER -> FOLLOWER: no majority heard for a timeout [check_quorum]
  *   any -> FOLLOWER: a higher term, or a message from this term's leader [raft_become_follower]
  *
- * - A node votes once in a term and keeps this vote when its role changes or a pre-vote starts (T1).
- * - A pre-vote changes no term and no vote on the asked node, and outside a failover no timer (T6). It compares logs
- *   like a vote (T8, T9). Pre-vote messages contain the durable term and leave at once. A refusal with a higher term
- *   raises the candidate's term (T3).
- * - R7: a vote leaves when it is durable. A candidate counts its own vote, and asks for others, only when that vote is
- *   durable. A repeated request is answered again (T10).
- * - A leader refuses, and so does a node that heard a leader within the shortest timeout. So a node that was isolated
- *   cannot replace a working leader (thesis 4.2.3; T5, T12). Exceptions: the request comes from the leader (T4) or from
- *   the target of a transfer.
- * - With lease reads, this refusal is a promise to the leader that was heard last. The promise lasts for the shortest
- *   timeout by our clock, even after a hang-up. A starting node makes the promise to nobody in particular, for a
- *   longest timeout or for raft_start.promise_ns, if that is longer.
- * - A failover begins when the leader hangs up, or has been silent for the shortest timeout. It lasts until a leader is
- *   heard, at most for the shortest timeout. In a failover this node stops refusing, and the voters campaign in turns.
- *   If only this node lost its leader, all other nodes still refuse.
- * - R13: an election needs two disk writes and a round trip, which may take longer than the configured timeout. So the
- *   timeout doubles with each campaign that times out, and a node's own write does not count against it.
- * - Requests count even if the sender is no known voter, because the sender may have joined without our knowledge
- *   (T11). Answers count only from voters of our configuration (T12).
+ * - A node votes once per term, and keeps that vote when its role changes or a pre-vote starts (T1). A vote is sent or
+ *   counted only when it is durable, so that a restart cannot lead to a second vote (R7).
+ * - A pre-vote changes neither the term nor the vote of the receiver, and outside a failover no timer (T6). It compares
+ *   logs like a real vote (T8, T9). Pre-vote messages carry the durable term, so they never wait for the disk.
+ * - A leader rejects candidates, and so does a node that has heard a leader within the minimum election timeout. A node
+ *   that returns from a partition therefore cannot depose a working leader (thesis 4.2.3; T5, T12). The exceptions are
+ *   a request from that leader itself (T4), and from the target of a transfer.
+ * - With lease reads, the leader relies on these rejections: they are a promise that lasts for the minimum election
+ *   timeout by our clock, even if the connection closes.
+ * - A failover begins when the leader hangs up, or has been silent for the minimum election timeout. It ends when a
+ *   leader is heard, or after another such timeout. During a failover, the voters campaign in a fixed order ("turns")
+ *   instead of after random timeouts. If only this node has lost the leader, the other nodes still reject it.
+ * - An election takes two disk writes and a round trip, which may exceed the configured timeout. So the timeout doubles
+ *   with each campaign that times out, and excludes the node's own write (R13).
+ * - Requests are answered even if the sender is not a known voter, because it may have joined without our knowledge
+ *   (T11). Responses count only from the voters of our configuration (T12).
  * Source: thesis 3.4, 4.2.3, 9.6; etcd raft. */
 #include "raft/internal.h"
 
@@ -56,6 +53,7 @@ static bool is_failover(const struct raft *r)
            r->now_ns - r->failover_ns < r->options.election_timeout_ns_min;
 }
 
+/* Whether this node is still loyal to a leader other than `asker`, and must therefore reject the asker's campaign. */
 static bool has_leader_apart_from(const struct raft *r, raft_member asker)
 {
     if (r->role == RAFT_LEADER || has_promised_others(r, asker)) return true;
@@ -84,22 +82,27 @@ static uint64_t election_timeout_ns(const struct raft *r)
     return r->backoff_ns != 0 ? r->backoff_ns : r->options.election_timeout_ns_min;
 }
 
-/* Draws a timeout from [T, 2T), or from [2T, 3T) if any voter has a higher priority. More such voters cost no more
- * time. T is the configured timeout, unless this node has backed off (R13). */
+/* Draws a timeout from [T, 2T), or from [2T, 3T) if any voter has a higher priority. T is the configured timeout,
+ * unless this node has backed off (R13). */
 static void restart_election_timer(struct raft *r)
 {
-    uint64_t shortest = election_timeout_ns(r);
-    r->election_deadline_ns =
-        r->now_ns + shortest + (is_outranked(r) ? shortest : 0) + random_below(&r->random, shortest);
+    uint64_t timeout_ns = election_timeout_ns(r);
+    uint64_t handicap_ns = is_outranked(r) ? timeout_ns : 0;
+    uint64_t jitter_ns = random_below(&r->random, timeout_ns);
+
+    r->election_deadline_ns = r->now_ns + timeout_ns + handicap_ns + jitter_ns;
 }
 
 void raft_election_open(struct raft *r, uint64_t promise_ns)
 {
-    uint64_t longest_ns = r->options.lease_ns != 0 ? 2 * r->options.election_timeout_ns_min : 0;
     random_seed(&r->random, r->options.random_seed);
     restart_election_timer(r);
+
+    /* The previous process may have promised its vote to a leader that still serves lease reads. That leader is not
+     * recorded, so vote for nobody until any such promise has expired. */
+    uint64_t longest_ns = r->options.lease_ns != 0 ? 2 * r->options.election_timeout_ns_min : 0;
     r->promise_ns = r->now_ns + (promise_ns > longest_ns ? promise_ns : longest_ns);
-    r->election_deadline_ns += promise_ns; /* nor may this node campaign earlier */
+    r->election_deadline_ns += promise_ns; /* campaigning would break the promise, too */
 }
 
 static bool is_majority_granted(const struct raft *r)
@@ -112,16 +115,23 @@ static bool is_majority_granted(const struct raft *r)
 bool raft_may_campaign(const struct raft *r)
 {
     if (r->hard_state.term == RAFT_NUMBER_MAX) return false; /* R12: there is no higher term */
+    if (r->abstains || r->declines_leadership) return false;
+
+    /* A snapshot is about to replace both the log and the configuration (T13, T40). */
+    if (r->installing != 0) return false;
+
     /* A leaving voter campaigns until it knows that its removal is committed: it may be the only voter with that entry
      * (thesis 4.2.2). */
     bool voter =
         raft_configuration_is_voter(&r->configuration, r->options.self) ||
         (!raft_membership_is_committed(r) && raft_configuration_is_voter(&r->configuration_before, r->options.self));
+    if (!voter) return false;
+
     /* A leader needs a free term run for the first entry of its term. */
-    return r->installing == 0 && /* T13, T40 */
-           !r->abstains && !r->declines_leadership && voter && raft_log_has_space(&r->log, r->hard_state.term + 1);
+    return raft_log_has_space(&r->log, r->hard_state.term + 1);
 }
 
+/* The interval between the campaigns of two consecutive voters in a failover. Never 0. */
 static uint64_t turn_ns(const struct raft *r)
 {
     return 1 + r->options.heartbeat_ns / TURNS_PER_HEARTBEAT;
@@ -133,6 +143,7 @@ static void ask_again_later(struct raft *r)
     r->ask_again_ns = r->now_ns + (is_failover(r) ? turn_ns(r) : r->options.heartbeat_ns);
 }
 
+/* Forgets the responses to the previous campaign. raft_election_take() sends the requests. */
 static void ask_all_voters(struct raft *r)
 {
     for (uint32_t i = 0; i < r->configuration.count; i++) {
@@ -140,11 +151,13 @@ static void ask_all_voters(struct raft *r)
             r->configuration.members[i].role != RAFT_LEARNER && r->configuration.members[i].id != r->options.self;
         r->members[i].vote = ask ? VOTE_ASK : VOTE_NOT_ASKED;
     }
+
     ask_again_later(r);
 }
 
 static void grant_own_vote(struct raft *r)
 {
+    /* A voter that is being removed may campaign, but has no vote in the new configuration. */
     uint32_t i = raft_configuration_find(&r->configuration, r->options.self);
     if (i < r->configuration.count) r->members[i].vote = VOTE_GRANTED;
 }
@@ -152,12 +165,17 @@ static void grant_own_vote(struct raft *r)
 static void set_term(struct raft *r, raft_term term, raft_member vote)
 {
     lk_assert(term > r->hard_state.term);
-    lk_assert(term - r->hard_state.term <= RAFT_TERM_RISE_MAX); /* R12 */
+    lk_assert(term - r->hard_state.term <= RAFT_TERM_RISE_MAX); /* terms rise in bounded steps (R12) */
+
     r->hard_state = (struct raft_hard_state){.term = term, .vote = vote};
     r->commit_floor = r->commit_index;
+
+    /* These were about the previous term's leader or candidate. In particular, the next leader may overwrite entries
+     * that the previous leader has validated (R2). */
     r->validated = 0;
     r->ack = (struct ack_due){0};
     r->grant_to = 0;
+
     r->must_take = true;
     r->hard_state_ns = r->now_ns;
 }
@@ -165,15 +183,19 @@ static void set_term(struct raft *r, raft_term term, raft_member vote)
 static void set_role(struct raft *r, enum raft_role role, raft_member leader)
 {
     if (r->role == role && r->leader == leader) return;
+
+    /* A former leader can no longer confirm its pending reads, or complete a transfer. */
     if (r->role == RAFT_LEADER) {
         r->commit_floor = r->commit_index;
         raft_read_fail_all(r);
         raft_transfer_end(r, -1);
     }
+
     if (r->role != role) {
         r->role = role;
         restart_election_timer(r);
     }
+
     r->leader = leader;
     r->must_take = true;
 }
@@ -181,10 +203,12 @@ static void set_role(struct raft *r, enum raft_role role, raft_member leader)
 void raft_become_follower(struct raft *r, raft_term term, raft_member leader)
 {
     lk_assert(term >= r->hard_state.term);
+
     if (term > r->hard_state.term) {
         raft_transfer_end(r, 1); /* a higher term ends the transfer */
         set_term(r, term, 0);
     }
+
     set_role(r, RAFT_FOLLOWER, leader);
 }
 
@@ -192,6 +216,7 @@ static void become_leader(struct raft *r)
 {
     lk_assert(r->role == RAFT_CANDIDATE);
     lk_assert(r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->options.self);
+
     set_role(r, RAFT_LEADER, r->options.self);
     r->backoff_ns = 0;
 
@@ -204,31 +229,35 @@ static void become_leader(struct raft *r)
 static void count_votes(struct raft *r)
 {
     if (!is_majority_granted(r)) return;
+
     if (r->role == RAFT_PRECANDIDATE)
         raft_campaign(r, false);
     else
         become_leader(r);
 }
 
+/* Starts a real election. The node's own vote is counted later, in raft_election_persisted() (R7). */
 void raft_campaign(struct raft *r, bool transfer)
 {
     set_term(r, r->hard_state.term + 1, r->options.self);
     set_role(r, RAFT_CANDIDATE, 0);
     restart_election_timer(r);
+
     r->campaign_transfer = transfer;
     ask_all_voters(r);
 }
 
 static void pre_vote_start(struct raft *r)
 {
-    /* R13: the votes may have needed more time. */
+    /* The previous campaign timed out, perhaps because disks or the network are slower than the timeout (R13). */
     if (r->role == RAFT_CANDIDATE) r->backoff_ns = raft_timeout_limit(r, 2 * election_timeout_ns(r));
 
     set_role(r, RAFT_PRECANDIDATE, 0); /* this node forgets its leader (T5) */
     restart_election_timer(r);
     ask_all_voters(r);
+
     grant_own_vote(r);
-    count_votes(r);
+    count_votes(r); /* a single voter is its own majority */
 }
 
 /* Returns how many voters campaign before `id` in a failover. They go by priority, then in the configuration's order
@@ -236,15 +265,20 @@ static void pre_vote_start(struct raft *r)
 static uint32_t turn_of(const struct raft *r, raft_member id)
 {
     const struct raft_configuration *c = &r->configuration;
-    uint32_t leader = raft_configuration_find(c, r->last_leader), voters_before = 0;
+    uint32_t leader = raft_configuration_find(c, r->last_leader);
     uint8_t priority = priority_of(r, id);
-    bool is_after = false;
+
+    uint32_t voters_before = 0;
+    bool is_after = false; /* the walk has reached `id` */
     for (uint32_t k = 1; k <= c->count; k++) {
         uint32_t i = (leader + k) % c->count;
         if (c->members[i].id == id) is_after = true;
         if (c->members[i].role == RAFT_LEARNER || i == leader) continue;
-        if (c->members[i].priority > priority || (c->members[i].priority == priority && !is_after)) voters_before++;
+
+        bool wins_tie = c->members[i].priority == priority && !is_after;
+        if (c->members[i].priority > priority || wins_tie) voters_before++;
     }
+
     return voters_before;
 }
 
@@ -280,19 +314,23 @@ static void answer_vote_request(struct raft *r, const struct raft_message *m, en
     out.term = r->persists.durable.term;
     out.as.vote_response =
         (struct raft_request_vote_response){.campaign_term = m->as.vote.campaign_term, .granted = granted};
+
     raft_reply(r, &out);
 }
 
-/* Handles PreVote (thesis 9.6): tells whether this node would grant its vote. In a failover, a node that would
- * leaves the election to the asker. Of two precandidates that would vote for each other, the earlier turn goes on. */
+/* Handles PreVote (thesis 9.6): tells the sender whether this node would vote for it. */
 void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
 {
     /* R13: a node that is still writing its vote takes part in an election, which a new term would abort. */
     bool is_voting = r->hard_state.vote != 0 && !raft_hard_state_is_durable(r);
     bool granted = m->as.vote.campaign_term > r->hard_state.term && is_up_to_date(r, &m->as.vote) &&
                    !has_leader_apart_from(r, m->from) && !r->abstains && !is_voting;
+
     answer_vote_request(r, m, RAFT_PRE_VOTE_RESPONSE, granted);
     if (!granted || !is_failover(r)) return;
+
+    /* Leave the election to the sender, so that the votes are not split. If two precandidates grant each other's
+     * requests, only one may yield: the one with the later turn. */
     if (r->role != RAFT_PRECANDIDATE || turn_of(r, m->from) < turn_of(r, r->options.self)) give_up_turn(r);
 }
 
@@ -300,14 +338,18 @@ void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
  * is up-to-date. A node that hears a leader ignores the request (thesis 4.2.3). */
 void raft_handle_request_vote(struct raft *r, const struct raft_message *m)
 {
+    /* Return before adopting the term: the higher term alone would depose the leader. */
     if (!m->as.vote.transfer && has_promised_others(r, m->from)) return;
     if (m->term > r->hard_state.term) {
         if (!m->as.vote.transfer && has_leader_apart_from(r, m->from)) return;
         raft_become_follower(r, m->term, 0);
         if (is_failover(r)) give_up_turn(r); /* a majority would vote for the candidate, even if this node does not */
     }
-    bool may =
-        m->term == r->hard_state.term && (r->hard_state.vote == m->from || (r->hard_state.vote == 0 && r->leader == 0));
+
+    /* A repeated request is granted again, because the first response may have been lost (T10). */
+    bool is_repeated = r->hard_state.vote == m->from;
+    bool is_undecided = r->hard_state.vote == 0 && r->leader == 0;
+    bool may = m->term == r->hard_state.term && (is_repeated || is_undecided);
     if (may && !r->abstains && is_up_to_date(r, &m->as.vote)) {
         if (r->hard_state.vote == 0) {
             set_role(r, RAFT_FOLLOWER, 0);
@@ -315,62 +357,90 @@ void raft_handle_request_vote(struct raft *r, const struct raft_message *m)
             r->hard_state_ns = r->now_ns;
         }
         restart_election_timer(r);
+
         if (r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == m->from)
             answer_vote_request(r, m, RAFT_REQUEST_VOTE_RESPONSE, true);
         else
             r->grant_to = m->from; /* R7: raft_election_persisted() answers when the vote is durable */
     } else if (r->persists.durable.term >= m->term) {
+        /* Even a rejection carries a term, which must be durable (R1). If ours is not, stay silent: the candidate
+         * will ask again. */
         answer_vote_request(r, m, RAFT_REQUEST_VOTE_RESPONSE, false);
-    } /* else: no answer yet. The candidate asks again, and by then our term is durable (R1) */
+    }
+}
+
+/* The term that the current campaign is about. A precandidate asks about the next term without entering it. */
+static raft_term campaign_term(const struct raft *r)
+{
+    return r->role == RAFT_PRECANDIDATE ? r->hard_state.term + 1 : r->hard_state.term;
 }
 
 /* Handles RequestVoteResponse and PreVoteResponse (paper 5.2; thesis 3.4, 9.6): counts the vote. */
 void raft_handle_vote_response(struct raft *r, const struct raft_message *m)
 {
+    /* This is how a node with an outdated term catches up, although its pre-votes are rejected (T3). */
     if (m->term > r->hard_state.term) {
         raft_become_follower(r, m->term, 0);
         return;
     }
+
     bool pre = m->type == RAFT_PRE_VOTE_RESPONSE;
+
     if (r->role != (pre ? RAFT_PRECANDIDATE : RAFT_CANDIDATE)) return;
-    if (m->as.vote_response.campaign_term != r->hard_state.term + pre) return; /* an answer to an older campaign (T2) */
-    if (!pre && r->persists.durable.term != r->hard_state.term) return;        /* this node has not asked yet */
+    if (m->as.vote_response.campaign_term != campaign_term(r)) return;  /* an answer to an older campaign (T2) */
+    if (!pre && r->persists.durable.term != r->hard_state.term) return; /* this node has not asked yet */
+
     uint32_t i = raft_configuration_find(&r->configuration, m->from);
     if (i == r->configuration.count) return;
     r->members[i].vote = m->as.vote_response.granted ? VOTE_GRANTED : VOTE_REFUSED;
-    if (m->from == r->last_leader && m->as.vote_response.granted) r->failover_ns = 0; /* it is back, and may vote */
-    /* The votes are split, or a rival has won and is heard within the pause. */
+
+    /* The lost leader is back and votes, so is_defeated() must not count it out. */
+    if (m->from == r->last_leader && m->as.vote_response.granted) r->failover_ns = 0;
+
+    /* Either the votes are split, and the voters retry in turns; or a rival has won, and is heard during the pause. */
     if (!pre && is_failover(r) && is_defeated(r)) await_turn(r, turn_ns(r));
+
     count_votes(r);
 }
 
-/* R12: a message was refused because its term is too far above ours. Most such messages are forged or corrupt. But if
- * this node is new or was away for long, the two nodes would refuse each other forever. So our term rises by one step
- * if this node hears no leader, or if this node leads and does not hear the sender, which is a member. A higher term
- * promises nothing, so this is always safe. */
+/* Handles a message that was rejected because its term is too far above ours (R12).
+ *
+ * Most such messages are forged or corrupt. But if this node is new or was away for a long time, the two nodes would
+ * reject each other forever. So our term rises by one step if this node hears no leader, or if it leads and the
+ * sender is a member that does not answer. Raising the term promises nothing, so it is always safe. */
 void raft_election_far_term(struct raft *r, raft_member from)
 {
     bool is_member = raft_configuration_find(&r->configuration, from) < r->configuration.count;
     bool rises = r->role == RAFT_LEADER ? is_member && !raft_lead_hears(r, from) : !has_leader_apart_from(r, 0);
+
     if (rises) raft_become_follower(r, r->hard_state.term + RAFT_TERM_RISE_MAX, 0);
 }
 
+/* Records a sign of life from r->leader, which postpones the next election. */
 void raft_election_hear_leader(struct raft *r)
 {
     r->failover_ns = r->now_ns + r->options.election_timeout_ns_min;
+
+    /* Never shorten a promise: the one made at startup may last longer. */
     uint64_t promise_ns = r->options.lease_ns != 0 ? r->now_ns + r->options.election_timeout_ns_min : 0;
     if (r->promise_ns < promise_ns) r->promise_ns = promise_ns;
+
     r->last_leader = r->leader;
     r->backoff_ns = 0;
-    if (r->grant_to != r->leader)
-        r->grant_to = 0; /* a vote that still waits for the disk is for a loser of this term */
+
+    /* The term has a winner, so a pending vote for another candidate need not be sent. */
+    if (r->grant_to != r->leader) r->grant_to = 0;
+
     r->election_deadline_ns = r->failover_ns + turn_of(r, r->options.self) * turn_ns(r);
 }
 
+/* A closed connection usually means that the leader's process has died, so the failover starts without waiting for
+ * the timeout. If the leader is alive, the other voters reject our pre-vote. */
 void raft_election_hangup(struct raft *r, raft_member from)
 {
     if (r->role != RAFT_FOLLOWER || r->leader == 0 || r->leader != from) return;
     if (r->options.lease_ns != 0) return; /* the leader may be alive and rely on our promise for lease reads */
+
     r->failover_ns = r->now_ns;
     if (raft_may_campaign(r)) await_turn(r, 0);
 }
@@ -383,6 +453,7 @@ static void check_quorum(struct raft *r)
     for (uint32_t i = 0; i < r->configuration.count; i++)
         heard[i] = r->configuration.members[i].id == r->options.self ? r->now_ns : r->members[i].progress.heard_ns;
     uint64_t quorum_heard_ns = raft_quorum_reached(&r->configuration, heard);
+
     if (r->now_ns - quorum_heard_ns >= r->options.election_timeout_ns_min)
         raft_become_follower(r, r->hard_state.term, 0);
     else
@@ -395,28 +466,32 @@ void raft_election_time(struct raft *r)
         if (r->now_ns >= r->quorum_due_ns) check_quorum(r);
         return;
     }
+
     if (r->now_ns >= r->election_deadline_ns) {
         /* R13: a new campaign would only queue another write behind the one that is still running. */
         if (raft_may_campaign(r) && raft_hard_state_is_durable(r)) {
             pre_vote_start(r);
             return;
         }
+
         if (r->role == RAFT_FOLLOWER) set_role(r, RAFT_FOLLOWER, 0); /* learners forget a silent leader, too */
         restart_election_timer(r);
     }
+
     if (r->role != RAFT_FOLLOWER && r->now_ns >= r->ask_again_ns) {
-        /* A refused vote is final for its term. A refused pre-vote is repeated: the asked node may have lost the leader
-         * since. */
-        for (uint32_t i = 0; i < r->configuration.count; i++)
-            if (r->members[i].vote == VOTE_ASKED ||
-                (r->members[i].vote == VOTE_REFUSED && r->role == RAFT_PRECANDIDATE))
-                r->members[i].vote = VOTE_ASK;
+        /* Repeat unanswered requests. A rejected vote is final for its term, but a rejected pre-vote is repeated
+         * too: the voter may have lost its leader since. */
+        for (uint32_t i = 0; i < r->configuration.count; i++) {
+            bool may_reconsider = r->members[i].vote == VOTE_REFUSED && r->role == RAFT_PRECANDIDATE;
+            if (r->members[i].vote == VOTE_ASKED || may_reconsider) r->members[i].vote = VOTE_ASK;
+        }
+
         ask_again_later(r);
     }
 }
 
-/* R13: the time of this node's own write does not count against the election. It also tells how long the other voters
- * will need, whose disks are usually alike and may have to finish another write first. */
+/* Excludes this node's own disk write from the election timeout (R13). The write also predicts how long the other
+ * voters will need: their disks are usually similar, and may have to finish another write first. */
 static void allow_for_write(struct raft *r, uint64_t write_ns)
 {
     uint64_t needed_ns = raft_timeout_limit(r, 2 * write_ns);
@@ -434,12 +509,14 @@ void raft_election_persisted(struct raft *r)
     if (r->leader == 0) allow_for_write(r, r->now_ns - r->hard_state_ns);
     r->hard_state_ns = r->now_ns;
 
+    /* The vote now survives a restart, so it can be sent or counted (R7). */
     if (r->grant_to != 0 && r->persists.durable.vote == r->grant_to) {
         struct raft_message m = raft_message_to(r, r->grant_to, RAFT_REQUEST_VOTE_RESPONSE);
         m.as.vote_response = (struct raft_request_vote_response){.campaign_term = r->hard_state.term, .granted = true};
         raft_reply(r, &m);
         r->grant_to = 0;
     }
+
     if (r->role == RAFT_CANDIDATE && r->persists.durable.vote == r->options.self) {
         grant_own_vote(r);
         count_votes(r);
@@ -450,20 +527,24 @@ void raft_election_persisted(struct raft *r)
 void raft_election_take(struct raft *r, struct raft_effects *fx)
 {
     if (r->role != RAFT_PRECANDIDATE && r->role != RAFT_CANDIDATE) return;
+
     bool pre = r->role == RAFT_PRECANDIDATE;
     if (!pre && r->persists.durable.term != r->hard_state.term)
         return; /* R1: the requests wait until our term is durable */
+
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         if (r->members[i].vote != VOTE_ASK) continue;
+
         struct raft_message m =
             raft_message_to(r, r->configuration.members[i].id, pre ? RAFT_PRE_VOTE : RAFT_REQUEST_VOTE);
         m.term = r->persists.durable.term;
         m.as.vote = (struct raft_request_vote){
-            .campaign_term = r->hard_state.term + pre,
+            .campaign_term = campaign_term(r),
             .last_index = r->log.last_index,
             .last_term = raft_log_last_term(&r->log),
             .transfer = !pre && r->campaign_transfer,
         };
+
         raft_emit(fx, &m);
         r->members[i].vote = VOTE_ASKED;
     }

@@ -43,6 +43,8 @@ void raft_flow_arrived(struct flow *flow, uint64_t end, struct flow_limits limit
     bool is_smallest = flow->window_bytes <= FLOW_WINDOW_BYTES_MIN;
     if (is_smallest || round_trip_ns < flow->idle_round_trip_ns) flow->idle_round_trip_ns = round_trip_ns;
 
+    /* With a standing queue, the round trip grows in proportion to the window. So scale the window by the ratio of
+     * the target round trip to the measured one. */
     uint64_t idle_ns = flow->idle_round_trip_ns;
     uint64_t queue_ns = (idle_ns + limits.heartbeat_ns) * limits.queue_percent / 100;
     uint64_t percent = 100 * (idle_ns + queue_ns) / round_trip_ns;

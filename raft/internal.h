@@ -19,14 +19,20 @@ enum {
     REPLIES_MAX = 2 * RAFT_MEMBERS_MAX, /* replies that wait for the next take */
     REPLIES_PER_STEP_MAX = 2,
     READ_ROUNDS_MAX = 8,
-    TIMEOUT_FACTOR_MAX = 16, /* R13: a timeout grows to at most so many times the configured one */
-    LEASE_ROUNDS = 64,       /* so many rounds' begin times are kept for leases; the lease of an older round is over */
+    TIMEOUT_FACTOR_MAX = 16, /* R13: a timeout grows to at most this many times the configured one */
+    LEASE_ROUNDS = 64,       /* the number of rounds with a known start time; older rounds grant no lease */
 };
 
 /* The highest valid term and index. A higher number is corruption. Sums of a few valid numbers fit into 64 bits. */
 #define RAFT_NUMBER_MAX (UINT64_MAX / 4)
 
-enum vote_answer { VOTE_NOT_ASKED, VOTE_ASK, VOTE_ASKED, VOTE_GRANTED, VOTE_REFUSED };
+enum vote_answer {
+    VOTE_NOT_ASKED,
+    VOTE_ASK,   /* the request is sent with the next take */
+    VOTE_ASKED, /* the request was sent, and not answered yet */
+    VOTE_GRANTED,
+    VOTE_REFUSED,
+};
 
 struct member {
     struct progress progress; /* valid while this node leads */
@@ -75,7 +81,7 @@ struct transfer {
     bool asked;       /* TimeoutNow was sent, or leaves with the next take */
     bool ask_due;     /* send TimeoutNow with the next take */
     bool is_draining; /* TimeoutNow is held back */
-    bool has_drained; /* it was held back, and is not held back again */
+    bool has_drained; /* TimeoutNow was held back once, and will not be again */
     int done;         /* raft_effects.transfer_done of the next take */
 };
 
@@ -104,7 +110,7 @@ struct raft {
     uint64_t backoff_ns;           /* R13: the grown election timeout, until a leader is known; 0 = it has not grown */
     uint64_t hard_state_ns;        /* when the hard state last changed, or became durable */
     bool campaign_transfer;        /* the leader asked for this campaign */
-    raft_member grant_to;          /* the candidate whose granted vote waits for the disk; 0 = none */
+    raft_member grant_to;          /* the candidate that gets our vote once the vote is durable; 0 = none */
 
     struct raft_log log;
     struct raft_persists persists;
@@ -132,7 +138,7 @@ struct raft {
 
     struct raft_configuration configuration, configuration_before; /* R6: in force; previously in force */
     raft_index configuration_index, configuration_before_index;
-    bool configuration_changed;              /* since the take before */
+    bool configuration_changed;              /* since the previous take */
     struct member members[RAFT_MEMBERS_MAX]; /* members[i] belongs to configuration.members[i] */
     uint32_t append_entries_inflight_max;
 
@@ -144,7 +150,7 @@ struct raft {
         enum raft_role role;
         raft_term term;
         raft_member leader;
-    } shown; /* the result of the take before */
+    } shown; /* as reported by the previous take */
 };
 
 /* send.c */
@@ -154,7 +160,7 @@ void raft_reply(struct raft *r, const struct raft_message *message);
 void raft_emit(struct raft_effects *fx, const struct raft_message *message);
 
 /* election.c */
-/* Only this function and raft_campaign() change the role or the term.
+/* Steps down, or follows a new leader. Roles and terms change only in election.c.
  * term    not below our term
  * leader  0 = not known */
 void raft_become_follower(struct raft *r, raft_term term, raft_member leader);
@@ -165,24 +171,28 @@ void raft_election_open(struct raft *r, uint64_t promise_ns);
 void raft_handle_pre_vote(struct raft *r, const struct raft_message *m);
 void raft_handle_request_vote(struct raft *r, const struct raft_message *m);
 void raft_handle_vote_response(struct raft *r, const struct raft_message *m);
-/* R12: a message was refused because its term is too far above ours. Raises our term if R12 allows that. */
+/* R12: a message was rejected because its term is too far above ours. Raises our term if R12 allows that. */
 void raft_election_far_term(struct raft *r, raft_member from);
 void raft_election_hear_leader(struct raft *r);
 void raft_election_hangup(struct raft *r, raft_member from);
 void raft_election_time(struct raft *r);
+
 /* Whether the current term and vote are on disk. */
 static inline bool raft_hard_state_is_durable(const struct raft *r)
 {
     return r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->hard_state.vote;
 }
+
 /* The current term and vote have just become durable. */
 void raft_election_persisted(struct raft *r);
+
 /* R13: limits a timeout that has grown because the cluster is slow. */
 static inline uint64_t raft_timeout_limit(const struct raft *r, uint64_t timeout_ns)
 {
     uint64_t timeout_ns_max = TIMEOUT_FACTOR_MAX * r->options.election_timeout_ns_min;
     return timeout_ns < timeout_ns_max ? timeout_ns : timeout_ns_max;
 }
+
 void raft_election_take(struct raft *r, struct raft_effects *fx);
 uint64_t raft_election_deadline(const struct raft *r);
 
@@ -192,14 +202,18 @@ int raft_follow(struct raft *r, const struct raft_message *m);
 void raft_follow_round(struct raft *r, uint64_t round);
 /* More bytes of an incomplete AppendEntries have arrived. */
 void raft_follow_contact(struct raft *r, raft_member from, raft_term term);
-/* Whether a match at `index` would keep the entry that the snapshot being installed replaces (T14). */
+
+/* Whether a leader's claim that our log matches at `index` contradicts the snapshot that is being installed. The
+ * installation only began because our log does not match at the snapshot's last entry (T14). */
 static inline bool raft_follow_contradicts_install(const struct raft *r, raft_index index)
 {
     return r->installing != 0 && index >= r->installing;
 }
+
 /* This term's leader has shown that our log matches up to `index`. */
 void raft_follow_validate(struct raft *r, raft_index index);
 void raft_follow_commit(struct raft *r, raft_index leader_commit);
+
 /* Returns the last entry that this term's leader may not contradict: the last committed or validated entry, or the
  * entry of the previous configuration. A replaced configuration is always committed, even if this node does not know
  * that. */

@@ -22,6 +22,7 @@ static void configuration_replace(struct raft *r, const struct raft_configuratio
 {
     struct member before[RAFT_MEMBERS_MAX]; /* about 70 KiB; changes are rare */
     memcpy(before, r->members, r->configuration.count * sizeof before[0]);
+
     for (uint32_t i = 0; i < next->count; i++) {
         uint32_t was = raft_configuration_find(&r->configuration, next->members[i].id);
         if (was < r->configuration.count) {
@@ -31,6 +32,7 @@ static void configuration_replace(struct raft *r, const struct raft_configuratio
             if (r->role == RAFT_LEADER) raft_lead_add_member(r, i, index);
         }
     }
+
     r->configuration = *next;
     r->configuration_index = index;
     r->configuration_changed = true;
@@ -40,6 +42,7 @@ void raft_membership_append(struct raft *r, raft_index index, const struct raft_
 {
     lk_assert(raft_configuration_is_valid(next) && raft_configuration_may_follow(&r->configuration, next));
     lk_assert(index > r->configuration_index || index == r->log.last_index);
+
     r->configuration_before = r->configuration;
     r->configuration_before_index = r->configuration_index;
     configuration_replace(r, next, index);
@@ -49,8 +52,10 @@ void raft_membership_truncate(struct raft *r, raft_index first)
 {
     if (r->configuration_index < first) return;
     lk_assert(r->configuration_before_index < first);
+
     struct raft_configuration before = r->configuration_before;
     configuration_replace(r, &before, r->configuration_before_index);
+
     /* This configuration was replaced before, so it is committed and cannot be truncated. The predecessor is not known
      * any more. */
     r->configuration_before = (struct raft_configuration){0};
@@ -60,6 +65,7 @@ void raft_membership_truncate(struct raft *r, raft_index first)
 void raft_membership_install(struct raft *r, raft_index index, const struct raft_configuration *installed)
 {
     lk_assert(index <= r->log.base_index && r->log.base_index == r->log.last_index);
+
     configuration_replace(r, installed, index);
     r->configuration_before = (struct raft_configuration){0};
     r->configuration_before_index = 0;
@@ -67,13 +73,16 @@ void raft_membership_install(struct raft *r, raft_index index, const struct raft
 
 bool raft_membership_may_accept(const struct raft *r, const struct raft_entry *entries, uint32_t count)
 {
+    /* If the new entries truncate our newest configuration, they must follow its predecessor. */
     const struct raft_configuration *before =
         entries[0].index <= r->configuration_index ? &r->configuration_before : &r->configuration;
+
     for (uint32_t i = 0; i < count; i++) {
         if (entries[i].configuration == NULL) continue;
         if (!raft_configuration_may_follow(before, entries[i].configuration)) return false;
         before = entries[i].configuration;
     }
+
     return true;
 }
 
@@ -101,18 +110,25 @@ static bool configuration_make_joint(const struct raft_configuration *old, const
                                      struct raft_configuration *ret)
 {
     *ret = *target;
+
+    /* Mark the members that gain or lose their vote. */
     for (uint32_t i = 0; i < target->count; i++) {
         bool voted = raft_configuration_is_voter(old, target->members[i].id);
         bool votes = target->members[i].role == RAFT_VOTER;
         if (voted != votes) ret->members[i].role = votes ? RAFT_INCOMING : RAFT_OUTGOING;
     }
+
+    /* Removed voters stay in the joint configuration, because the old majority still counts them. Removed learners
+     * can go immediately. */
     for (uint32_t i = 0; i < old->count; i++) {
         if (old->members[i].role != RAFT_VOTER) continue;
         if (raft_configuration_find(target, old->members[i].id) < target->count) continue;
         if (ret->count == RAFT_MEMBERS_MAX) return false;
+
         ret->members[ret->count] = old->members[i];
         ret->members[ret->count++].role = RAFT_LEAVING;
     }
+
     return true;
 }
 
@@ -126,6 +142,7 @@ static bool quorum_is_active(const struct raft *r, const struct raft_configurati
         heard[i] = next->members[i].id == r->options.self || raft_lead_hears(r, next->members[i].id);
         if (heard[i] == 0 && next->members[i].role != RAFT_LEARNER) silent = next->members[i].id;
     }
+
     if (raft_quorum_reached(next, heard) == 1) return true;
     *ret_silent = silent;
     return false;
@@ -137,21 +154,39 @@ enum raft_change raft_change_plan(const struct raft *r, const struct raft_config
     struct raft_configuration next;
     *ret_member = 0;
     if (r->role != RAFT_LEADER) return RAFT_CHANGE_NOT_LEADER;
+
+    /* One change at a time (R6). Until an entry of this term is committed, another node may hold an uncommitted
+     * change of an earlier leader, and could still win an election with it (T30). */
     if (!raft_lead_established(r) || r->transfer.target != 0) return RAFT_CHANGE_NOT_YET;
     if (!raft_membership_is_committed(r) || raft_configuration_is_joint(&r->configuration)) return RAFT_CHANGE_RUNS;
+
     if (!raft_configuration_is_valid(target) || raft_configuration_is_joint(target)) return RAFT_CHANGE_INVALID;
     if (raft_configuration_is_same(target, &r->configuration)) return RAFT_CHANGE_SAME;
     if (!configuration_make_joint(&r->configuration, target, &next)) return RAFT_CHANGE_INVALID;
+
+    /* A new voter that lags would stall commits until it has caught up (T36). */
     for (uint32_t i = 0; i < next.count; i++) {
         if (next.members[i].role != RAFT_INCOMING) continue;
-        uint32_t now = raft_configuration_find(&r->configuration, next.members[i].id);
-        *ret_member = next.members[i].id;
-        if (now == r->configuration.count) return RAFT_CHANGE_NO_LEARNER;
-        if (!forced && !(raft_lead_hears(r, *ret_member) && raft_lead_is_caught_up(r, now))) return RAFT_CHANGE_LAGS;
-        *ret_member = 0;
+
+        raft_member id = next.members[i].id;
+        uint32_t position = raft_configuration_find(&r->configuration, id);
+        if (position == r->configuration.count) {
+            *ret_member = id;
+            return RAFT_CHANGE_NO_LEARNER;
+        }
+
+        bool is_ready = raft_lead_hears(r, id) && raft_lead_is_caught_up(r, position);
+        if (!forced && !is_ready) {
+            *ret_member = id;
+            return RAFT_CHANGE_LAGS;
+        }
     }
+
+    /* The configuration takes effect when it is appended. Without a live majority, the cluster could neither commit
+     * the change nor undo it. */
     if (!forced && raft_configuration_is_joint(&next) && !quorum_is_active(r, &next, ret_member))
         return RAFT_CHANGE_LOSES_QUORUM;
+
     lk_assert(raft_configuration_may_follow(&r->configuration, &next));
     *ret = next;
     return RAFT_CHANGE_MAY;
@@ -160,9 +195,11 @@ enum raft_change raft_change_plan(const struct raft *r, const struct raft_config
 void raft_membership_check(const struct raft *r)
 {
     const struct raft_configuration *now = &r->configuration, *before = &r->configuration_before;
+
     lk_assert(now->count == 0 || raft_configuration_is_valid(now));
     lk_assert(r->configuration_index <= r->log.last_index);
     lk_assert(r->configuration_before_index <= r->configuration_index);
+
     if (before->count > 0) lk_assert(raft_configuration_is_valid(before) && raft_configuration_may_follow(before, now));
     if (raft_lead_established(r))
         lk_assert(r->configuration_before_index <= r->commit_index); /* one change at a time */

@@ -22,7 +22,7 @@ struct raft_persist {
 
 struct raft_persists {
     raft_index durable_index, handed_index;
-    struct raft_hard_state durable, handed;
+    struct raft_hard_state durable, handed; /* "handed" means passed to the caller for writing */
     uint64_t newest_seq;
     uint32_t head, count;
     struct raft_persist queue[RAFT_PERSISTS_MAX];

@@ -8,12 +8,13 @@
  *   PROBE ------------------------------------------> REPLICATE
  *     ^  one entry at a time, then wait                   | many AppendEntries, limited by bytes and count
  *     +---------------------------------------------------+
- *       refused [progress_refused], lost [progress_lost], full [progress_full]
+ *       rejected [progress_rejected], lost [progress_lost], full [progress_full]
  *
  * If next_index is at or below the log's base, the peer needs a snapshot (snapshot.c). The state, PROBE or REPLICATE,
  * counts again when an ack shows that the peer has entries up to the base.
  *
  * Invariants: match_index < next_index. In PROBE, the window is empty. window_bytes is the sum of the window.
+ *
  * Lost AppendEntries: if a heartbeat leaves while sent entries are not durable on the peer, the leader notes the last
  * sent entry and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked
  * entry should have arrived. If not, an AppendEntries was lost; if so, only the peer's disk is slow. The leader waits

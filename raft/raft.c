@@ -26,24 +26,31 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
     lk_assert(start->base_index <= start->commit && start->commit <= start->last_index);
 
     struct raft *r = memory;
-    /* Clears everything except the term runs, 1 MiB: raft_log_open() sets all runs that are ever read. */
-    size_t runs_at = offsetof(struct raft, log.runs), runs_end = runs_at + sizeof r->log.runs;
+
+    /* Clear everything except the 1 MiB of term runs. raft_log_open() sets all runs that are ever read. */
+    size_t runs_at = offsetof(struct raft, log.runs);
+    size_t runs_end = runs_at + sizeof r->log.runs;
     memset(r, 0, runs_at);
     memset((uint8_t *)memory + runs_end, 0, sizeof *r - runs_end);
+
     r->options = *options;
     r->now_ns = now_ns;
     r->role = RAFT_FOLLOWER;
     r->hard_state = start->hard_state;
+
     raft_log_open(&r->log, start);
     lk_assert(raft_log_last_term(&r->log) <= start->hard_state.term);
     raft_persists_open(&r->persists, start);
     r->commit_index = r->commit_floor = start->commit;
+
     r->configuration = start->configuration;
     r->configuration_index = start->configuration_index;
     r->configuration_before = start->configuration_before;
     r->configuration_before_index = start->configuration_before_index;
+
     raft_election_open(r, start->promise_ns);
     if (start->campaigns_at_once && r->hard_state.term == 0) r->election_deadline_ns = r->now_ns;
+
     r->shown.role = r->role;
     r->shown.term = r->hard_state.term;
     return r;
@@ -53,15 +60,19 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
 static void answer_old_leader(struct raft *r, const struct raft_message *m)
 {
     if (r->persists.durable.term <= m->term) return;
+
     struct raft_message out = raft_message_to(r, m->from, RAFT_APPEND_ENTRIES_RESPONSE);
     out.term = r->persists.durable.term;
     raft_reply(r, &out);
 }
 
+/* The checks that do not depend on our log or term. Messages are untrusted input, and the handlers rely on these
+ * bounds. */
 static bool is_sane(const struct raft *r, const struct raft_message *m)
 {
-    if (m->from == 0 || m->from == r->options.self || m->to != r->options.self || m->term > RAFT_NUMBER_MAX)
-        return false;
+    if (m->from == 0 || m->from == r->options.self || m->to != r->options.self) return false;
+    if (m->term > RAFT_NUMBER_MAX) return false;
+
     switch (m->type) {
     case RAFT_PRE_VOTE: return m->as.vote.campaign_term > m->term && m->as.vote.campaign_term <= RAFT_NUMBER_MAX;
     case RAFT_REQUEST_VOTE: return m->as.vote.campaign_term == m->term && m->as.vote.last_term < m->term;
@@ -70,8 +81,8 @@ static bool is_sane(const struct raft *r, const struct raft_message *m)
                (m->as.append.prev_log_index == 0) == (m->as.append.prev_log_term == 0);
     case RAFT_INSTALL_SNAPSHOT: {
         const struct raft_install_snapshot *s = &m->as.install;
-        return s->index > 0 && s->index <= s->commit && s->commit <= RAFT_NUMBER_MAX && s->term > 0 &&
-               s->term <= m->term;
+        bool index_is_sane = s->index > 0 && s->index <= s->commit && s->commit <= RAFT_NUMBER_MAX;
+        return index_is_sane && s->term > 0 && s->term <= m->term;
     }
     case RAFT_HEARTBEAT: return (m->as.heartbeat.match_index == 0) == (m->as.heartbeat.match_term == 0);
     default: return true;
@@ -82,11 +93,14 @@ static int step_message(struct raft *r, const struct raft_event *event, struct r
 {
     const struct raft_message *m = event->as.message.message;
     if (!is_sane(r, m)) return LOCKSTEP_EINVAL;
-    if (m->term > r->hard_state.term + RAFT_TERM_RISE_MAX) { /* R12 */
+
+    /* Terms never decrease, so one forged or corrupt message with a huge term could use them all up (R12). */
+    if (m->term > r->hard_state.term + RAFT_TERM_RISE_MAX) {
         raft_election_far_term(r, m->from);
         ret->far_term = true;
         return LOCKSTEP_EINVAL;
     }
+
     switch ((enum raft_message_type)m->type) {
     case RAFT_PRE_VOTE: raft_handle_pre_vote(r, m); return 0;
     case RAFT_REQUEST_VOTE: raft_handle_request_vote(r, m); return 0;
@@ -111,6 +125,7 @@ static int step_message(struct raft *r, const struct raft_event *event, struct r
     return LOCKSTEP_EINVAL;
 }
 
+/* A disk write has completed. Releases the votes, acks and commits that were waiting for it. */
 static void step_persisted(struct raft *r, uint64_t seq)
 {
     raft_index durable_before = r->persists.durable_index;
@@ -122,11 +137,12 @@ static void step_persisted(struct raft *r, uint64_t seq)
     if (r->role == RAFT_LEADER) raft_advance_commit_index(r);
 }
 
-/* R8: from now on, this node makes no promise that needs the disk. The caller ends the process. */
+/* R8: from now on, this node makes no promise that needs the disk. The caller terminates the process. */
 static void step_disk_failed(struct raft *r)
 {
     r->disk_failed = true;
     raft_become_follower(r, r->hard_state.term, 0);
+
     r->grant_to = 0;
     r->ack.due = false;
     r->reply_count = 0;
@@ -138,6 +154,7 @@ static void step_abstain(struct raft *r, bool abstains)
 {
     r->abstains = abstains;
     if (!abstains) return;
+
     if (r->role != RAFT_FOLLOWER) raft_become_follower(r, r->hard_state.term, 0);
     r->grant_to = 0;
 }
@@ -153,12 +170,15 @@ static void step_decline_leadership(struct raft *r, bool declines_leadership)
 void raft_step(struct raft *r, const struct raft_event *event, struct raft_result *ret)
 {
     lk_assert(!r->must_take);
+
     *ret = (struct raft_result){0};
     if (r->now_ns < event->now_ns) r->now_ns = event->now_ns;
+
     if (r->disk_failed) {
         ret->error = LOCKSTEP_EIO;
         return;
     }
+
     switch ((enum raft_event_type)event->type) {
     case RAFT_EVENT_TIME:
         raft_election_time(r);
@@ -209,8 +229,10 @@ bool raft_must_take(const struct raft *r)
 static uint64_t core_deadline_ns(const struct raft *r)
 {
     if (r->disk_failed) return UINT64_MAX;
+
     uint64_t election = raft_election_deadline(r);
     if (r->role != RAFT_LEADER) return election;
+
     uint64_t lead = raft_lead_deadline(r);
     return lead < election ? lead : election;
 }
@@ -221,13 +243,18 @@ static void check_sends(const struct raft *r, const struct raft_effects *fx)
     const struct raft_hard_state *durable = &r->persists.durable;
     for (uint32_t i = 0; i < fx->send_count; i++) {
         const struct raft_message *m = &fx->sends[i].message;
-        lk_assert(m->term <= durable->term); /* R1 */
+        lk_assert(m->term <= durable->term); /* a restart must not forget a term that we have sent (R1) */
+
         switch ((enum raft_message_type)m->type) {
-        case RAFT_REQUEST_VOTE: lk_assert(m->term == durable->term && durable->vote == r->options.self); break; /* R7 */
-        case RAFT_REQUEST_VOTE_RESPONSE:
-            if (m->as.vote_response.granted) lk_assert(durable->term > m->term || durable->vote == m->to); /* R7 */
+        case RAFT_REQUEST_VOTE:
+            /* Votes, including a candidate's own, are durable before anybody learns of them (R7). */
+            lk_assert(m->term == durable->term && durable->vote == r->options.self);
             break;
-        case RAFT_APPEND_ENTRIES_RESPONSE: /* R2. An answer to a leader of an older term contains only our term */
+        case RAFT_REQUEST_VOTE_RESPONSE:
+            if (m->as.vote_response.granted) lk_assert(durable->term > m->term || durable->vote == m->to);
+            break;
+        case RAFT_APPEND_ENTRIES_RESPONSE:
+            /* An ack promises only durable, validated entries (R2). */
             lk_assert(m->as.ack.durable_index <= r->persists.durable_index);
             lk_assert(m->as.ack.durable_index <= m->as.ack.validated_index);
             break;
@@ -243,12 +270,15 @@ static void check_sends(const struct raft *r, const struct raft_effects *fx)
 void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret)
 {
     if (r->now_ns < now_ns) r->now_ns = now_ns;
+
+    /* The effects are too large to clear on every take, so each field is reset individually. */
     ret->send_count = ret->load_count = 0;
     ret->transfer_done = r->transfer.done;
     r->transfer.done = 0;
 
     for (uint32_t i = 0; i < r->reply_count; i++) raft_emit(ret, &r->replies[i]);
     r->reply_count = 0;
+
     ret->persist_seq = 0;
     if (!r->disk_failed) {
         if (r->role == RAFT_LEADER) {
@@ -268,10 +298,12 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret)
     ret->configuration_changed = r->configuration_changed;
     r->configuration_changed = false;
     ret->leave_joint = raft_membership_leaves_joint(r);
+
     ret->role_changed = r->shown.role != r->role || r->shown.term != r->hard_state.term || r->shown.leader != r->leader;
     ret->role = r->shown.role = r->role;
     ret->term = r->shown.term = r->hard_state.term;
     ret->leader = r->shown.leader = r->leader;
+
     ret->deadline_ns = core_deadline_ns(r);
     r->must_take = false;
 }
@@ -319,8 +351,10 @@ raft_index raft_durable_index(const struct raft *r)
 raft_index raft_acked_index(const struct raft *r, raft_member id)
 {
     lk_assert(r->role == RAFT_LEADER);
+
     uint32_t i = raft_configuration_find(&r->configuration, id);
     if (i == r->configuration.count) return 0;
+
     raft_index match = r->members[i].progress.match_index;
     return match < r->commit_index ? match : r->commit_index;
 }
@@ -346,9 +380,11 @@ void raft_status_read(const struct raft *r, struct raft_status *ret)
         .append_entries_inflight_max = r->append_entries_inflight_max,
     };
     if (r->role != RAFT_LEADER) return;
+
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         const struct progress *p = &r->members[i].progress;
         if (r->configuration.members[i].id == r->options.self) continue;
+
         uint32_t at = ret->peer_count++;
         ret->peers[at].id = r->configuration.members[i].id;
         ret->peers[at].role = r->configuration.members[i].role;
@@ -369,68 +405,90 @@ static void check_read_tickets(const struct raft *r)
     const struct reads *reads = &r->reads;
     lk_assert(reads->joined <= reads->newest);
     lk_assert(reads->ready <= reads->joined && reads->failed <= reads->joined);
-    if (reads->running_count == 0)
+
+    if (reads->running_count == 0) {
         lk_assert(reads->joined == reads->ready || reads->joined == reads->failed);
-    else
-        lk_assert(raft_lead_established(r) && reads->running[reads->running_count - 1].number <= r->round &&
-                  reads->running[0].index >= r->term_first_index); /* R5 */
+        return;
+    }
+
+    /* Reads join a round only after an entry of the leader's term is committed (R5). */
+    lk_assert(raft_lead_established(r));
+    lk_assert(reads->running[reads->running_count - 1].number <= r->round);
+    lk_assert(reads->running[0].index >= r->term_first_index);
 }
 
-/* Checks that the queued replies may be sent. */
+/* Checks that the queued replies reveal only a durable term (R1) and a durable vote (R7). */
 static void check_replies(const struct raft *r)
 {
     const struct raft_hard_state *durable = &r->persists.durable;
     for (uint32_t i = 0; i < r->reply_count; i++) {
         const struct raft_message *m = &r->replies[i];
-        lk_assert(m->term <= durable->term); /* R1 */
+        lk_assert(m->term <= durable->term);
         if (m->type != RAFT_REQUEST_VOTE_RESPONSE || !m->as.vote_response.granted) continue;
-        lk_assert(durable->term > m->term || durable->vote == m->to); /* R7 */
+        lk_assert(durable->term > m->term || durable->vote == m->to);
     }
 }
 
 static void check_leader_state(const struct raft *r)
 {
-    lk_assert(r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->options.self); /* R7 */
+    /* The leader's vote for itself is durable (R7). */
+    lk_assert(r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->options.self);
     lk_assert(r->validated == 0);
-    lk_assert(r->commit_index == r->commit_floor ||
-              raft_log_term_at(&r->log, r->commit_index) == r->hard_state.term);                      /* R4 */
-    lk_assert(r->uncommitted_bytes == raft_lead_bytes_of(r, r->commit_index + 1, r->log.last_index)); /* R10 */
+
+    /* The leader has moved the commit index only to entries of its own term (R4). */
+    lk_assert(r->commit_index == r->commit_floor || raft_log_term_at(&r->log, r->commit_index) == r->hard_state.term);
+    lk_assert(r->uncommitted_bytes == raft_lead_bytes_of(r, r->commit_index + 1, r->log.last_index));
+
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         const struct progress *p = &r->members[i].progress;
         if (r->configuration.members[i].id == r->options.self) continue;
+
         raft_progress_check(p, r->log.last_index);
         lk_assert(p->first_round <= r->round && p->round <= r->round);
-        if (p->round != 0 || p->match_index != 0) lk_assert(p->round >= p->first_round); /* R11 */
+
+        /* Only acks from the peer's current membership have been counted (R11). */
+        if (p->round != 0 || p->match_index != 0) lk_assert(p->round >= p->first_round);
     }
+
     if (r->transfer.target != 0)
-        lk_assert(raft_configuration_votes_in(&r->configuration, r->transfer.target, RAFT_NEW)); /* T15 */
+        lk_assert(raft_configuration_votes_in(&r->configuration, r->transfer.target,
+                                              RAFT_NEW)); /* only a voter can take over (T15) */
 }
 
 void raft_check(const struct raft *r)
 {
     raft_log_check(&r->log);
-    raft_persists_check(&r->persists, r->log.last_index); /* R2 */
+    raft_persists_check(&r->persists, r->log.last_index);
     check_read_tickets(r);
     check_replies(r);
-    raft_membership_check(r); /* R6 */
+    raft_membership_check(r);
+
     lk_assert(r->hard_state.term >= r->persists.handed.term);
     lk_assert(raft_log_last_term(&r->log) <= r->hard_state.term);
     lk_assert(r->log.base_index <= r->commit_index && r->commit_index <= r->log.last_index);
     lk_assert(r->commit_floor <= r->commit_index);
     lk_assert(r->validated <= r->log.last_index);
+
     if (r->installing != 0) lk_assert(r->role == RAFT_FOLLOWER && r->installing > r->commit_index);
     lk_assert((r->role == RAFT_LEADER) == (r->leader == r->options.self));
     if (r->grant_to != 0) lk_assert(r->hard_state.vote == r->grant_to);
-    if (r->abstains) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0);                           /* J7 */
-    if (r->declines_leadership) lk_assert(r->role == RAFT_FOLLOWER || r->role == RAFT_LEADER);          /* M5 */
-    if (r->disk_failed) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0 && r->reply_count == 0); /* R8 */
+
+    /* A node with an unreliable disk neither leads nor votes (J7, R8). A node that declines leadership never
+     * campaigns, but may still be handing over (M5). */
+    if (r->abstains) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0);
+    if (r->declines_leadership) lk_assert(r->role == RAFT_FOLLOWER || r->role == RAFT_LEADER);
+    if (r->disk_failed) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0 && r->reply_count == 0);
+
     switch (r->role) {
     case RAFT_FOLLOWER: break;
     case RAFT_PRECANDIDATE: lk_assert(r->leader == 0); break;
     case RAFT_CANDIDATE: lk_assert(r->leader == 0 && r->hard_state.vote == r->options.self); break;
     case RAFT_LEADER: check_leader_state(r); break;
     }
+
     if (r->role == RAFT_LEADER) return;
-    lk_assert(r->commit_index <= r->commit_floor || r->commit_index <= r->validated); /* R3 */
+
+    /* Within this term, a follower has committed only validated entries (R3). */
+    lk_assert(r->commit_index <= r->commit_floor || r->commit_index <= r->validated);
     lk_assert(r->transfer.target == 0 && r->reads.joined == r->reads.newest);
 }

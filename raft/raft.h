@@ -1,21 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* raft.h - the Raft algorithm as a computation: events go in, effects come out.
- * The core does no I/O, reads no clock and allocates no memory. It knows the index and the term of each entry, but
- * holds no entries.
+/* raft.h - the Raft algorithm as a pure computation: events go in, effects come out.
+ * The core does no I/O, reads no clock and allocates no memory. It knows the index and the term of each log entry, but
+ * does not hold the entries themselves.
  * Thread: the thread that owns the struct (the loop). Every event carries the time in nanoseconds, from a clock that
- * also counts while the computer sleeps (CLOCK_BOOTTIME).
+ * keeps counting while the host is suspended (CLOCK_BOOTTIME).
  *
- * Use, in each iteration of the loop:
- *     for each event:  raft_step(r, &event, &result); do at once what the result asks for
- *                      if raft_must_take(r): raft_take() and perform the effects before the next step
- *     at the end:      raft_take(r, now, &effects); perform the effects
- * A step only changes the state. raft_take() then collects the messages, disk writes, commits and reads of all steps
- * since the take before. After a change of role or term, or a truncation of the log, the effects have to be performed
- * before the next event: raft_must_take() returns true. Performing effects cannot fail, because the caller has reserved
- * space before.
+ * In each loop iteration:
+ *     for each event:  raft_step(r, &event, &result), and act on the result
+ *                      if raft_must_take(r): raft_take(), and perform the effects before the next step
+ *     at the end:      raft_take(r, now, &effects), and perform the effects
  *
- * Every message in the effects may be sent at once: the core itself holds back messages that have to wait for the disk.
- * README.md explains the words and the rules R1 to R12. */
+ * A step only changes the state. A "take" collects the messages, disk writes, commits and reads of all steps since the
+ * previous take, like Ready in etcd raft. After a change of role or term, or a truncation of the log, the effects must
+ * be performed before the next event, and raft_must_take() says so. Performing effects cannot fail, because the caller
+ * has reserved the space in advance.
+ *
+ * Every message in the effects may be sent immediately: the core holds back messages that must wait for the disk.
+ * README.md defines the terms and the rules R1 to R13. */
 #ifndef LOCKSTEP_RAFT_RAFT_H
 #define LOCKSTEP_RAFT_RAFT_H
 
@@ -54,15 +55,19 @@ struct raft_configuration {
     } members[RAFT_MEMBERS_MAX];
 };
 
-/* Whether this is a configuration: at most RAFT_MEMBERS_MAX members, unique ids other than 0, known roles, at least one
+/* Whether the configuration is valid: at most RAFT_MEMBERS_MAX members, unique ids other than 0, known roles, at least one
  * old voter and one new voter. Callers check configurations from peers and disks with this function before the core
  * sees them. */
 bool raft_configuration_is_valid(const struct raft_configuration *configuration);
 bool raft_configuration_is_joint(const struct raft_configuration *configuration);
+
 /* Whether both have the same members with the same roles and priorities, in any order. */
 bool raft_configuration_is_same(const struct raft_configuration *one, const struct raft_configuration *other);
-/* ret  the configuration that has to follow a joint one. If `joint` is not joint, ret is a copy. */
+
+/* Computes the configuration that must follow a joint one, the paper's C_new. If `joint` is not joint, returns a
+ * copy. */
 void raft_configuration_leave(const struct raft_configuration *joint, struct raft_configuration *ret);
+
 /* Whether `next` may replace `before`: each majority of `before` must share a member with each majority of `next`.
  * True if the voters stay the same (learners and priorities may change), if `next` is joint and its old voters are the
  * voters of `before`, or if `before` is joint and `next` is the configuration that has to follow. */
@@ -76,14 +81,16 @@ struct raft_term_run {
 
 struct raft_options {
     raft_member self;
-    uint64_t election_timeout_ns_min; /* a leader may be silent so long; other timeouts are in [min, 2 * min) */
+    uint64_t election_timeout_ns_min; /* how long a leader may be silent; random timeouts are in [min, 2 * min) */
     uint64_t heartbeat_ns;
-    uint64_t append_bytes_max;          /* the entries of one AppendEntries; a single larger entry is sent, too */
+    uint64_t append_bytes_max;          /* per AppendEntries; a larger entry is sent on its own */
     uint64_t append_inflight_bytes_max; /* sent to one peer and not acknowledged yet */
-    uint64_t uncommitted_bytes_max;     /* R10 */
-    uint64_t lease_ns;                  /* 0: no lease reads. Else the same on all members; no clock may drift by
-                                         * election_timeout_ns_min - lease_ns in that time (R5, T17) */
+    uint64_t uncommitted_bytes_max;     /* beyond this, the leader rejects proposals (R10) */
+    /* The duration of a read lease, which must be the same on all members; 0 disables lease reads. Clocks must drift
+     * apart by less than election_timeout_ns_min - lease_ns in that time (R5, T17). */
+    uint64_t lease_ns;
     uint64_t random_seed;
+
     /* Looks up in the ring how many entries from `first` on fit into budget_bytes: at least one, and none after `last`.
      * ret_last  the last entry that fits
      * Returns the size of these entries in bytes, or 0 if entry `first` has left the ring and must be loaded from the
@@ -100,12 +107,15 @@ struct raft_start {
     raft_term base_term;
     raft_index last_index; /* entries base_index + 1 to last_index are durable */
     raft_index commit;     /* durable and known to be committed */
+
     /* R5: for this time the node neither votes nor campaigns, because its previous process may have promised so with a
      * longer election timeout. 0 = no such promise. */
     uint64_t promise_ns;
     bool campaigns_at_once; /* skip the first election timeout; only in term 0, when no leader can have a promise */
+
     const struct raft_term_run *runs; /* the terms of entries base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
+
     /* R6: the newest configuration up to last_index, from an entry, the base record or the bootstrap record; and the
      * configuration before, which returns if the newest is truncated. configuration_before may be empty (count 0) if
      * the newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
@@ -140,7 +150,7 @@ enum raft_event_type {
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
     RAFT_EVENT_DECLINE_LEADERSHIP, /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
     RAFT_EVENT_AVOID, /* the members that a leader does not choose for a transfer; the caller may still name them */
-    RAFT_EVENT_DISK_FAILED, /* R8: until the process ends, this node neither leads nor grants votes nor sends acks */
+    RAFT_EVENT_DISK_FAILED, /* R8: until the process exits, this node neither leads nor grants votes nor sends acks */
 };
 
 struct raft_event {
@@ -149,8 +159,7 @@ struct raft_event {
     union {
         struct {
             const struct raft_message *message;
-            const struct raft_entry
-                *entries; /* the entries of an AppendEntries, from prev_log_index + 1 on without gaps */
+            const struct raft_entry *entries; /* of an AppendEntries: consecutive, from prev_log_index + 1 */
             uint32_t entry_count;
             uint64_t space_bytes; /* free space in the ring */
         } message;
@@ -196,7 +205,7 @@ struct raft_event {
             bool declines_leadership;
         } decline_leadership;
         struct {
-            const raft_member *members; /* RAFT_MEMBERS_MAX of them, copied; 0 = a free place */
+            const raft_member *members; /* RAFT_MEMBERS_MAX of them, copied; 0 = unused */
         } avoid;
         struct {
             raft_index index;
@@ -226,8 +235,9 @@ struct raft_result {
      *                 contradicts a committed entry, or an entry that we acknowledged is gone. Nothing was changed. Log
      *                 the error and exit, because continuing would hide the corruption (T14) */
     int error;
-    raft_index
-        truncated_from; /* not 0: the log was truncated. Drop all entries from this index on. raft_must_take() is true */
+
+    /* If not 0, the log was truncated: drop all entries from this index on. raft_must_take() is then true. */
+    raft_index truncated_from;
     raft_index accept_first, accept_last; /* copy these entries of the message into the ring; 0, 0 = none */
     uint64_t read_ticket;
     bool install;  /* MESSAGE, an InstallSnapshot: fetch a snapshot of its entry or a later one from the sender */
@@ -277,13 +287,13 @@ struct raft_effects {
     uint64_t reads_ready, reads_failed;
     raft_index reads_index;
 
-    /* R6: the configuration in force has changed since the take before; see raft_configuration_read(). */
+    /* R6: the configuration in force has changed since the previous take; see raft_configuration_read(). */
     bool configuration_changed;
     /* Leader only: the joint configuration is committed. Seal and propose an entry with the next configuration
      * (raft_configuration_leave). Stays true at every take until that is done. */
     bool leave_joint;
 
-    bool role_changed; /* role, term or leader changed since the take before */
+    bool role_changed; /* role, term or leader changed since the previous take */
     enum raft_role role;
     raft_term term;
     raft_member leader; /* 0 = not known */
@@ -346,41 +356,49 @@ struct raft;
 
 /* The size of a core in bytes. The memory has to be aligned to 16 bytes. */
 size_t raft_bytes(void);
-/* Makes a core in `memory`: a follower without a leader. Copies the options. Never fails. */
+/* Initializes a core in `memory`: a follower without a leader. Copies the options. Never fails. */
 struct raft *raft_open(void *memory, const struct raft_options *options, const struct raft_start *start,
                        uint64_t now_ns);
 
 void raft_step(struct raft *r, const struct raft_event *event, struct raft_result *ret);
 bool raft_must_take(const struct raft *r);
-/* Collects the effects of all steps since the take before.
+
+/* Collects the effects of all steps since the previous take.
  * ret  about 60 KiB: reuse the same struct */
 void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret);
 
 /* How many more disk writes may start now. */
 uint32_t raft_persist_capacity(const struct raft *r);
-/* Whether member `id` may get its entries a little later, because this leader and the `count` other members make a
- * majority. The leader does not count while its own disk lags. A member of lower priority than `id` does not count,
- * because its longer log would win an election. False during a transfer of leadership. Safety does not depend on this. */
+
+/* Whether a commit can do without member `id`, because the leader and the `count` members in `others` form a
+ * majority. The caller may then delay that member's entries a little. Safety does not depend on the answer.
+ * The leader does not count while its own disk lags. Nor does a member with a lower priority than `id`, because its
+ * longer log would win an election. Always false during a leadership transfer. */
 bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count);
 
 /* Cheap reads, for use in every iteration. */
 bool raft_is_leader(const struct raft *r);
 bool raft_is_transferring(const struct raft *r);             /* this leader is handing over and accepts no proposals */
-bool raft_may_propose(const struct raft *r, uint32_t bytes); /* leads, no transfer, and R10 allows it */
+bool raft_may_propose(const struct raft *r, uint32_t bytes); /* leads, is not transferring, and has space */
+
 /* R10: sets how many bytes may be uncommitted. The members agree on that in their configurations. */
 void raft_uncommitted_max_set(struct raft *r, uint64_t bytes);
+
 raft_term raft_current_term(const struct raft *r);
 raft_index raft_last_index(const struct raft *r);
 raft_index raft_commit_index(const struct raft *r);
 raft_term raft_term_at(const struct raft *r, raft_index index); /* 0 = not known; for tests */
 raft_index raft_durable_index(const struct raft *r);
+
 /* Leader only: the newest committed entry that this member has acknowledged; 0 = none. */
 raft_index raft_acked_index(const struct raft *r, raft_member id);
 /* Leader only: how long commits take in this term, apart from single stalls; 0 = not known yet. */
 uint64_t raft_commit_latency_ns(const struct raft *r);
+
 /* Copies the configuration in force, or with committed = true the newest that is known to be committed. For tests and
  * the simulator; the server reads configurations from its entries. */
 void raft_configuration_read(const struct raft *r, bool committed, struct raft_configuration *ret);
+
 /* Tells a leader which configuration to propose next in order to reach `target`: a joint configuration if voters
  * change, otherwise the target. Changes nothing. After RAFT_CHANGE_MAY, seal an entry with *ret and propose the entry
  * before the next event.
@@ -390,7 +408,9 @@ void raft_configuration_read(const struct raft *r, bool committed, struct raft_c
  * ret_member  the member that the answer is about; 0 = none */
 enum raft_change raft_change_plan(const struct raft *r, const struct raft_configuration *target, bool forced,
                                   struct raft_configuration *ret, raft_member *ret_member);
+
 void raft_status_read(const struct raft *r, struct raft_status *ret);
+
 /* Checks all invariants and aborts if one is broken. O(n); for tests and the simulator. */
 void raft_check(const struct raft *r);
 

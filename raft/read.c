@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* read.c - linearizable reads without a log entry (ReadIndex, thesis 6.4), and lease reads.
  * Thread: the core's. Owns: struct reads.
- * - R5: a new leader's commit index may be old, so reads wait until an entry of the own term is committed (T46).
+ * - R5: a new leader's commit index may be old, so reads wait until an entry of its own term is committed (T46).
  * - Rounds have unique, growing numbers, so an answer never confirms another round (T47).
  * - Every read is answered or, when leadership ends, fails (T46).
  *
@@ -38,6 +38,8 @@ static bool lease_holds(const struct raft *r)
 {
     if (r->options.lease_ns == 0 || !raft_lead_established(r)) return false;
     if (r->transfer.target != 0 || r->reads.lease_over) return false;
+
+    /* The lease counts from the start of the round: every voter made its promise after that moment. */
     uint64_t round = confirmed_round(r);
     if (round == 0 || round + LEASE_ROUNDS <= r->round) return false;
     return r->now_ns < r->reads.sent_ns[round % LEASE_ROUNDS] + r->options.lease_ns;
@@ -47,12 +49,16 @@ static bool lease_holds(const struct raft *r)
 uint64_t raft_read_ask(struct raft *r)
 {
     lk_assert(r->role == RAFT_LEADER);
+
     r->reads.newest++;
-    if (lease_holds(r)) { /* the lease also answers all waiting reads */
+
+    /* A valid lease proves leadership right now, so it also answers all reads that are still waiting. */
+    if (lease_holds(r)) {
         r->reads.ready = r->reads.joined = r->reads.newest;
         r->reads.ready_index = r->commit_index;
         r->reads.running_count = 0;
     }
+
     return r->reads.newest;
 }
 
@@ -67,20 +73,26 @@ static bool reads_may_join(const struct raft *r)
     return r->reads.newest > r->reads.joined && r->reads.running_count < READ_ROUNDS_MAX && raft_lead_established(r);
 }
 
-/* The running rounds are spread evenly over a round trip. */
+/* Spreads the running rounds evenly over a round trip. Otherwise a burst of reads would use up all rounds, and the
+ * next read would wait a full round trip before its own round could start. */
 uint64_t raft_read_round_due_ns(const struct raft *r)
 {
     if (!reads_may_join(r)) return UINT64_MAX;
     if (r->reads.running_count == 0) return r->now_ns;
+
     const uint64_t gap_ns = r->reads.round_trip_ns / READ_ROUNDS_MAX;
-    return r->reads.sent_ns[r->round % LEASE_ROUNDS] + (gap_ns > ROUND_GAP_NS_MIN ? gap_ns : ROUND_GAP_NS_MIN);
+    const uint64_t previous_round_ns = r->reads.sent_ns[r->round % LEASE_ROUNDS];
+    return previous_round_ns + (gap_ns > ROUND_GAP_NS_MIN ? gap_ns : ROUND_GAP_NS_MIN);
 }
 
 /* Round r->round is being sent, and the waiting reads join it. */
 void raft_read_round_sent(struct raft *r)
 {
     if (!reads_may_join(r)) return;
-    r->reads.running[r->reads.running_count++] = (struct read_round){r->round, r->reads.newest, r->commit_index};
+
+    /* The read index is the commit index now, which covers every write that completed before these reads arrived. */
+    r->reads.running[r->reads.running_count++] =
+        (struct read_round){.number = r->round, .last_ticket = r->reads.newest, .index = r->commit_index};
     r->reads.joined = r->reads.newest;
 }
 
@@ -92,7 +104,9 @@ void raft_read_confirm(struct raft *r)
         reads->ready = reads->running[0].last_ticket;
         reads->ready_index = reads->running[0].index;
         reads->round_trip_ns = r->now_ns - reads->sent_ns[reads->running[0].number % LEASE_ROUNDS];
-        memmove(reads->running, reads->running + 1, --reads->running_count * sizeof *reads->running);
+
+        reads->running_count--;
+        memmove(reads->running, reads->running + 1, reads->running_count * sizeof *reads->running);
     }
 }
 

@@ -16,9 +16,11 @@ uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index l
         uint64_t bytes = r->options.entries_batch(r->options.entries_context, first, last, UINT64_MAX, &batch_last);
         if (bytes == 0) break;
         lk_assert(batch_last >= first && batch_last <= last);
+
         sum += bytes;
         first = batch_last + 1;
     }
+
     return sum;
 }
 
@@ -30,13 +32,18 @@ static bool is_self(const struct raft *r, uint32_t i)
 void raft_lead_start(struct raft *r)
 {
     r->term_first_index = r->log.last_index + 1;
-    r->heartbeat_due_ns = r->now_ns; /* announce the new leader at once */
+    r->heartbeat_due_ns = r->now_ns; /* announce the new leader immediately */
     r->recent_index = r->recent_next_index = r->log.last_index;
     r->recent_due_ns = r->now_ns + r->options.heartbeat_ns;
+
     raft_transfer_lead_start(r);
     r->reads.lease_over = false;
     r->commit_timing = (struct commit_timing){0};
+
+    /* The uncommitted entries of earlier leaders occupy the ring too, so they count against the limit. */
     r->uncommitted_bytes = raft_lead_bytes_of(r, r->commit_index + 1, r->log.last_index);
+
+    /* Assume that every peer has our whole log. The first probe corrects that. */
     for (uint32_t i = 0; i < r->configuration.count; i++)
         raft_progress_open(&r->members[i].progress, r->log.last_index + 1, r->now_ns);
 }
@@ -44,8 +51,11 @@ void raft_lead_start(struct raft *r)
 void raft_lead_add_member(struct raft *r, uint32_t i, raft_index index)
 {
     raft_progress_open(&r->members[i].progress, index, r->now_ns);
+
+    /* All messages to the new member carry at least this round, which tells its acks from any delayed acks of an
+     * earlier membership (R11). */
     raft_read_round_begin(r);
-    r->members[i].progress.first_round = r->round; /* R11: all messages to the new member contain at least this round */
+    r->members[i].progress.first_round = r->round;
 }
 
 bool raft_lead_is_silent(const struct raft *r, const struct progress *p)
@@ -56,8 +66,11 @@ bool raft_lead_is_silent(const struct raft *r, const struct progress *p)
 bool raft_lead_hears(const struct raft *r, raft_member id)
 {
     uint32_t i = raft_configuration_find(&r->configuration, id);
-    return i < r->configuration.count && r->members[i].progress.round > 0 &&
-           !raft_lead_is_silent(r, &r->members[i].progress);
+    if (i == r->configuration.count) return false;
+
+    /* heard_ns starts at the time of the election, so only an answered round proves that the member is alive. */
+    const struct progress *p = &r->members[i].progress;
+    return p->round > 0 && !raft_lead_is_silent(r, p);
 }
 
 bool raft_lead_is_caught_up(const struct raft *r, uint32_t i)
@@ -65,9 +78,12 @@ bool raft_lead_is_caught_up(const struct raft *r, uint32_t i)
     return r->members[i].progress.match_index >= r->recent_index;
 }
 
+/* Samples the last index once per heartbeat interval. Under load no peer ever has the very last entry, so "caught
+ * up" is measured against the older of two samples. */
 static void note_recent(struct raft *r)
 {
     if (r->now_ns < r->recent_due_ns) return;
+
     r->recent_index = r->recent_next_index;
     r->recent_next_index = r->log.last_index;
     r->recent_due_ns = r->now_ns + r->options.heartbeat_ns;
@@ -81,7 +97,11 @@ bool raft_lead_established(const struct raft *r)
 bool raft_may_propose(const struct raft *r, uint32_t bytes)
 {
     if (r->role != RAFT_LEADER || r->transfer.target != 0) return false;
+
+    /* Two entries bypass the limit, or the log could be stuck forever: the first of the term, without which nothing
+     * can be committed, and an entry that is larger than the whole limit (R10). */
     if (r->log.last_index < r->term_first_index || r->uncommitted_bytes == 0) return true;
+
     return r->uncommitted_bytes + bytes <= r->options.uncommitted_bytes_max;
 }
 
@@ -95,17 +115,25 @@ int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const st
     if (r->role != RAFT_LEADER) return LOCKSTEP_ENOTLEADER;
     if (r->transfer.target != 0) return LOCKSTEP_EUNAVAILABLE;
     if (configuration == NULL && !raft_may_propose(r, bytes)) return LOCKSTEP_EFULL;
+
     lk_assert(index == r->log.last_index + 1);
-    if (configuration != NULL) lk_assert(raft_membership_is_committed(r) && raft_lead_established(r)); /* T30 */
+
+    /* Only one configuration may be uncommitted, and raft_change_plan() has checked that (T30). */
+    if (configuration != NULL) lk_assert(raft_membership_is_committed(r) && raft_lead_established(r));
+
     raft_log_append(&r->log, r->hard_state.term);
     r->uncommitted_bytes += bytes;
+
     if (r->commit_timing.index == 0) {
         r->commit_timing.index = index;
         r->commit_timing.proposed_ns = r->now_ns;
     }
     if (configuration == NULL) return 0;
+
+    /* The configuration takes effect now (R6). Its majority may be smaller, so the acks that we already have may
+     * commit entries or confirm reads (T28). */
     raft_membership_append(r, index, configuration);
-    raft_advance_commit_index(r); /* the new configuration may need fewer members (T28) */
+    raft_advance_commit_index(r);
     raft_read_confirm(r);
     return 0;
 }
@@ -114,14 +142,20 @@ int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const st
  * the last entry that is durable on a majority, but only if that entry is of the leader's own term. */
 void raft_advance_commit_index(struct raft *r)
 {
+    /* The leader writes to its disk in parallel with replication, so it counts only its durable entries (T28). */
     uint64_t match[RAFT_MEMBERS_MAX];
     for (uint32_t i = 0; i < r->configuration.count; i++)
         match[i] = is_self(r, i) ? r->persists.durable_index : r->members[i].progress.match_index;
     raft_index reached = raft_quorum_reached(&r->configuration, match);
-    if (reached <= r->commit_index || reached < r->term_first_index) return; /* R4: not an entry of our term */
+
+    /* An entry of an earlier term can be overwritten even after a majority has stored it (paper, figure 8). It is
+     * only committed together with a later entry of our term (R4). */
+    if (reached <= r->commit_index || reached < r->term_first_index) return;
+
     uint64_t bytes = raft_lead_bytes_of(r, r->commit_index + 1, reached);
     r->uncommitted_bytes -= bytes < r->uncommitted_bytes ? bytes : r->uncommitted_bytes;
-    lk_assert(reached <= r->log.last_index && raft_log_term_at(&r->log, reached) == r->hard_state.term); /* R4 */
+
+    lk_assert(reached <= r->log.last_index && raft_log_term_at(&r->log, reached) == r->hard_state.term);
     r->commit_index = reached;
 
     struct commit_timing *timing = &r->commit_timing;
@@ -153,11 +187,13 @@ bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *oth
     uint32_t spared = raft_configuration_find(c, id);
     uint64_t answers[RAFT_MEMBERS_MAX];
     if (r->role != RAFT_LEADER || r->transfer.target != 0 || spared == c->count) return false;
+
     for (uint32_t i = 0; i < c->count; i++) answers[i] = is_self(r, i) && r->persists.durable_index >= r->commit_index;
     for (uint32_t k = 0; k < count; k++) {
         uint32_t i = raft_configuration_find(c, others[k]);
         if (i < c->count && c->members[i].priority >= c->members[spared].priority) answers[i] = 1;
     }
+
     return raft_quorum_reached(c, answers) != 0;
 }
 
@@ -168,14 +204,19 @@ int raft_handle_append_entries_response(struct raft *r, const struct raft_messag
     const struct raft_append_entries_response *ack = &m->as.ack;
     uint32_t i = raft_configuration_find(&r->configuration, m->from);
     if (i == r->configuration.count) return 0; /* not a member (T12, T25) */
+
+    /* The peer cannot have seen entries or rounds that this leader has not produced. */
     if (ack->durable_index > ack->validated_index || ack->validated_index > r->log.last_index || ack->round > r->round)
         return LOCKSTEP_EINVAL;
+
     struct progress *p = &r->members[i].progress;
     if (ack->round < p->first_round) return 0; /* R11: the ack is from an earlier membership (T25) */
+
     raft_index match = p->match_index;
     uint64_t round = p->round;
     if (raft_lead_is_silent(r, p)) p->active_since_ns = r->now_ns;
     raft_progress_ack(p, ack, &r->log, &r->options, r->now_ns);
+
     if (p->match_index > match) {
         raft_advance_commit_index(r);
         raft_transfer_acked(r);
@@ -188,11 +229,15 @@ void raft_lead_loaded(struct raft *r, const struct raft_event *event)
 {
     uint32_t i = raft_configuration_find(&r->configuration, event->as.loaded.peer);
     if (i == r->configuration.count) return; /* the peer was removed since */
+
     struct progress *p = &r->members[i].progress;
-    if (p->load != PROGRESS_LOAD_ASKED) return;          /* requested in an earlier membership */
-    bool ours = p->load_first == event->as.loaded.first; /* if not: an old request, so ask again */
-    raft_progress_loaded(p, p->load_first, ours ? event->as.loaded.last : p->load_first - 1, event->as.loaded.bytes,
-                         r->now_ns + r->options.heartbeat_ns);
+    if (p->load != PROGRESS_LOAD_ASKED) return; /* requested in an earlier membership */
+
+    /* Treat the answer to an older request as a failed load, so that the entries are requested again. */
+    bool is_current = p->load_first == event->as.loaded.first;
+    raft_index last = is_current ? event->as.loaded.last : p->load_first - 1;
+    uint64_t retry_at_ns = r->now_ns + r->options.heartbeat_ns;
+    raft_progress_loaded(p, p->load_first, last, event->as.loaded.bytes, retry_at_ns);
 }
 
 /* A peer that lacks committed entries is catching up, and gets them at the pace of its link. Other entries leave
@@ -215,6 +260,7 @@ static void send_append_entries(struct raft *r, uint32_t i, raft_index last, uin
                                 struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
+
     lk_assert(fx->send_count < RAFT_SENDS_MAX);
     struct raft_send *s = &fx->sends[fx->send_count++];
     s->message = raft_message_to(r, r->configuration.members[i].id, RAFT_APPEND_ENTRIES);
@@ -228,11 +274,30 @@ static void send_append_entries(struct raft *r, uint32_t i, raft_index last, uin
     s->first = p->next_index;
     s->last = last;
     s->loaded = loaded;
+
     if (is_catching_up(r, p)) raft_flow_sent(&p->flow, last, bytes, p->window_bytes + bytes, r->now_ns);
     raft_progress_sent(p, last, bytes);
     if (r->append_entries_inflight_max < p->window_count) r->append_entries_inflight_max = p->window_count;
 }
 
+/* Asks the caller to read entries that have left the ring from the disk. The peer gets no entries meanwhile. */
+static void request_load(struct raft *r, uint32_t i, uint64_t bytes_max, struct raft_effects *fx)
+{
+    struct progress *p = &r->members[i].progress;
+    lk_assert(p->next_index <= r->commit_index); /* only committed entries leave the ring */
+
+    p->load = PROGRESS_LOAD_ASKED;
+    p->load_first = p->next_index;
+    p->load_last = r->commit_index;
+    fx->loads[fx->load_count++] = (struct raft_load){
+        .peer = r->configuration.members[i].id,
+        .first = p->next_index,
+        .last = r->commit_index,
+        .bytes_max = bytes_max,
+    };
+}
+
+/* Sends members[i] as many of its missing entries as its window allows. */
 static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
@@ -240,30 +305,30 @@ static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
         raft_send_install_snapshot(r, i, fx);
         return;
     }
+
+    /* Loaded entries are valid for this take only. Drop them if an ack has moved next_index during the load. */
     if (p->load == PROGRESS_LOAD_READY) {
         p->load = PROGRESS_LOAD_NONE;
         if (p->load_first == p->next_index && raft_progress_may_send(p, r->now_ns))
             send_append_entries(r, i, p->load_last, p->load_bytes, true, fx);
     }
+
+    /* One of the peer's messages per take is reserved for the loaded entries above. */
     for (uint32_t sent = 0; sent < RAFT_APPENDS_PER_PEER_MAX - 1 && p->next_index <= r->log.last_index; sent++) {
         if (!raft_progress_may_send(p, r->now_ns)) return;
+
         uint64_t budget = raft_progress_budget(p, &r->options);
         uint64_t paced = is_catching_up(r, p) ? catch_up_budget(p, budget) : budget;
         if (paced == 0) return;
+
         raft_index last = 0;
         uint64_t bytes =
             r->options.entries_batch(r->options.entries_context, p->next_index, r->log.last_index, paced, &last);
         if (bytes == 0) {
-            lk_assert(p->next_index <= r->commit_index); /* an entry leaves the ring only when it is in the log store */
-            p->load = PROGRESS_LOAD_ASKED;
-            p->load_first = p->next_index;
-            p->load_last = r->commit_index;
-            fx->loads[fx->load_count++] = (struct raft_load){.peer = r->configuration.members[i].id,
-                                                             .first = p->next_index,
-                                                             .last = r->commit_index,
-                                                             .bytes_max = paced};
+            request_load(r, i, paced, fx);
             return;
         }
+
         lk_assert(last >= p->next_index && last <= r->log.last_index);
         if (bytes > budget && p->window_count > 0) return; /* a large entry waits until nothing is in flight */
         send_append_entries(r, i, last, bytes, false, fx);
@@ -275,9 +340,12 @@ static void send_heartbeats(struct raft *r, struct raft_effects *fx)
     raft_read_round_begin(r);
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         if (is_self(r, i)) continue;
+
         struct progress *p = &r->members[i].progress;
-        raft_index match =
-            p->match_index >= r->log.base_index ? p->match_index : 0; /* the terms below the base are not known */
+
+        /* A heartbeat names an entry that the peer is known to have, so it is never rejected. Terms below the base
+         * are unknown, but index 0 matches every log. */
+        raft_index match = p->match_index >= r->log.base_index ? p->match_index : 0;
         struct raft_message m = raft_message_to(r, r->configuration.members[i].id, RAFT_HEARTBEAT);
         m.as.heartbeat = (struct raft_heartbeat){
             .match_index = match,
@@ -288,6 +356,7 @@ static void send_heartbeats(struct raft *r, struct raft_effects *fx)
         raft_emit(fx, &m);
         raft_progress_heartbeat(p, r->round);
     }
+
     r->heartbeat_due_ns = r->now_ns + r->options.heartbeat_ns;
     raft_read_round_sent(r);
     raft_read_confirm(r); /* a single voter needs no answers */
@@ -297,6 +366,8 @@ void raft_lead_take(struct raft *r, struct raft_effects *fx)
 {
     note_recent(r);
     if (r->now_ns >= r->heartbeat_due_ns || r->now_ns >= raft_read_round_due_ns(r)) send_heartbeats(r, fx);
+
+    /* A probe needs an entry, so wait until the caller has proposed the first entry of the term. */
     if (r->log.last_index < r->term_first_index) return;
     for (uint32_t i = 0; i < r->configuration.count; i++)
         if (!is_self(r, i)) send_entries(r, i, fx);
@@ -304,10 +375,13 @@ void raft_lead_take(struct raft *r, struct raft_effects *fx)
 
 uint64_t raft_lead_deadline(const struct raft *r)
 {
+    /* A leader that must step down starts its transfer at the next RAFT_EVENT_TIME. */
     if (raft_transfer_is_retired(r) && r->transfer.target == 0) return r->now_ns;
+
     uint64_t deadline = raft_read_round_due_ns(r);
     if (r->heartbeat_due_ns < deadline) deadline = r->heartbeat_due_ns;
     if (r->transfer.target != 0 && r->transfer.deadline_ns < deadline) deadline = r->transfer.deadline_ns;
+
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         uint64_t pause = r->members[i].progress.pause_until_ns;
         if (pause > r->now_ns && pause < deadline) deadline = pause;

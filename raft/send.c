@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* send.c - makes messages, and queues them for the node. */
+/* send.c - builds messages, and queues them for the node. */
 #include "base/assert.h"
 #include "raft/internal.h"
 
@@ -12,12 +12,14 @@ void raft_reply(struct raft *r, const struct raft_message *message)
 {
     lk_assert(r->reply_count < REPLIES_MAX);
     lk_assert(message->term <= r->persists.durable.term);
+
     r->replies[r->reply_count++] = *message;
 }
 
 void raft_emit(struct raft_effects *fx, const struct raft_message *message)
 {
     lk_assert(fx->send_count < RAFT_SENDS_MAX);
+
     struct raft_send *s = &fx->sends[fx->send_count++];
     s->message = *message;
     s->first = s->last = 0;

@@ -29,25 +29,28 @@ void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects 
     struct progress *p = &r->members[i].progress;
     if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE; /* the peer needs earlier entries */
     if (r->now_ns < p->install_due_ns || raft_lead_is_silent(r, p)) return;
+
     struct raft_message m = raft_message_to(r, r->configuration.members[i].id, RAFT_INSTALL_SNAPSHOT);
     m.as.install = (struct raft_install_snapshot){.index = r->log.base_index,
                                                   .term = raft_log_term_at(&r->log, r->log.base_index),
                                                   .commit = r->commit_index,
                                                   .round = r->round};
     raft_emit(fx, &m);
+
     p->install_due_ns = r->now_ns + r->options.heartbeat_ns;
 }
 
 /* --- following ---------------------------------------------------------------------------------------------------- */
 
-/* ret  whether this last entry of a snapshot is committed here or matches our log
- * Returns EPROTO if the entry contradicts a committed or validated entry. */
+/* Checks whether a snapshot that ends at (index, term) is unnecessary, because that entry is committed here or
+ * matches our log. Returns EPROTO if the entry contradicts a committed or validated entry. */
 static int log_holds_entry(const struct raft *r, raft_index index, raft_term term, bool *ret)
 {
     const struct raft_log *log = &r->log;
     raft_term ours = raft_log_term_at(log, index);
     bool known = index >= log->base_index && index <= log->last_index;
     if (known && ours != term && index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
+
     *ret = index <= r->commit_index || (known && ours == term);
     return 0;
 }
@@ -62,15 +65,19 @@ int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, s
     if (rc == 0) rc = log_holds_entry(r, s->index, s->term, &held);
     if (rc != 0) return rc;
     if (held && raft_follow_contradicts_install(r, s->index)) return LOCKSTEP_EPROTO;
+
     raft_follow_round(r, s->round);
     if (r->install_commit < s->commit) r->install_commit = s->commit;
+
     if (held) {
+        /* Our log already reaches the leader's base. The ack tells the leader to continue with entries (T38). */
         raft_follow_validate(r, s->index);
         raft_follow_commit(r, s->index);
         r->ack.due = true;
     } else if (r->installing == 0) {
         ret->install = true;
     }
+
     return 0;
 }
 
@@ -80,9 +87,14 @@ int raft_install_begin(struct raft *r, const struct raft_event *event)
     int rc = log_holds_entry(r, event->as.install.index, event->as.install.term, &held);
     if (rc != 0) return rc;
     if (held || r->role == RAFT_LEADER) return LOCKSTEP_EEXIST;
+
+    /* The snapshot may come from any member, and be newer than the leader asked for. Wait until a leader has
+     * confirmed that its last entry is committed. */
     if (event->as.install.index > r->install_commit) return LOCKSTEP_EUNAVAILABLE;
+
     /* The snapshot's term must be durable before a log that begins with this term. */
     if (event->as.install.term > r->persists.durable.term) return LOCKSTEP_EUNAVAILABLE;
+
     if (r->role != RAFT_FOLLOWER) raft_become_follower(r, r->hard_state.term, 0);
     r->installing = event->as.install.index;
     return 0;
@@ -93,9 +105,12 @@ void raft_install_end(struct raft *r, const struct raft_event *event)
     raft_index index = event->as.install.index;
     lk_assert(r->installing == index && r->role == RAFT_FOLLOWER);
     lk_assert(index > r->commit_index);
+
     raft_log_reset(&r->log, index, event->as.install.term);
     raft_persists_reset(&r->persists, index);
     raft_membership_install(r, event->as.install.configuration_index, event->as.install.configuration);
+
+    /* The snapshot's last entry is committed, so it matches the log of every current and future leader. */
     r->commit_index = r->validated = index;
     r->installing = 0;
     r->ack = (struct ack_due){.due = true, .round = r->ack.round};

@@ -2,20 +2,19 @@
 /* transfer.c - handing leadership to another voter (thesis 3.10).
  * Thread: the core's. Owns: struct transfer.
  *
- *   none -> waiting: proposals are refused [raft_transfer_start]
+ *   none -> waiting: proposals are rejected [raft_transfer_start]
  *   waiting -> asked: the target has stored our whole log; TimeoutNow leaves [raft_transfer_acked]
  *   waiting, asked -> none: a higher term began (done = 1), or the deadline passed or leadership ended (done = -1)
  *                     [raft_transfer_end]
  *
- * A leader also starts a transfer by itself:
+ * A leader also starts a transfer automatically:
  *   - when this node is no voter in the committed configuration, or has to decline leadership. If nobody takes over,
- *     the leader stops all the same (T35).
+ *     the leader steps down anyway (T35).
  *   - when a voter with a higher priority is caught up and was not silent for STABLE_TIMEOUTS election timeouts. After
  *     each attempt in a term the leader waits longer, so that failing attempts cost little.
  *
  * - A leader hands over only after an entry of its own term is committed.
- * - The leader accepts no proposals during a transfer (T15). So it sends unacknowledged entries to the target again at
- *   once, because an AppendEntries may be lost.
+ * - The leader accepts no proposals during a transfer, so that the target can catch up (T15).
  * - The transfer ends after an election timeout and a few commit latencies, so a dead target blocks nothing (T16).
  * - TimeoutNow waits while the caller answers the commands that were appended, because their outcomes would become
  *   unknown. It waits for one timeout at most, since a stalled state machine may be the reason for the transfer.
@@ -41,11 +40,12 @@ static bool has_other_voter(const struct raft *r)
     return false;
 }
 
-/* Whether this leader may choose the member for a transfer by itself. */
+/* Whether this leader may choose the member for an automatic transfer. */
 static bool is_eligible(const struct raft *r, uint32_t i)
 {
     for (uint32_t k = 0; k < RAFT_MEMBERS_MAX; k++)
         if (r->avoided[k] == r->configuration.members[i].id) return false;
+
     return is_other_voter(r, i) && !raft_lead_is_silent(r, &r->members[i].progress);
 }
 
@@ -56,12 +56,17 @@ static uint32_t best_target(const struct raft *r)
     uint32_t best = r->configuration.count;
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         if (!is_eligible(r, i)) continue;
-        raft_index match = r->members[i].progress.match_index;
-        raft_index best_match = best < r->configuration.count ? r->members[best].progress.match_index : 0;
-        if (best == r->configuration.count || match > best_match ||
-            (match == best_match && r->configuration.members[i].priority > r->configuration.members[best].priority))
+        if (best == r->configuration.count) {
             best = i;
+            continue;
+        }
+
+        raft_index match = r->members[i].progress.match_index;
+        raft_index best_match = r->members[best].progress.match_index;
+        bool has_higher_priority = r->configuration.members[i].priority > r->configuration.members[best].priority;
+        if (match > best_match || (match == best_match && has_higher_priority)) best = i;
     }
+
     return best;
 }
 
@@ -72,10 +77,14 @@ static uint32_t preferred_target(const struct raft *r)
     uint32_t best = raft_configuration_find(&r->configuration, r->options.self);
     for (uint32_t i = 0; i < r->configuration.count && best < r->configuration.count; i++) {
         if (!is_eligible(r, i) || !raft_lead_is_caught_up(r, i)) continue;
-        if (r->now_ns - r->members[i].progress.active_since_ns < STABLE_TIMEOUTS * r->options.election_timeout_ns_min)
-            continue;
+
+        /* A voter that keeps restarting must not take over leadership each time it returns. */
+        uint64_t active_ns = r->now_ns - r->members[i].progress.active_since_ns;
+        if (active_ns < STABLE_TIMEOUTS * r->options.election_timeout_ns_min) continue;
+
         if (r->configuration.members[i].priority > r->configuration.members[best].priority) best = i;
     }
+
     bool found = best < r->configuration.count && r->configuration.members[best].id != r->options.self;
     return found ? best : r->configuration.count;
 }
@@ -94,16 +103,22 @@ int raft_transfer_start(struct raft *r, raft_member target)
 {
     if (r->role != RAFT_LEADER) return LOCKSTEP_ENOTLEADER;
     if (r->transfer.target != 0 || !raft_lead_established(r)) return LOCKSTEP_EUNAVAILABLE;
+
     uint32_t i = target != 0 ? raft_configuration_find(&r->configuration, target) : best_target(r);
-    if (i == r->configuration.count)
-        return target != 0 || !has_other_voter(r) ? LOCKSTEP_ENOTFOUND : LOCKSTEP_EUNAVAILABLE;
+    if (i == r->configuration.count) {
+        bool may_succeed_later = target == 0 && has_other_voter(r);
+        return may_succeed_later ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_ENOTFOUND;
+    }
     if (!is_other_voter(r, i)) return LOCKSTEP_ENOTFOUND;
     if (raft_lead_is_silent(r, &r->members[i].progress)) return LOCKSTEP_EUNAVAILABLE;
+
     r->transfer = (struct transfer){
         .target = r->configuration.members[i].id,
         .deadline_ns = r->now_ns + transfer_timeout_ns(r),
         .done = r->transfer.done,
     };
+
+    /* If the target lacks entries, send them again now. No new proposal will follow to reveal a lost AppendEntries. */
     raft_transfer_acked(r);
     if (!r->transfer.asked) raft_progress_again(&r->members[i].progress);
     return 0;
@@ -112,8 +127,13 @@ int raft_transfer_start(struct raft *r, raft_member target)
 void raft_transfer_acked(struct raft *r)
 {
     if (r->transfer.target == 0 || r->transfer.asked) return;
+
+    /* With a shorter log than ours, the target could lose the election. */
     uint32_t i = raft_configuration_find(&r->configuration, r->transfer.target);
     if (r->members[i].progress.match_index < r->log.last_index) return;
+
+    /* Voters ignore their promise to us when the target campaigns. TimeoutNow may be delayed for any length of time,
+     * so leases stay off for the rest of the term, even if the transfer fails (T16). */
     r->transfer.asked = r->transfer.ask_due = true;
     r->reads.lease_over = true;
 }
@@ -147,19 +167,24 @@ static void transfer_to_preferred(struct raft *r)
 {
     uint32_t i = preferred_target(r);
     if (i == r->configuration.count || raft_transfer_start(r, r->configuration.members[i].id) != 0) return;
+
+    /* Each attempt blocks proposals, so back off in case this one fails. */
     r->handover.due_ns = r->now_ns + r->handover.wait_ns;
     if (r->handover.wait_ns < HANDOVER_TIMEOUTS_MAX * r->options.election_timeout_ns_min) r->handover.wait_ns *= 2;
 }
 
 void raft_transfer_time(struct raft *r)
 {
+    /* Stop waiting for the caller's answers: a stalled state machine may be the reason for the transfer. */
     if (r->transfer.is_draining && r->now_ns >= r->transfer.deadline_ns) raft_transfer_drain(r, false);
 
-    bool tried = r->transfer.target != 0 && r->now_ns >= r->transfer.deadline_ns;
-    if (tried) raft_transfer_end(r, -1);
+    bool timed_out = r->transfer.target != 0 && r->now_ns >= r->transfer.deadline_ns;
+    if (timed_out) raft_transfer_end(r, -1);
     if (r->transfer.target != 0) return;
+
     if (raft_transfer_is_retired(r)) {
-        if (tried || raft_transfer_start(r, 0) != 0) raft_become_follower(r, r->hard_state.term, 0);
+        /* A retired leader gets one attempt, and then steps down without a successor (T35). */
+        if (timed_out || raft_transfer_start(r, 0) != 0) raft_become_follower(r, r->hard_state.term, 0);
     } else if (r->now_ns >= r->handover.due_ns && raft_membership_is_committed(r) &&
                !raft_configuration_is_joint(&r->configuration)) {
         transfer_to_preferred(r);
