@@ -6,14 +6,17 @@
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_iteration);
+
     const uint64_t sealed = node->counters.entries_appended;
-    int rc =
-        node_propose_from(&node->requests, command, command->is_traced ? NODE_ORIGIN_TRACED : NODE_ORIGIN_HERE, tag);
-    if (rc == LOCKSTEP_ENOTLEADER && may_forward)
-        rc = command->payload_bytes > node->options.command_bytes_max
-                 ? LOCKSTEP_ETOOBIG
-                 : node_forward_command(&node->requests, command, tag);
-    /* A stream repeats a refused command after every iteration. So the loop may sleep unless an entry was sealed. */
+    const uint8_t origin = command->is_traced ? NODE_ORIGIN_TRACED : NODE_ORIGIN_HERE;
+    int rc = node_propose_from(&node->requests, command, origin, tag);
+    if (rc == LOCKSTEP_ENOTLEADER && may_forward) {
+        bool is_too_big = command->payload_bytes > node->options.command_bytes_max;
+        rc = is_too_big ? LOCKSTEP_ETOOBIG : node_forward_command(&node->requests, command, tag);
+    }
+
+    /* A stream retries a rejected command after every iteration, so waking the loop for each EFULL would spin. An
+     * entry that was sealed by the attempt still needs an iteration. */
     if (rc != LOCKSTEP_EFULL || node->counters.entries_appended != sealed) node_wake(node, NODE_LOOP);
     return rc;
 }
@@ -22,6 +25,7 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
 {
     lk_assert(!node->in_iteration);
     node_wake(node, NODE_LOOP);
+
     int rc = node_query_from(&node->requests, query, NODE_ORIGIN_HERE, tag);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     return node_forward_query(&node->requests, query, tag);
@@ -31,6 +35,8 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
     lk_assert(!node->in_iteration);
     node_wake(node, NODE_LOOP);
+
+    /* The slots of forwarded queries are numbered after those of local queries. */
     if (place >= node->options.queries_max)
         return node_forward_cancel(&node->requests, place - node->options.queries_max);
     return node_reads_cancel(&node->requests, place, NODE_ORIGIN_HERE, tag);
@@ -50,6 +56,7 @@ bool node_is_serving(struct node *node, const struct node_status *status)
     uint64_t stuck_ns = child_runs(child) ? child->stuck_ns : 0;
     if (status->runner.call.kind == CALL_QUERY && stuck_ns > 0) return true;
 
+    /* A process that makes no progress outside any call is stopped or starved. Another node would do better. */
     bool is_frozen = status->runner.call.kind == CALL_NONE && stuck_ns > node->options.election_timeout_ns;
     const struct report *leader = node->leader != 0 ? node_report_of(&node->apply, node->leader) : NULL;
     bool is_behind = leader != NULL && leader->applied_index > status->runner.applied_index;
@@ -138,24 +145,30 @@ void node_machine_request(struct node *node, const struct node_machine_request *
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
 {
     if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
+
     *ret = (struct node_machine_overview){.format_level = node_format_level(&node->replication),
                                           .record = *node_record(&node->apply),
                                           .stored = *node_versions_stored(&node->apply)};
     ret->commands_skipped = node_machine_skipped(&node->apply);
-    for (unsigned i = 0; i < machine_record_skipped(&ret->record) && node->env.backtrace_find != NULL; i++)
-        if (ret->record.skipped[i].backtrace.offsets[0] != 0)
-            ret->backtraces[i] = node->env.backtrace_find(node->env.context, node->options.data_directory,
-                                                          &ret->record.skipped[i].backtrace);
+
+    for (unsigned i = 0; i < machine_record_skipped(&ret->record) && node->env.backtrace_find != NULL; i++) {
+        const struct backtrace *backtrace = &ret->record.skipped[i].backtrace;
+        if (backtrace->offsets[0] != 0)
+            ret->backtraces[i] = node->env.backtrace_find(node->env.context, node->options.data_directory, backtrace);
+    }
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct report *report =
-            node_report_of(&node->apply, peer == node->options.self ? node->identity.member_id
-                                                                    : node_peer_at(&node->replication, peer)->id);
+        raft_member id =
+            peer == node->options.self ? node->identity.member_id : node_peer_at(&node->replication, peer)->id;
+        const struct report *report = node_report_of(&node->apply, id);
         if (report == NULL) continue;
+
         ret->members[peer].is_heard = true;
         ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
         ret->members[peer].format_level = report->format_level;
         ret->members[peer].configured = report->configured;
     }
+
     return 0;
 }
 

@@ -1,20 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* layers.h - the whole node, for the files beside this header. Outside this folder only tests include it. Thread:
- * loop. */
+/* layers.h - the struct of the whole node, private to this directory and to tests.
+ * Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_LAYERS_H
 #define LOCKSTEP_SERVER_NODE_LAYERS_H
 
 #include "server/node/health/health.h"
 
+/* Under load, the steps that no command waits for (the "slow steps") run only this often. */
 #define NODE_SLOW_STEPS_NS (5 * NODE_MS)
 
 struct node {
     NODE_LAYER_BELOW(health);
     unsigned modules_open;
-    /* When the slow steps ran last, the log's end then, and whether this iteration leaves them out. */
-    uint64_t slow_steps_ns;
-    raft_index slow_steps_index;
-    bool skips_slow_steps;
+
+    uint64_t slow_steps_ns;      /* when the slow steps last ran */
+    raft_index slow_steps_index; /* the last log index at that time */
+    bool skips_slow_steps;       /* in the current iteration */
 };
 
 /* receive.c: handle the messages that have arrived. If there are more than an iteration's budget, another iteration is

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* modules.c - the list of all modules, and what is done for each of them (NODE_MODULE_TYPE).
+/* modules.c - the list of all modules, and the calls of their hooks (NODE_MODULE_TYPE). The list is a macro rather
+ * than an array, because the hooks of each layer take a different struct.
  * Thread: loop, except node_modules_control_work(). */
 #include <string.h>
 #include <sys/param.h>
@@ -26,9 +27,10 @@
 int node_modules_open(struct node *node)
 {
 #define OPEN(layer, name)                                                                                              \
-    if (node_##name##_module.state_bytes != 0 &&                                                                       \
-        (node->name = node_alloc(&node->common, node_##name##_module.state_bytes)) == NULL)                            \
-        return LOCKSTEP_ENOMEM;                                                                                        \
+    if (node_##name##_module.state_bytes != 0) {                                                                       \
+        node->name = node_alloc(&node->common, node_##name##_module.state_bytes);                                      \
+        if (node->name == NULL) return LOCKSTEP_ENOMEM;                                                                \
+    }                                                                                                                  \
     if (node_##name##_module.open != NULL && node_##name##_module.open(&node->layer) != 0) return LOCKSTEP_ENOMEM;     \
     node->modules_open++;
     MODULES(OPEN)
@@ -37,6 +39,7 @@ int node_modules_open(struct node *node)
 
 void node_modules_close(struct node *node)
 {
+    /* After a failed open, close only the modules that were opened. */
     unsigned count = 0;
 #define CLOSE(layer, name)                                                                                             \
     if (count++ < node->modules_open && node_##name##_module.close != NULL) node_##name##_module.close(&node->layer);
@@ -52,8 +55,10 @@ void node_modules_control_work(struct node *node)
 
 uint64_t node_deadline_ns(const struct node *node)
 {
-    uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX, due_ns;
+    uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX;
     if (node->skips_slow_steps) first_ns = MIN(first_ns, node->slow_steps_ns + NODE_SLOW_STEPS_NS);
+
+    uint64_t due_ns;
 #define DEADLINE(layer, name)                                                                                          \
     due_ns = node_##name##_module.deadline_ns != NULL ? node_##name##_module.deadline_ns(&node->layer) : UINT64_MAX;   \
     first_ns = MIN(first_ns, due_ns);
@@ -69,6 +74,7 @@ void node_status_read(struct node *node, struct node_status *ret)
     ret->counters = node->counters;
     ret->counters.frames_refused += node->transport->ops->frames_refused(node->transport);
     ret->leader_peer = RAFT_MEMBERS_MAX;
+
     if (ret->operational) {
         raft_status_read(node->raft, &ret->raft);
         storage_status_read(node->storage, &ret->storage);
@@ -76,9 +82,12 @@ void node_status_read(struct node *node, struct node_status *ret)
         ret->leader_peer = replication_leader(&node->replication);
         ret->counters.append_entries_inflight_max = ret->raft.append_entries_inflight_max;
     }
+
 #define STATUS(layer, name)                                                                                            \
     if (node_##name##_module.status != NULL) node_##name##_module.status(&node->layer, ret);
     MODULES(STATUS)
+
+    /* Readiness depends on the modules' warnings, so it comes last. */
     ret->not_ready = node_health_not_ready(&node->health, ret);
     ret->ready = ret->not_ready == NULL;
 }

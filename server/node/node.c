@@ -10,9 +10,11 @@
 
 #include "server/node/layers.h"
 
+#define NODE_PASSED_NS_MAX (500 * NODE_MS)
+
 enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the default size of the machine's queues */
 
-/* --- the events of the layers. The struct of each layer says what they mean. ---------------------------------- */
+/* --- events from lower layers to higher ones, documented in each layer's struct ------------------------------- */
 
 static void on_role_changed(void *listener, bool leads)
 {
@@ -36,6 +38,9 @@ static void on_configuration_committed(void *listener, const struct storage_conf
     const struct machine_record *record = &configuration->configuration.machine;
     node->has_member_news = true;
     if (!node_machine_changes_commit(&node->apply, configuration)) return;
+
+    /* Keep the command that was just skipped out of the log for a while (X7). A new version may have fixed the
+     * fault, so it starts without such restrictions. */
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
         node_quarantine_command(&node->apply, &record->skipped[0].mark);
     } else {
@@ -53,6 +58,8 @@ static void on_reads_confirmed(void *listener, uint64_t ready_ticket, uint64_t f
 static void on_snapshot_wanted(void *listener, raft_index needed)
 {
     struct node *node = listener;
+
+    /* A snapshot of an earlier state would not help the peer that asked. */
     if (node_machine_status(&node->apply)->applied_index >= needed) (void)node_snapshot_want(&node->apply);
 }
 
@@ -103,20 +110,25 @@ int node_open(const struct node_options *options, const struct node_env *env, co
 {
     struct node *node = calloc(1, sizeof *node);
     if (node == NULL) goto no_memory;
+
     node->options = *options;
     if (options->build.levels.max == 0)
         node->options.build.levels = (struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL};
     if (options->first_quota_bytes == 0) node->options.first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT;
     if (options->replies_bytes == 0) node->options.replies_bytes = NODE_QUEUE_BYTES;
     if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;
+
     node->env = *env;
     node->owner = *owner;
     node_wire_events(node);
+
     if (node_modules_open(node) != 0) goto no_memory;
     int rc = node_start(&node->membership, why, why_capacity);
     if (rc != 0) goto fail;
+
     *ret = node;
     return 0;
+
 no_memory:
     snprintf(why, why_capacity, "not enough memory to open the node");
     rc = LOCKSTEP_ENOMEM;
@@ -128,6 +140,8 @@ fail:
 void node_close(struct node *node)
 {
     if (node == NULL) return;
+
+    /* Modules use the readers, the readers use the storage, and the directory lock protects all of them. */
     node_modules_close(node);
     free(node->raft_memory);
     storage_reader_close(node->machine_reader);
@@ -138,6 +152,7 @@ void node_close(struct node *node)
     for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) storage_reader_close(node->child_readers[i]);
     storage_close(node->storage);
     identity_close(node->directory);
+
     for (unsigned i = 0; i < node->allocation_count; i++) free(node->allocations[i]);
     free(node);
 }
@@ -169,6 +184,7 @@ static void owner_connected(void *context, unsigned peer)
     node_forwards_reconnected(&node->requests, peer);
 }
 
+/* Whether the transport may delay this peer's entries. A peer that serves reads needs them promptly. */
 static bool owner_can_spare(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count)
 {
     struct node *node = context;
@@ -215,7 +231,7 @@ void node_attach(struct node *node, struct transport *transport)
     node->transport = transport;
 }
 
-/* --- one loop iteration. The order of the calls is behaviour. ------------------------------------------------- */
+/* --- one loop iteration. The order of the calls matters. ---- ------------------------------------------------- */
 
 /* 1. Tell the Raft core what has happened since the last iteration. */
 static void step_tell_core(struct node *node)
@@ -229,8 +245,11 @@ static void step_tell_core(struct node *node)
     node_observers_step(&node->requests);
     node_install_step(&node->apply);
     if (!node->skips_slow_steps) node_snapshots_step(&node->apply);
+
     if (node_snapshots_plan(&node->apply, node_backups_keep_bytes(&node->requests)))
         node_propose_marker(&node->requests, ENTRY_SNAPSHOT);
+
+    /* Time comes after the messages, so that a heartbeat that has already arrived prevents an election timeout. */
     node_step(&node->replication, (struct raft_event){.type = RAFT_EVENT_TIME});
 }
 
@@ -241,6 +260,8 @@ static void step_ask_core(struct node *node)
         node_watchdog_step(&node->apply);
         node_handover_step(&node->apply, node_proposals_waiting(&node->requests) != 0);
     }
+
+    /* Leadership and configuration changes come before the step that seals client commands. */
     node_stop_step(&node->membership);
     node_upgrade_step(&node->requests);
     node_read_round_step(&node->requests);
@@ -262,6 +283,8 @@ static void step_run_machine(struct node *node)
     node_machine_step(&node->apply);
     node_skip_promises_step(&node->requests);
     node_divergence_step(&node->apply);
+
+    /* The remaining steps are slow steps, except during a dry run. */
     if (node->skips_slow_steps && node_dry_run_report(&node->apply)->number == 0) return;
     node_verification_step(&node->apply);
     node_dry_run_step(&node->apply);
@@ -272,6 +295,7 @@ static void node_update_overview(struct node *node)
 {
     struct node_status status;
     if (!node_overview_is_due(&node->health)) return;
+
     node_status_read(node, &status);
     node_overview_refresh(&node->health, &status);
 }
@@ -279,6 +303,7 @@ static void node_update_overview(struct node *node)
 static void node_update_peers(struct node *node)
 {
     if (!node_peers_step(&node->replication)) return;
+
     node_limits_look(&node->membership);
     node_peers_look(&node->replication);
     node_bootstrap_look(&node->membership);
@@ -294,29 +319,35 @@ static void step_finish(struct node *node)
     node_promise_step(&node->replication);
     node_holds_step(&node->replication);
     node_ticks_step(&node->requests); /* before clients can take the space that was just freed */
+
+    /* Update the measurements before the report that carries them. */
     node_commit_history_step(&node->apply);
     node_lag_step(&node->apply);
     node_health_step(&node->health);
     node_application_step(&node->health);
     node_update_overview(node);
+
     if (node_report_make(&node->apply, node_verification_report(&node->apply), node_dry_run_report(&node->apply))) {
         node_reports_send(&node->health);
         node_divergence_check(&node->apply);
         node_dispute_hand_over(&node->health);
         if (node_reports_plan_reply_reset(&node->apply)) node_propose_marker(&node->requests, ENTRY_REPLY_RESET);
     }
+
     node_update_peers(node);
 }
 
-/* No command waits for a slow step. So while new entries come, those steps run only every NODE_SLOW_STEPS_NS. */
+/* The iteration of an operational node. */
 static void node_iterate(struct node *node)
 {
-    node->skips_slow_steps =
-        raft_last_index(node->raft) > node->slow_steps_index && node->now_ns - node->slow_steps_ns < NODE_SLOW_STEPS_NS;
+    /* No command waits for a slow step, so those steps are rate-limited while new entries arrive. */
+    bool has_new_entries = raft_last_index(node->raft) > node->slow_steps_index;
+    node->skips_slow_steps = has_new_entries && node->now_ns - node->slow_steps_ns < NODE_SLOW_STEPS_NS;
     if (!node->skips_slow_steps) {
         node->slow_steps_ns = node->now_ns;
         node->slow_steps_index = raft_last_index(node->raft);
     }
+
     step_tell_core(node);
     step_ask_core(node);
     node_take_and_perform(&node->replication); /* 3. Perform the core's effects: send, persist, commit. */
@@ -328,10 +359,12 @@ static void node_iterate(struct node *node)
 static void node_wait_for_start(struct node *node)
 {
     node_messages_receive(node);
+
     if (node_repair_runs(&node->membership))
         node_repair_step(&node->membership);
     else if (!node_is_operational(node))
         node_bootstrap_step(&node->membership);
+
     if (node_is_operational(node)) node->effects.deadline_ns = node->now_ns; /* the core's first iteration is due */
     node_update_peers(node);
     if (node_is_operational(node)) node_lag_step(&node->apply);
@@ -341,9 +374,11 @@ static void node_wait_for_start(struct node *node)
 
 void node_drain(struct node *node)
 {
+    /* Cap the elapsed time, so that a suspended host does not blame its state machine for the pause. */
     node->now_ns = node_clock_ns(node);
-    node->passed_ns = MIN(node->now_ns - node->iteration_ns, 500 * NODE_MS);
+    node->passed_ns = MIN(node->now_ns - node->iteration_ns, NODE_PASSED_NS_MAX);
     node->iteration_ns = node->now_ns;
+
     lk_assert(!node->in_iteration);
     node->in_iteration = true;
     if (node_is_operational(node)) {
@@ -351,20 +386,25 @@ void node_drain(struct node *node)
     } else {
         node_wait_for_start(node);
     }
+
     if (node->changed) {
         node->changed = false;
         node->owner.changed(node->owner.context);
     }
+
+    /* One flush per iteration sends all messages for a peer together. */
     node->transport->ops->flush(node->transport);
     node->in_iteration = false;
 }
 
-/* A follower has little else to do during a flush, and so has a leader with a single command. A leader with more requests
- * only makes writes that cost no more than waking a thread. */
+/* Writing the journal on the loop saves a thread wake-up, but blocks the loop. A follower has little else to do
+ * during a flush, and neither has a leader with a single command. A busy leader only does so if a write costs no
+ * more than the wake-up. */
 bool node_journal_is_quick(const struct node *node)
 {
     enum { IDLE_NS_MAX = 500000, BUSY_NS_MAX = 50000 };
     if (!node_is_operational(node)) return false;
+
     bool is_busy = raft_is_leader(node->raft) &&
                    (node_proposals_waiting(&node->requests) > 1 || node_reads_waiting(&node->requests) > 0);
     return storage_frame_mean_ns(node->storage) < (is_busy ? BUSY_NS_MAX : IDLE_NS_MAX);
@@ -374,6 +414,7 @@ uint64_t node_work(struct node *node, enum node_thread thread)
 {
     /* acquire: pairs with the release store in node_become_operational() */
     if (!atomic_load_explicit(&node->operational, memory_order_acquire)) return UINT64_MAX;
+
     switch (thread) {
     case NODE_JOURNAL: return storage_journal_work(node->storage, node_clock_ns(node));
     case NODE_LOG: return storage_log_work(node->storage, node_clock_ns(node));
@@ -383,6 +424,7 @@ uint64_t node_work(struct node *node, enum node_thread thread)
     case NODE_LOOP:
     case NODE_THREADS: break;
     }
+
     lk_assert(thread != NODE_LOOP && thread != NODE_THREADS);
     return UINT64_MAX;
 }

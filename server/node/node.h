@@ -6,9 +6,8 @@
  * Thread: the loop calls every function except node_work(). Callbacks are called from node_drain(), never from the
  * function that made the request.
  *
- * One iteration is one call of node_drain(). That call gives all received events to the core and performs the effects. Then,
- * if this node still leads, it seals and publishes the open entry. Then it sends. No I/O callback does any of this
- * work. */
+ * One loop iteration is one call of node_drain(). That call passes all received events to the Raft core, seals the
+ * open entry if this node leads, performs the core's effects, and sends. I/O callbacks only queue work. */
 #ifndef LOCKSTEP_SERVER_NODE_H
 #define LOCKSTEP_SERVER_NODE_H
 
@@ -37,14 +36,14 @@ enum {
     NODE_WARNINGS_MAX = 16,
     NODE_WARNING_BYTES = 512,
     NODE_WARNING_OWN = RAFT_MEMBERS_MAX,
-    NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a machine's file comes from */
+    NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a plugin comes from */
     NODE_OWNER_WARNINGS_MAX = 6,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the entries that are kept after a snapshot, because it
      * must never become full. */
     NODE_MAP_PER_LOG = 8,
-    /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
-     * than four times this number, and one that is can be made smaller again. */
+    /* The upper bound for the limit on uncommitted bytes that the members agree on (R10). No ring needs to be larger
+     * than four times this number, and a larger ring can be shrunk again. */
     NODE_UNCOMMITTED_BYTES_MAX = 16 << 20,
     NODE_FORWARD_BACKLOG_BYTES_MAX = 64 << 20,
 };
@@ -74,67 +73,76 @@ struct node_member_options {
 enum node_init {
     NODE_INIT_NONE,
     NODE_INIT_ORDERED,
-    NODE_INIT_AT_ONCE, /* nobody listens for an existing cluster first, and the first node campaigns at once */
+    NODE_INIT_AT_ONCE, /* do not wait to hear of an existing cluster; the first node campaigns immediately */
 };
 
-/* The program that runs a node. */
+/* The binary that runs a node. */
 struct node_build {
     char version[24], commit[16];
-    struct format_levels levels; /* U9; all zero = those of base/formats.h */
-    bool needs_own_commit;       /* U13: it is no release, and refuses peers of another commit */
+    struct format_levels levels; /* the supported format levels (U9); all zero = those of base/formats.h */
+    bool needs_own_commit;       /* a development build, which rejects peers built from another commit (U13) */
 };
 
 /* The defaults and ranges of the fields that a user can set are in the table of server/options.c. */
 struct node_options {
     char cluster[IDENTITY_NAME_BYTES_MAX];
     uint32_t member_count;
-    uint32_t self; /* this node's place in `members` */
+    uint32_t self; /* this node's index in `members` */
     /* For node_open(): the member_count members of the configuration file. From node_options_of(): the present
      * peers by their numbers, which include the members that the log names. A free number has an empty name. */
     struct node_member_options members[RAFT_MEMBERS_MAX];
+
     char data_directory[4096];
     char journal_directory[4096]; /* "" = the same as data_directory */
+
     uint64_t election_timeout_ns, heartbeat_ns;
-    enum node_init init;      /* for tests: as if node_cluster_init() were called for ever */
+    enum node_init init;      /* for tests: as if node_cluster_init() were called continuously */
     bool allows_shards;       /* X1: otherwise a machine that says that it is a shard is halted */
     bool is_read_only;        /* as the leader, append no command and no tick */
     char trusted_peers[1024]; /* I4: names, with commas, that may lead this node whatever its log and its file say */
     /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
     bool lease_reads;
+
     uint32_t command_bytes_max, entry_bytes_max;
     uint64_t ring_bytes, journal_bytes, map_bytes;
     uint64_t append_inflight_bytes_max;
     uint32_t proposals_max; /* most proposals that may wait for their outcome; a power of two */
     uint32_t queries_max;
+
     /* The limits of a cluster that this node bootstraps; an existing cluster keeps its own. */
     struct session_limits sessions;
-    uint64_t first_quota_bytes; /* M10; likewise. 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
+    uint64_t first_quota_bytes; /* also only for a new cluster (M10); 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
+
     /* Take the next snapshot after this many bytes of entries; 0 = take none and keep the whole log. */
     uint64_t snapshot_after_bytes;
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
-    uint64_t snapshot_work_ns;             /* also take the next snapshot after so much time of applying; 0 = never */
-    uint32_t chunk_bytes;                  /* size of a chunk of a snapshot, for tests; 0 = the largest size */
-    uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
+    uint64_t snapshot_work_ns; /* also take the next snapshot after so much time of applying; 0 = never */
+    uint32_t chunk_bytes;      /* size of a chunk of a snapshot, for tests; 0 = the largest size */
+    uint64_t snapshot_look_ns; /* time between two checks of the newest snapshot, for tests; 0 = one hour */
+
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     uint64_t events_bytes;                 /* of the history for watchers; a power of two */
     uint64_t topics_bytes;                 /* of the copies of watched events; 0 = TOPICS_BYTES_MAX */
     uint64_t forward_backlog_bytes; /* of the replies that wait for one peer; 0 = NODE_FORWARD_BACKLOG_BYTES_MAX */
+
     enum durability_level level;
-    struct node_build build; /* the server sets this, and tests make builds up */
-    /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
+    struct node_build build; /* set by the server; tests simulate other builds */
+    /* The configured plugin. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
-    char substitute_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
+    char substitute_for[65]; /* U7: `plugin` runs in place of the version with this SHA-256 prefix; "" = none */
     bool names_are_proven;   /* I4: every peer has shown a certificate with its name */
-    bool files_travel;       /* U8: versions' files may be sent to peers and taken from them */
+    bool files_travel;       /* plugins may be sent to peers and fetched from them (U8) */
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
-    enum confinement confinement; /* X12 */
+
+    enum confinement confinement; /* the sandbox of the state machine's process (X12) */
     uint64_t call_timeout_ns;     /* X9: how long one call into the machine may take */
     uint64_t memory_bytes;        /* X3: how much a machine may allocate; 0 = no limit */
     uint64_t stuck_after_ns;      /* O9: a job or a waiting message of this age is a problem */
     bool stops_on_fault;          /* X5: as the leader, never decide without the operator */
     uint64_t machine_delay_ns;    /* X3: the node only votes for this long, before it starts its machine */
+
     const struct disk *disk;
     const struct kv *kv;
 };
@@ -164,7 +172,7 @@ struct node_change_request {
 
 struct node_change_result {
     /* 0                       done
-     * EINVAL                  refused, for the reason in `why`
+     * EINVAL                  rejected, for the reason in `why`
      * ENOTFOUND               no member has that name
      * EUNAVAILABLE, ETIMEDOUT ask again: the change continues where it stopped */
     int error;
@@ -178,37 +186,45 @@ struct node_owner_warning {
     char line[NODE_WARNING_BYTES]; /* "FACT; ADVICE" */
 };
 
-/* The callbacks of the API server. All are called from node_drain(). A callback only notes what happened. It may
- * call functions that read, like node_leader() and node_status_read(), but it proposes and queries nothing before
- * the iteration has ended. */
+/* The callbacks of the API server, all called from node_drain(). A callback may call read-only functions, such as
+ * node_leader() and node_status_read(), but must not propose or query until the iteration has ended. */
 struct node_owner {
     void *context;
+
     /* The outcome of a proposal. As in `queried`, the body is valid only during the call. The errors:
      * 0                        applied
      * EUNKNOWN                 appended, but whether it is committed is not known
      * ESKIPPED                 X7: committed, but never applied; the body is the reason, as a text
      * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL, EQUARANTINED
-     *                          surely not applied
+     *                          definitely not applied
      * ENOTFOUND, EWINDOW, EREPLIED
-     *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
-     *                          have been applied; with EREPLIED one surely was. A forwarded command also gets EREPLIED
+     *                          the session rejected this copy of the command (sessions_judge()). An earlier copy may
+     *                          have been applied; with EREPLIED one definitely was. A forwarded command also gets EREPLIED
      *                          if the leader has had no space for its reply.
      * A command with an idempotency key may get the errors of sessions_judge_key(). */
     void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
+
     /* The errors: EMACHINE (X8: the body is the reason, as a text),
      * ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
-    /* SV9: a partial answer to a step (statemachine/runner/step.h), which counts only if `queried` follows without an error.
-     * May be NULL. */
+
+    /* A partial answer to a query that runs in steps (SV9, statemachine/runner/step.h). The chunk is valid only if
+     * `queried` follows without an error. May be NULL. */
     void (*query_chunk)(void *context, uint64_t tag, const struct reply *answer);
+
     /* Error 0: the target leads now. If no target was named, some other member does, see node_leader().
      * ETIMEDOUT: the transfer failed. */
     void (*transferred)(void *context, uint64_t tag, int error);
+
     void (*member_changed)(void *context, uint64_t tag, const struct node_change_result *result);
+
     /* The leader or the readiness of this node has changed. */
     void (*changed)(void *context);
-    /* O3: the problems that only the owner can see; returns their count. Called whenever the status is read. May be NULL. */
+
+    /* Reports the problems that only the owner can see (O3), and returns their count. Called whenever the status is
+     * read. May be NULL. */
     size_t (*warnings)(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
+
     /* The answer to node_backup(), valid during the call. The errors:
      * EGONE         this node no longer has the part, or has no snapshot that is new enough
      * EFULL         a snapshot is being written; ask for the head again
@@ -221,30 +237,36 @@ struct node;
 
 /* Open a node: lock the directory, read the identity and, if the node has a complete bootstrap record, recover the
  * storage. This blocks, so call it before the loop runs.
- * why  after an error, a sentence for people
+ * why  after an error, a human-readable message
  * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
               struct node **ret, char *why, size_t why_capacity);
+
 /* The options must name the cluster, machine and durability that the directory was bootstrapped with. EFOREIGN. */
 int node_check_bootstrap(const struct node_options *options, const struct bootstrap_record *bootstrap, char *why,
                          size_t why_capacity);
+
 /* The caller owns the transport. It opens the transport after node_open(), with this owner and this handshake, and
  * attaches it before the first node_drain(). It closes the transport after the last node_drain() and before
  * node_close(). */
 struct transport_owner node_transport_owner(struct node *node);
 void node_transport_handshake(const struct node *node, struct transport_handshake *ret);
 void node_attach(struct node *node, struct transport *transport);
-/* Close a node after its threads have ended. The transport stays open. Takes NULL. */
+
+/* Close a node after its threads have exited. The transport stays open. Takes NULL. */
 void node_close(struct node *node);
 
 /* Run one iteration. */
 void node_drain(struct node *node);
+
 /* The time by which node_drain() must be called again. */
 uint64_t node_deadline_ns(const struct node *node);
+
 /* The work of one thread: handle everything that is queued and return without waiting. Not for NODE_LOOP.
- * Returns the time in ns until the next call is due even without a wake-up; 0 = call again at once, UINT64_MAX =
+ * Returns the time in ns until the next call is due even without a wake-up; 0 = call again immediately, UINT64_MAX =
  * only after a wake-up. */
 uint64_t node_work(struct node *node, enum node_thread thread);
+
 /* Whether the loop gains by calling node_work(NODE_JOURNAL) itself, instead of waking that thread. */
 bool node_journal_is_quick(const struct node *node);
 
@@ -254,10 +276,11 @@ struct node_command {
     const char *client; /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
-    bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a refusal */
+    bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a rejection */
     bool rewinds; /* M12: set log time back to the majority's time. The kind must be COMMAND_TICK. Not forwarded. */
-    /* M13: if the leader is lost, wait for the next, and look for the command in the log. The outcome is then seldom EUNKNOWN, but may
-     * come after those of later commands. Only for a command of the machine without a session or a key. */
+    /* If the leader is lost, wait for the next leader and look for the command in the log (M13). The outcome is then
+     * rarely EUNKNOWN, but may arrive after the outcomes of later commands. Only for a state machine command without
+     * a session or an idempotency key. */
     bool is_traced;
     uint64_t timeout_ns; /* how long the caller waits for a forwarded command; 0 = not known */
 };
@@ -265,7 +288,7 @@ struct node_command {
 /* Propose one command. Its bytes are copied before the function returns. Like the other functions that request
  * something, it wakes NODE_LOOP, because an iteration is due.
  * may_forward  a follower may send the command to the leader, once
- * Returns 0: `proposed` will be called exactly once with this tag. After an error the command is surely not
+ * Returns 0: `proposed` will be called exactly once with this tag. After an error the command is definitely not
  * appended:
  * ENOTLEADER    node_leader() returns the leader
  * EFULL         wait, then try again
@@ -296,10 +319,12 @@ struct node_query {
     uint32_t query_bytes;
     uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */
 };
+
 /* Like node_propose(), but the answer comes through `queried`. Returns ENOTFOUND if min_index is of another cluster
  * than node_cluster_id(). If the query was forwarded and the connection to the leader is lost, the answer is
  * ECLOSED. */
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag);
+
 /* Cancel a query that was accepted and is not answered yet. O(1).
  * Returns true: the query is cancelled, and `queried` will not be called for it. False: the machine has the query
  * already, and `queried` will be called; with EUNAVAILABLE if the machine had not begun. */
@@ -310,6 +335,7 @@ struct node_watch_view {
     log_position last; /* for topics_next() */
     bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
 };
+
 /* The events and commands that watchers may read, valid until the next iteration. A watcher is a struct subscriber.
  * Call this at least once a second while there are watchers: without such calls the view does not advance. */
 struct node_watch_view node_watch_view(struct node *node);
@@ -323,7 +349,7 @@ int node_transfer(struct node *node, const char *target, uint64_t tag);
 int node_cluster_init(struct node *node, enum node_init init);
 
 /* Change the members. Only the leader can do this, one change at a time. A second request for the same change takes
- * over the running change. A request for something that is already so succeeds.
+ * over the running change. A request for a change that is already in effect succeeds.
  * Returns 0: `member_changed` will be called exactly once with this tag. Otherwise ENOTLEADER, or EUNAVAILABLE:
  * there is no leader, this node starts or stops, or another change runs. */
 int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag);
@@ -333,7 +359,7 @@ int node_change_members(struct node *node, const struct node_change_request *req
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag);
 
 enum node_machine_action {
-    NODE_MACHINE_STORE = 1, /* any node: store a chunk of a version's file; the caller checks U8 */
+    NODE_MACHINE_STORE = 1, /* any node: store a chunk of a plugin; the caller checks U8 */
     NODE_MACHINE_TRY,       /* any node: compare the answers of a stored version with those of the active version */
     NODE_MACHINE_UPGRADE,   /* the leader: try a stored version on all members, then make it the active version */
     NODE_MACHINE_SKIP,      /* the leader: skip the command at which it is halted */
@@ -345,7 +371,7 @@ struct node_machine_request {
     enum node_machine_action action;
     struct version_id id;  /* STORE, TRY, UPGRADE */
     uint64_t ticket;       /* TRY, UPGRADE: a random number, not 0; another ticket begins another attempt */
-    bool follows;          /* TRY: go on with new commands for as long as the request is repeated */
+    bool follows;          /* TRY: continue with new commands for as long as the request is repeated */
     bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     bool is_dry_run;       /* UPGRADE, CONFIGURED: end after the dry run */
     bool is_of_shard;      /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
@@ -358,7 +384,7 @@ struct node_machine_request {
 
 struct node_machine_result {
     /* 0             done, or under way
-     * EINVAL        refused or failed, for the reason in `text`
+     * EINVAL        rejected or failed, for the reason in `text`
      * ENOTFOUND     TRY, UPGRADE: this node has not stored the file
      * ENOTLEADER, EUNAVAILABLE */
     int error;
@@ -370,8 +396,8 @@ struct node_machine_result {
     char text[4096];
 };
 
-/* Begin or continue an action. This never waits: repeat the same request, several times a second, until the result is
- * done or has an error. A request for something that is already so is done at once. */
+/* Start or continue an action, without blocking. Repeat the same request several times per second, until the result
+ * is done or has an error. A request that is already satisfied is done immediately. */
 void node_machine_request(struct node *node, const struct node_machine_request *request,
                           struct node_machine_result *ret);
 
@@ -379,36 +405,47 @@ struct node_machine_overview {
     uint32_t format_level;
     uint64_t commands_skipped;
     struct machine_record record; /* committed */
-    const struct frames
-        *backtraces[SKIPPED_KEPT]; /* of record.skipped, valid in this iteration; NULL = none, or not yet */
-    struct version_list stored;    /* at this node */
+    /* One for each of record.skipped, valid in this iteration; NULL = none, or not resolved yet. */
+    const struct frames *backtraces[SKIPPED_KEPT];
+    struct version_list stored; /* at this node */
     struct {
-        bool is_heard;         /* the member has reported lately; otherwise the other fields are zero */
+        bool is_heard;         /* the member has reported recently; otherwise the other fields are zero */
         bool has_active;       /* the member has stored the active version's file */
         uint32_t format_level; /* the highest level that the member's build reads */
         struct version_id configured;
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
 };
+
 /* Returns 0, or EUNAVAILABLE: this node is not operational. */
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret);
-/* Whether the machine refuses commands and queries: the machine is halted (X4), or its state differs (D2). */
+
+/* Whether commands and queries are rejected because the state machine is halted (X4) or has diverged (D2). */
 bool node_machine_refuses(const struct node *node);
+
 /* The kind of the machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_MANAGED, NODE_MACHINE_ENTITIES };
 enum node_machine_kind node_machine_kind_of(const struct node *node);
+
 /* The highest number of a shard that the running machine knows; 0 = the cluster is no shard. */
 uint32_t node_shards(const struct node *node);
-/* A number that changes when the bucket leaves this shard or comes back; 0 = the machine is no shard, or does not serve the bucket. */
+
+/* A number that changes when the bucket leaves this shard or returns; 0 = the cluster is not a shard, or does not
+ * serve the bucket. */
 uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket);
+
 bool node_is_leading(const struct node *node);
+
 /* The service of that machine, valid until the next iteration; NULL = the machine has none. */
 const struct service_table *node_service(const struct node *node);
+
 /* Whether the machine has applied all that was committed before this process started. */
 bool node_machine_has_caught_up(const struct node *node);
-/* The memory that the machine's process uses now; 0 = none runs. Reads a file of the kernel. */
+
+/* The resident memory of the state machine's process; 0 = none is running. Reads a file in /proc. */
 uint64_t node_machine_resident_bytes(const struct node *node);
 /* The same for the memory that runner.memory limits, which leaves out the sessions. */
 uint64_t node_machine_allocated_bytes(const struct node *node);
+
 /* The metrics of the machine that answers clients, as by metrics_read(); none while no machine runs. */
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX]);
 
@@ -418,32 +455,37 @@ bool node_hands_over(const struct node *node);
 
 /* The leader's peer number, or RAFT_MEMBERS_MAX if no leader is known. */
 unsigned node_leader(const struct node *node);
-/* The id of the cluster that this node belongs to; 0 = none yet. A cluster gets a new id when `recover` or `restore`
- * begins it again. */
+
+/* The id of this node's cluster; 0 = none yet. A cluster gets a new id when it is recovered or restored. */
 uint64_t node_cluster_id(const struct node *node);
+
 /* The size of the largest command that this node accepts as a leader, and of the largest query. */
 uint32_t node_command_bytes_max(const struct node *node);
+
 /* R10: whether this node's ring has space for larger entries than the cluster accepts. If so, ret names the member
  * whose ring is too small. */
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX]);
+
 /* How long a client should wait after EFULL. */
 uint32_t node_retry_after_ms(const struct node *node);
 
-/* Tell the members that this node wants to stop. Returns whether the cluster can spare the node now, or whether waiting would
- * not help (O11). Call this until it returns true, and then node_stop(). */
+/* Tell the members that this node wants to stop. Returns true when the cluster can spare the node, or when waiting
+ * would not help (O11). Poll until then, and then call node_stop(). */
 bool node_may_stop(struct node *node);
+
 /* Stop accepting proposals, hand leadership over, and let appended entries finish. When node_drained() returns true,
  * the node may be closed. */
 void node_stop(struct node *node);
 bool node_drained(const struct node *node);
-/* Record on disk which entries are committed. Call after the threads have ended. Takes NULL. */
+
+/* Record on disk which entries are committed. Call after the threads have exited. Takes NULL. */
 void node_finish(struct node *node);
 
 /* Whether this node was removed from its cluster and has told the other members what they needed. If so,
  * call node_stop(). */
 bool node_removed(const struct node *node);
 
-/* Returns 0, or the error that must end this process (R8, corruption); `why` is a sentence for people. */
+/* Returns 0, or a fatal error such as a disk failure (R8) or corruption. `why` is a human-readable message. */
 int node_failed(const struct node *node, const char **why);
 
 struct node_counters {
@@ -451,11 +493,11 @@ struct node_counters {
     uint64_t append_entries_sent, elections, rejected_full, frames_refused;
     uint64_t commands_applied;                     /* without replays */
     uint64_t doubts_answered, doubts_not_appended; /* M13: commands whose outcome this node has found in its log */
-    uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
+    uint64_t terms_refused;    /* R12: messages rejected because their term was too far above this node's */
     uint64_t observer_entries; /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
     uint64_t machine_starts;   /* X1: processes that were started, also for dry runs and upgrades */
-    uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
+    uint64_t machine_faults;   /* how often the state machine's process crashed or was killed (X3) */
     uint64_t state_transfers;  /* D3: states of other members that replaced this node's state */
     uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */
     uint32_t append_entries_inflight_max;
@@ -469,12 +511,13 @@ struct node_status {
     bool ready;            /* /readyz: the cluster serves commands, and this node works and has caught up */
     const char *not_ready; /* the reason if ready is false; owned by the node */
     bool machine_is_slow;  /* X9: a call into the machine has lasted 5 s */
-    bool machine_halted;   /* X4 */
+    bool machine_halted;   /* the state machine has failed twice at the same place in the log (X4) */
     bool may_upgrade;      /* U1: all members are configured with one file, which is not known to have been active */
     bool state_differs;    /* D2: this replica is stopped, because a majority has other hashes */
     struct machine_version version; /* the version that runs; the active version if none runs */
     uint64_t commands_skipped;      /* since the cluster's bootstrap */
     uint32_t format_level;
+
     struct raft_status raft;
     struct storage_status storage;
     struct runner_status runner; /* all zero while no machine runs */
@@ -486,6 +529,7 @@ struct node_status {
         uint64_t bytes;
         uint64_t held_ns; /* for how long that byte has been the oldest one */
     } holds[NODE_HOLDERS];
+
     unsigned leader_peer;
     struct {
         raft_member id;         /* 0 = not known yet */
@@ -498,10 +542,12 @@ struct node_status {
         char note[TRANSPORT_REASON_BYTES_MAX];
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
     struct transport_observers observers;
+
     raft_index configuration_index; /* index of the newest configuration's entry; 0 = the bootstrap record */
     bool joint;
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
+
     /* O3: the problems that this node's modules have found. node_overview() has those of the whole cluster. */
     char warnings[NODE_WARNINGS_MAX][NODE_WARNING_BYTES];
     struct node_warned {
@@ -510,11 +556,13 @@ struct node_status {
     } warned[NODE_WARNINGS_MAX];
     uint32_t warning_count;
 };
+
 void node_status_read(struct node *node, struct node_status *ret);
 
 /* SV26: whether a client should keep waiting for the requests that it has sent to this node.
  * status  freshly read by node_status_read() */
 bool node_is_serving(struct node *node, const struct node_status *status);
+
 const struct node_options *node_options_of(const struct node *node);
 /* The limits of the cluster, or those of the configuration file before bootstrap. */
 const struct session_limits *node_sessions(const struct node *node);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* node_env.h - the node's door to time, randomness, wake-ups and child processes. The real one is in loop.c;
- * the simulator has its own. */
+/* node_env.h - the node's interface to time, randomness, wake-ups and child processes. loop.c implements it for the
+ * server, and the simulator has a deterministic implementation. */
 #ifndef LOCKSTEP_SERVER_NODE_ENV_H
 #define LOCKSTEP_SERVER_NODE_ENV_H
 
@@ -16,14 +16,14 @@ enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL
 
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };
 
-/* A machine's own words may quote commands or state. So problems and events leave them out, and a support bundle must
- * recognise them in the log. They are whole log lines of these two modules, or all that follows NODE_MACHINE_SAYS. */
+/* Text written by a state machine may quote commands or state. So problems and events omit such text, and a support
+ * bundle must recognize it in the log: whole lines of these two modules, and everything after NODE_MACHINE_SAYS. */
 #define NODE_MODULE_MACHINE "machine"
 #define NODE_MODULE_DRY_RUN "dry-run"
 #define NODE_MACHINE_SAYS   ", saying: "
 
 /* X1: a child process with a runner in it. Thread: loop. The env wakes the loop for the runner, and when the process
- * has ended. */
+ * has exited. */
 struct node_process {
     void *memory;           /* the prepared channel; valid until `close` */
     enum fault_cause ended; /* CAUSE_SIGNAL or CAUSE_EXIT; CAUSE_NONE = the process runs */
@@ -40,17 +40,24 @@ struct node_env {
     uint64_t (*now_ns)(void *context);  /* CLOCK_BOOTTIME: elections, leases, timeouts (R9) */
     uint64_t (*wall_ns)(void *context); /* CLOCK_REALTIME: for the majority's time (M11), and the age of a backup */
     uint64_t (*random)(void *context);  /* 64 bits, good enough for a secret */
+
     /* There is something to do for `thread`. Any thread; cheap when it is awake already. */
     void (*wake)(void *context, enum node_thread thread);
-    /* Let others work for so long. Not the loop. False: the process ends, so the rest of the work is not worth doing. */
+
+    /* Sleep, to leave CPU and disk to other threads. Never called on the loop. Returns false if the process is
+     * exiting, so that the caller abandons its work. */
     bool (*pause)(void *context, uint64_t ns);
+
     /* One line `key=value ...` for people. Any thread; never blocks. */
     void (*log)(void *context, enum node_log_level level, const char *module, const char *text);
+
     /* Start a process that loads setup->file from the data directory and runs a runner. Loop. Returns 0 or ENOMEM. */
     int (*process_start)(void *context, const char *directory, const struct runner_setup *setup,
                          struct node_process **ret);
-    /* X1: both resolve a backtrace with the version's file in the data directory, and never wait. Loop. May be NULL.
-     * The first logs the frames later. The second returns frames that are valid in this iteration; NULL = ask again soon. */
+
+    /* Both symbolize a backtrace with the plugin in the data directory, without blocking (X1). The first logs the
+     * frames later. The second returns frames that are valid in this iteration, or NULL if they are not ready.
+     * Thread: loop. Both may be NULL. */
     void (*backtrace_log)(void *context, const char *directory, const struct backtrace *backtrace);
     const struct frames *(*backtrace_find)(void *context, const char *directory, const struct backtrace *backtrace);
 };

@@ -17,7 +17,7 @@ static void receive_from_peer(struct node *node, const struct transport_message 
     case MESSAGE_FETCH: node_donor_request_message(&node->replication, message); break;
     case MESSAGE_FETCH_REPLY: node_fetch_reply_message(&node->replication, message); break;
     case MESSAGE_REPORT: node_report_message(&node->health, message); break;
-    default: lk_assert(false); /* rules[] calls the type known */
+    default: lk_assert(false); /* receive_dispatch() has rejected unknown types */
     }
 }
 
@@ -69,23 +69,35 @@ static void receive_dispatch(struct node *node, const struct transport_message *
         if (node_is_operational(node)) receive_hangup(node, message);
         return;
     }
+
     node_member_heard(&node->requests, message->peer);
     const struct message_rule *rule = &rules[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
+
     bool may_speak = rule->from_outsider || node_peer_is_proven(&node->replication, message->peer);
     const struct node_peer *peer = node_peer_at(&node->replication, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
+
+    /* On a slow link, reports queue behind bulk data. That data also proves that the member is alive. */
     if (is_member && may_speak && (message->type == MESSAGE_RAFT || message->type == MESSAGE_FETCH_REPLY))
         node->traffic_ns[message->peer] = node->now_ns;
+
     if (message->partial && message->type != MESSAGE_RAFT) {
         if (is_member && may_speak) receive_partial(node, message);
-    } else if (!rule->is_known || !may_speak) {
+        return;
+    }
+
+    if (!rule->is_known || !may_speak) {
         node->counters.frames_refused++;
-    } else if (is_member || rule->from_outsider ||
-               (rule->from_provisional && node_peer_may_lead(&node->replication, message->peer))) {
+        return;
+    }
+
+    bool is_allowed = is_member || rule->from_outsider ||
+                      (rule->from_provisional && node_peer_may_lead(&node->replication, message->peer));
+    if (is_allowed) {
         if (rule->while_starting || node_is_operational(node)) receive_from_peer(node, message);
     } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
-        node_peer_request_refused(&node->replication,
-                                  message->peer); /* a newer member sends the other types in good faith */
+        /* Other types are dropped silently: a member that we do not know yet sends them in good faith. */
+        node_peer_request_refused(&node->replication, message->peer);
     }
 }
 
@@ -93,16 +105,19 @@ void node_messages_receive(struct node *node)
 {
     struct transport_message message;
     const struct transport_ops *ops = node->transport->ops;
+
     for (int i = 0; i < NODE_MESSAGES_PER_ITERATION_MAX; i++) {
         /* A step may need a persist. Without space for one, messages wait in the transport. */
         if (node_is_operational(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
         if (!ops->next(node->transport, &message)) return;
-        /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
-         * iteration began. */
+
+        /* Read the clock again: shared memory may deliver a message that was sent after the iteration began. A lease
+         * promise counted from the older time would expire too early (R5). */
         node->now_ns = node_clock_ns(node);
         receive_dispatch(node, &message);
         ops->consume(node->transport);
         if (node->failed != 0) return;
     }
+
     node_wake(node, NODE_LOOP); /* more messages are waiting for the next iteration */
 }

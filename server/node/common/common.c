@@ -15,12 +15,14 @@ void common_log(struct common *common, enum node_log_level level, const char *fo
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
+
     common->env.log(common->env.context, level, "node", text);
 }
 
 void common_fail(struct common *common, int error, const char *format, ...)
 {
     if (common->failed != 0) return; /* only the first error is reported */
+
     va_list args;
     va_start(args, format);
     vsnprintf(common->failed_why, sizeof common->failed_why, format, args);
@@ -32,6 +34,7 @@ bool node_drop_machine_words(char *text, size_t capacity)
 {
     char *words = strstr(text, NODE_MACHINE_SAYS);
     if (words == NULL) return false;
+
     *words = 0;
     text_append(text, capacity, " (the log lines have the details)");
     return true;
@@ -48,6 +51,7 @@ void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code c
     (void)node_drop_machine_words(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES);
 }
 
+/* Records an allocation, for node_close() to free. */
 static void *common_own(struct common *common, void *memory)
 {
     lk_assert(common->allocation_count < NODE_ALLOCATIONS_MAX);

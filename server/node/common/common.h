@@ -17,7 +17,7 @@
 #define NODE_LAYER_BELOW(layer) union { struct layer layer; struct layer; }
 /* clang-format on */
 
-/* What modules.c does for each module of a layer. Each member may be left out.
+/* The hooks of a module, which modules.c calls. All are optional.
  * state_bytes   of the module's private struct, which is allocated and zeroed before `open`
  * open          prepares that struct. The data directory is not open yet. Returns 0 or ENOMEM.
  * close         frees all that node_alloc() and node_reserve() did not give. Called only if open succeeded, and before
@@ -40,7 +40,7 @@
 #define NODE_MS UINT64_C(1000000)
 enum { NODE_ALLOCATIONS_MAX = 64 + RAFT_MEMBERS_MAX }; /* for the modules, and a buffer for each peer */
 
-/* How far a read is that the loop hands to the control thread. */
+/* The state of a disk read that the loop delegates to the control thread. */
 enum node_load_state { NODE_LOAD_IDLE, NODE_LOAD_WANTED, NODE_LOAD_READING, NODE_LOAD_DONE };
 
 /* Every module may read these fields. The comments say which file changes them. */
@@ -62,7 +62,7 @@ struct common {
     struct node_host host;    /* node_host_set() */
 
     /* common.c */
-    int failed; /* the error that ends the process; 0 = none */
+    int failed; /* the fatal error; 0 = none */
     char failed_why[NODE_WHY_BYTES_MAX];
     void *allocations[NODE_ALLOCATIONS_MAX];
     unsigned allocation_count;
@@ -88,7 +88,8 @@ extern const struct common_module node_telemetry_module;
 #define node_log(layer, ...) common_log(&(layer)->common, __VA_ARGS__)
 void common_log(struct common *common, enum node_log_level level, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Let the process end after this iteration, with this error and sentence. Only the first failure is kept. */
+
+/* Record a fatal error. The process exits after this iteration; only the first error is kept. */
 #define node_fail(layer, ...) common_fail(&(layer)->common, __VA_ARGS__)
 void common_fail(struct common *common, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
@@ -96,10 +97,11 @@ void common_fail(struct common *common, int error, const char *format, ...) __at
 void *node_alloc(struct common *common, size_t bytes);
 /* The same for a large buffer, which is not zeroed. A module may also reserve a buffer when it first needs one. */
 void *node_reserve(struct common *common, size_t bytes);
-/* Truncate a text before the machine's own words, because people without the permission to read see problems and
- * events.
- * Returns whether the text had such words. */
+
+/* Cut off any text written by the state machine, because users without read permission can see problems and events.
+ * Returns whether anything was cut. */
 bool node_drop_machine_words(char *text, size_t capacity);
+
 /* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
  * line with this node's name in place of the words "this node". Warnings without space are dropped. */
 #define node_warn(ret, ...) node_warn_about(ret, NODE_WARNING_OWN, __VA_ARGS__)

@@ -18,7 +18,7 @@ const struct problem_kind problem_kinds[] = {
                 "The node has known no leader for two election timeouts. A leader needs a majority of the "
                 "voters that are running, reach each other and can write to their disks. A node that is isolated "
                 "reports the same, although the others may work: ask another node, too.",
-            .by_itself = "Commands and linearizable queries are refused. No acknowledged command is lost by waiting. "
+            .by_itself = "Commands and linearizable queries are rejected. No acknowledged command is lost by waiting. "
                          "The voters elect a leader as soon as a majority is back.",
             .to_do =
                 "Fix the other problems that `lockstep status` shows. Only if a majority is permanently lost, read "
@@ -64,7 +64,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Mount the data, restore a backup, or run `lockstep cluster init` if the cluster is new.",
             .meaning = "Either the cluster is new, or the nodes have lost their data: a volume is not mounted, or a "
                        "restore has failed.",
-            .by_itself = "The node waits, and refuses commands. It never begins a cluster by itself.",
+            .by_itself = "The node waits, and rejects commands. It never bootstraps a cluster automatically.",
             .to_do =
                 "If the cluster had data, mount that data and restart the node, or run `lockstep backup restore`. "
                 "If the cluster is new, start all nodes of the configuration file and run `lockstep cluster init`.",
@@ -91,7 +91,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "repairing",
-            .sentence = "NODE found corrupt data at its start.",
+            .sentence = "NODE found corrupt data at startup.",
             .advice = "Keep the other members running, and check that disk.",
             .meaning =
                 "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
@@ -127,8 +127,9 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "warn: less than 10 % of the disk of the data directory or of the journal is free, or less than "
                        "the next snapshot needs. bad: a write has found no space. The node then stores new commands "
                        "only while its in-memory log (the ring) and its journal have space.",
-            .by_itself = "Without space for a snapshot, the log grows. A leader whose disk is full offers leadership "
-                         "to the other voters. The node looks for space once a second, and resumes when there is some.",
+            .by_itself =
+                "Without space for a snapshot, the log grows. A leader whose disk is full offers leadership "
+                "to the other voters. The node checks for free space once per second, and resumes when there is some.",
             .to_do = "Free some space, or enlarge the file system. Or stop the node, and move its directory to a "
                      "larger disk. Never delete a file in the data directory.",
         },
@@ -156,7 +157,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE could not read data back from its disk.",
             .advice = "Check that disk.",
             .meaning = "The running node has found a corrupt log entry or snapshot on its disk.",
-            .by_itself = "The machine still has the state, so the node replaces the corrupt data by a new snapshot. "
+            .by_itself = "The state is still in memory, so the node replaces the corrupt data with a new snapshot. "
                          "The problem is shown for another hour, because the disk may fail again.",
             .to_do = "Check the disk, and replace it if it reports errors.",
         },
@@ -168,7 +169,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE is behind the log.",
             .advice = "If the lag persists, lower the load, or check CPU, disk and network.",
             .meaning =
-                "A log entry has waited 2 s for the node's machine. On the leader, commands wait that long. On a "
+                "A log entry has waited 2 s for the node's state machine. On the leader, commands wait that long. On a "
                 "follower, local queries see a stale state. The machine may be replaying the log after a start, "
                 "changing its version, or too slow for the load. Or entries are slow to arrive or to commit. "
                 "A voter that has not stored an entry 1 s after its commit does not count for may_fail.",
@@ -186,11 +187,12 @@ const struct problem_kind problem_kinds[] = {
             .cell = "snapshot fails",
             .sentence = "NODE cannot install the leader's snapshot.",
             .advice = "See the log of NODE for the reason.",
-            .meaning = "The node needs the leader's snapshot to catch up, but its machine does not start from that "
-                       "snapshot.",
+            .meaning =
+                "The node needs the leader's snapshot to catch up, but its state machine does not start from that "
+                "snapshot.",
             .by_itself = "The node tries again.",
-            .to_do = "Give the node the memory or the machine's file that it lacks. If the machine cannot read its "
-                     "own snapshots, upgrade to a fixed machine.",
+            .to_do = "Give the node the memory or the plugin that it lacks. If the state machine cannot read its "
+                     "own snapshots, upgrade to a fixed version.",
         },
     [PROBLEM_MACHINE_STALLED] =
         {
@@ -198,13 +200,14 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine hangs",
-            .sentence = "The machine of NODE does not return from a call.",
-            .advice = "NODE restarts the machine after runner.call_timeout.",
-            .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
-                       "stores log entries and votes.",
+            .sentence = "The state machine of NODE does not return from a call.",
+            .advice = "NODE restarts the state machine after runner.call_timeout.",
+            .meaning =
+                "A call into the state machine has lasted 5 s. The node applies no commands meanwhile, but it still "
+                "stores log entries and votes.",
             .by_itself = "Leadership moves to a member that has applied more. After runner.call_timeout (30 s), the "
-                         "node kills the machine's process and restarts it.",
-            .to_do = "Look for an endless loop in the machine. If the call is meant to take so long, raise "
+                         "node kills the state machine's process and restarts it.",
+            .to_do = "Look for an infinite loop in the state machine. If the call is meant to take that long, raise "
                      "runner.call_timeout.",
         },
     [PROBLEM_MACHINE_HALTED] =
@@ -213,15 +216,16 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine halted",
-            .sentence = "The machine of NODE cannot apply a command.",
-            .advice = "Fix the cause that `lockstep status` names, or upgrade to a fixed machine.",
-            .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
-                       "that place, but it still stores log entries and votes.",
+            .sentence = "The state machine of NODE cannot apply a command.",
+            .advice = "Fix the cause that `lockstep status` names, or upgrade to a fixed version.",
+            .meaning =
+                "The state machine has failed twice at the same place in the log. The node applies nothing after "
+                "that place, but it still stores log entries and votes.",
             .by_itself =
                 "The node tries again, and asks for a state transfer from a member that has passed the command. If "
                 "no member can apply the command, the leader skips it, unless the configuration forbids that "
                 "or a client may have seen a result.",
-            .to_do = "Run `lockstep machine upgrade` with a fixed machine, or `lockstep machine skip` with the "
+            .to_do = "Run `lockstep machine upgrade` with a fixed version, or `lockstep machine skip` with the "
                      "position that `lockstep status` shows.",
         },
     [PROBLEM_MACHINE_DEGRADED] =
@@ -229,32 +233,33 @@ const struct problem_kind problem_kinds[] = {
             .code = "machine_degraded",
             .level = LEVEL_WARN,
             .cell = "machine degraded",
-            .sentence = "The machine of NODE runs without its hash, its snapshots, its timers or its figures.",
-            .advice = "Upgrade to a fixed machine.",
-            .meaning = "The machine has failed in hash(), in report(), in a snapshot call or at a timer, or its "
-                       "snapshot is late or "
-                       "cannot be restored.",
+            .sentence = "The state machine of NODE runs without its hash, snapshots, timers or statistics.",
+            .advice = "Upgrade to a fixed state machine.",
+            .meaning = "The state machine has failed in hash(), in report(), in a snapshot call or at a timer, or its "
+                       "snapshot is late or cannot be restored.",
             .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
                          "the log grows, and timers pause for up to a minute.",
-            .to_do = "Fix the machine. `lockstep status` names the failed call and the next step.",
+            .to_do = "Fix the state machine. `lockstep status` names the failed call and the next step.",
         },
     [PROBLEM_MEMORY_LOW] =
         {
             .code = "memory",
             .level = LEVEL_WARN,
             .cell = "memory low",
-            .sentence = "NODE has too little memory for its machine.",
+            .sentence = "NODE has too little memory for its state machine.",
             .advice = "Give NODE more memory and raise runner.memory, or make the state and its quota smaller.",
-            .meaning = "warn: the machine holds more than 90 % of runner.memory. Or the quota is more than half of "
-                       "runner.memory or of the host's memory, although a snapshot may double the state. bad: the "
-                       "machine ran out of memory twice at the same place in the log, or the node was killed three "
-                       "times while its machine started.",
-            .by_itself = "At its limit the machine restarts with 25 % more. Beyond that, the machine is halted, and "
-                         "tries again at least once a minute. The node still stores log entries and votes, and no "
-                         "acknowledged command is lost by waiting.",
+            .meaning =
+                "warn: the state machine uses more than 90 % of runner.memory. Or the quota is more than half of "
+                "runner.memory or of the host's memory, although a snapshot may double the state. bad: the "
+                "machine ran out of memory twice at the same place in the log, or the node was killed three "
+                "times while its machine started.",
+            .by_itself =
+                "At its limit the state machine restarts with 25 % more. Beyond that, the machine is halted, and "
+                "tries again at least once a minute. The node still stores log entries and votes, and no "
+                "acknowledged command is lost by waiting.",
             .to_do = "Give the host or container more memory, raise runner.memory, and restart the nodes one at a "
                      "time. Set runner.memory if the whole node is killed. Keep the quota at a quarter of the memory. "
-                     "If the machine leaks, run `lockstep machine upgrade` with a fixed machine.",
+                     "If the state machine leaks, run `lockstep machine upgrade` with a fixed version.",
         },
     [PROBLEM_BAD_RELEASE] =
         {
@@ -262,7 +267,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "bad release",
             .sentence = "NODE has skipped several commands in a row since the last upgrade.",
-            .advice = "Roll back to the previous version of the machine.",
+            .advice = "Roll back to the previous version of the state machine.",
             .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
             .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
             .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may keep sending.",
@@ -274,7 +279,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "skip in doubt",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
             .advice = "Bring all members back, or skip the command yourself.",
-            .meaning = "The leader's machine is halted at a command, and the leader cannot prove that no member "
+            .meaning = "The leader's state machine is halted at a command, and the leader cannot prove that no member "
                        "has applied that command.",
             .by_itself = "The leader decides when the reports of the members remove the doubt.",
             .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",
@@ -286,16 +291,17 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "state diverged",
             .sentence = "NODE's state differs from that of the majority.",
-            .advice = "NODE refuses requests until a state transfer has replaced its state. Check that the machine is "
-                      "deterministic.",
-            .meaning =
-                "After the same commands, the node's hashes differ from those of a majority of the voters. The machine "
-                "is not deterministic, or the host's memory is faulty.",
-            .by_itself =
-                "The node stops its machine, keeps the evidence in its data directory, and gets the state of another "
-                "member by a state transfer. After a second difference within an hour, the machine stays "
-                "stopped.",
-            .to_do = "Read the evidence in the folder divergence-N, and upgrade to a deterministic machine. If the "
+            .advice =
+                "NODE rejects requests until a state transfer has replaced its state. Check that the state machine is "
+                "deterministic.",
+            .meaning = "After the same commands, the node's hashes differ from those of a majority of the voters. The "
+                       "state machine "
+                       "is not deterministic, or the host's memory is faulty.",
+            .by_itself = "The node stops its state machine, keeps the evidence in its data directory, and gets the "
+                         "state of another "
+                         "member by a state transfer. After a second divergence within an hour, the machine stays "
+                         "stopped.",
+            .to_do = "Read the evidence in the directory divergence-N, and upgrade to a deterministic version. If the "
                      "host was at fault, restart the node. If no member can ever supply a state, stop the node and "
                      "delete the file `hashes` in its data directory to accept its own state.",
         },
@@ -305,13 +311,13 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_BAD,
             .cell = "states disagree",
             .sentence = "The states of the members differ, and no majority agrees.",
-            .advice = "Check that the machine and its hash() are deterministic.",
+            .advice = "Check that the state machine and its hash() are deterministic.",
             .meaning =
                 "After the same commands, members have different states, and no majority of the voters shares "
                 "one hash, or the member that differs hears nobody who knows that majority. Clients may get different "
                 "answers from different nodes.",
             .by_itself = "All members continue, because none can tell which state is right.",
-            .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
+            .to_do = "Start the missing voters, so that a majority can form. Make the state machine and its hash() "
                      "deterministic. If the states still differ, replace the members whose state is wrong.",
         },
     [PROBLEM_REPLIES_DISAGREE] =
@@ -327,7 +333,7 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "All members continue, and a replica whose state diverges is still repaired. After ten "
                          "seconds the comparison of replies starts again, so the problem ends if new replies agree. "
                          "The event log keeps the range of commands.",
-            .to_do = "Find the command in the range that the problem names, and upgrade to a fixed machine. A cluster "
+            .to_do = "Find the command in the range that the problem names, and upgrade to a fixed version. A cluster "
                      "from release 0.3 shows the problem until you run `lockstep cluster finalize-upgrade`.",
         },
     [PROBLEM_ADDRESS_DIFFERS] =
@@ -352,9 +358,10 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Set the clock of that host, and run NTP on all hosts.",
             .meaning = "The host's clock is more than 10 s ahead of the clocks of a majority of the voters, or behind "
                        "them. If no majority agrees, as in a cluster of two, each side has this problem.",
-            .by_itself = "Log time (the clock that the machine sees) follows the majority, also while this node leads, "
-                         "so no timer fires early. If no "
-                         "majority agrees, log time jumps only to the earlier clock, and timers may be late.",
+            .by_itself =
+                "Log time (the clock that the state machine sees) follows the majority, also while this node leads, "
+                "so no timer fires early. If no "
+                "majority agrees, log time jumps only to the earlier clock, and timers may be late.",
             .to_do = "Compare the hosts' clocks with a clock that you trust. Set the wrong ones, and run NTP on all "
                      "hosts. The node needs no restart.",
         },
@@ -366,11 +373,12 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Log time is ahead of the majority's clocks.",
             .advice = "Check the clocks of all hosts. If they are right, wait, or rewind log time.",
             .command = "lockstep time rewind",
-            .meaning = "Log time (the clock that the machine sees) is more than 10 s ahead of the clocks of a majority "
-                       "of the voters. These clocks were "
-                       "ahead and have been corrected, or they are behind now. The leader reports this problem.",
+            .meaning =
+                "Log time (the clock that the state machine sees) is more than 10 s ahead of the clocks of a majority "
+                "of the voters. These clocks were "
+                "ahead and have been corrected, or they are behind now. The leader reports this problem.",
             .by_itself = "Log time runs 10 % slower until it is right, which takes ten times as long as it is "
-                         "ahead. Timers take 11 % longer meanwhile, and the machine sees a wrong time of day.",
+                         "ahead. Timers take 11 % longer meanwhile, and the state machine sees a wrong time of day.",
             .to_do = "Set the clocks of all hosts, and run NTP. If the problem stays and you cannot wait, `lockstep "
                      "time rewind` sets log time back.",
         },
@@ -383,7 +391,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Renew the certificate.",
             .command = "lockstep cert node NODE",
             .meaning = "The node's certificate, that of its shard's relay, or the CA expires soon, or has expired. "
-                       "Members and clients refuse an "
+                       "Members and clients reject an "
                        "expired certificate.",
             .by_itself = "Lockstep does not renew certificates. The node loads new files without a restart.",
             .to_do = "Run `lockstep cert node` and copy the files to the node. For a relay, run `lockstep cert "
@@ -411,7 +419,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Get the current revocation list from the CA.",
             .meaning = "The date for the next update of a list in tls.crl has passed. The CA may have revoked more "
                        "certificates since.",
-            .by_itself = "The node refuses the certificates in the old list, and accepts all other valid certificates.",
+            .by_itself = "The node rejects the certificates in the old list, and accepts all other valid certificates.",
             .to_do = "Replace the file, and check the job that fetches it. The node loads the file without a restart.",
         },
     [PROBLEM_PEER_UNKNOWN] =
@@ -419,7 +427,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "peer_unknown",
             .level = LEVEL_WARN,
             .cell = "peer unknown",
-            .sentence = "NODE has no leader, and refuses a peer that claims to be a newer member.",
+            .sentence = "NODE has no leader, and rejects a peer that claims to be a newer member.",
             .advice = "If the peer is a member, add it to the configuration file of NODE and restart NODE. Otherwise "
                       "revoke its certificate.",
             .command = "lockstep member list",
@@ -442,7 +450,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "See which clients hold the most, or raise limits.connections.",
             .command = "lockstep status --clients",
             .meaning = "More than 90 % of the node's connections, file descriptors or sessions are in use.",
-            .by_itself = "At the limit, further clients are refused. A session that is not kept alive expires.",
+            .by_itself = "At the limit, further clients are rejected. A session that is not kept alive expires.",
             .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise "
                      "limits.connections, `ulimit -n` and the memory limit. The number of sessions is fixed.",
         },
@@ -455,7 +463,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Restart the nodes with the same build, one at a time.",
             .meaning =
                 "info: the members have run different builds for an hour, or the cluster still writes an older "
-                "format level than the leader's build can. warn: the node's replica has differed from the others after "
+                "format level than the leader's build can. warn: the node's replica has diverged from the others after "
                 "a start with another build, so the node is not ready. bad: the log has a format level or a type of "
                 "entry "
                 "that the node's build does not know.",
@@ -490,8 +498,9 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Wait for NODE before you stop another node.",
             .meaning = "The node is new or was away, and the leader's log no longer has the entries that the node "
                        "lacks. The node does not count for the majority that a command needs.",
-            .by_itself = "The leader sends its snapshot. The node's machine starts from that snapshot, and then the "
-                         "node accepts log entries again.",
+            .by_itself =
+                "The leader sends its snapshot. The node's state machine starts from that snapshot, and then the "
+                "node accepts log entries again.",
             .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
         },
     [PROBLEM_REPLAY_DIFFERS] =
@@ -499,15 +508,16 @@ const struct problem_kind problem_kinds[] = {
             .code = "replay_differs",
             .level = LEVEL_BAD,
             .cell = "replay differs",
-            .sentence = "The machine of NODE gave different results when it applied the log again.",
-            .advice = "Make the machine and its hash() deterministic, and upgrade to that version.",
-            .meaning = "The machine depends on something outside the log, such as a clock, or the host's memory is "
-                       "faulty. Answers that clients have received may no longer hold.",
+            .sentence = "The state machine of NODE gave different results when it replayed the log.",
+            .advice = "Make the state machine and its hash() deterministic, and upgrade to that version.",
+            .meaning =
+                "The state machine depends on something outside the log, such as a clock, or the host's memory is "
+                "faulty. Answers that clients have received may no longer hold.",
             .by_itself =
                 "The node asks for a state transfer from a member that still has the first results. If no "
                 "member has them, "
                 "the node continues with the new results. The problem is shown for an hour, or until an upgrade.",
-            .to_do = "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a fixed machine. Check "
+            .to_do = "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a fixed version. Check "
                      "what clients were told since the last snapshot.",
         },
     [PROBLEM_OUT_OF_MEMORY] =
@@ -526,9 +536,10 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The state is near its quota, or has reached it.",
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state quota",
-            .meaning = "warn: the state takes 80 % of the quota. bad: commands of clients that would make the state "
-                       "grow are refused with the code 1007. Keys and values count for the quota, and so do entities, "
-                       "jobs, dead letters and waiting messages.",
+            .meaning =
+                "warn: the state takes 80 % of the quota. bad: commands of clients that would make the state "
+                "grow are rejected with error code 1007. Keys and values count for the quota, and so do entities, "
+                "jobs, dead letters and waiting messages.",
             .by_itself = "Queries, commands that add no data, timers and the answers of workers continue. Above twice "
                          "the quota, the timers and waiting messages of entities are held back. No data is removed, "
                          "and no timer or message is lost.",
@@ -552,8 +563,9 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Jobs have used up their attempts.",
             .advice = "Fix the cause, then run `lockstep jobs --retry QUEUE`.",
             .command = "lockstep jobs",
-            .meaning = "A job has failed at its last attempt, and the machine has not handled that failure. No worker "
-                       "gets such a job.",
+            .meaning =
+                "A job has failed at its last attempt, and the state machine has not handled that failure. No worker "
+                "gets such a job.",
             .by_itself = "The job is kept until an operator retries or drops it.",
             .to_do = "Read the reasons in `lockstep jobs QUEUE --failed`. Run `lockstep jobs --retry` or `lockstep "
                      "jobs --drop`, with the id of a job or the name of a queue.",
@@ -567,10 +579,10 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Start a worker, or see why the jobs do not finish.",
             .command = "lockstep jobs",
             .meaning = "The oldest open job of a queue is older than runner.stuck_after (5 min). The queue has no "
-                       "worker or too few, a worker has misspelt its name, or the job fails again and again.",
+                       "worker or too few, a worker has misspelt its name, or the job fails repeatedly.",
             .by_itself = "The job stays open until a worker finishes it, or its attempts are used up.",
             .to_do = "Look at `lockstep jobs QUEUE`, and start workers, for example with `lockstep work QUEUE`. If "
-                     "jobs are meant to take so long, raise runner.stuck_after.",
+                     "jobs are meant to take that long, raise runner.stuck_after.",
         },
     [PROBLEM_MESSAGES_STUCK] =
         {
@@ -606,12 +618,12 @@ const struct problem_kind problem_kinds[] = {
             .code = "shard_rejoining",
             .level = LEVEL_WARN,
             .cell = "shard rejoining",
-            .sentence = "Messages between shards are held, because a rejoin has begun and has not ended.",
+            .sentence = "Messages between shards are held, because a rejoin has started and has not finished.",
             .advice = "If the rejoin was interrupted, run it again.",
             .command = "lockstep shard rejoin",
             .meaning = "A rejoin holds the messages and the buckets for a few seconds, while it gives each bucket one "
                        "owner. Clients are served.",
-            .by_itself = "Nothing, if the command has ended. The held messages count for the quota.",
+            .by_itself = "Nothing, if the command has exited. The held messages count for the quota.",
             .to_do = "Run the rejoin again, when all shards answer.",
         },
     [PROBLEM_SHARD_STUCK] =
@@ -628,7 +640,7 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The messages are kept, count for the quota, and are delivered in order. A move ends when "
                          "both shards work. No timeout decides a move, so no entity has two owners.",
             .to_do = "Repair the other shard, or raise its quota. If that shard is lost, restore it and rejoin. If all "
-                     "shards are well, read the lines of the relay in the leader's log: with TLS the relay needs "
+                     "shards are healthy, read the lines of the relay in the leader's log: with TLS the relay needs "
                      "tls.relay_certificate and its permissions.",
         },
     [PROBLEM_TIMERS_LATE] =
@@ -636,7 +648,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "timers_late",
             .level = LEVEL_WARN,
             .cell = "timers late",
-            .sentence = "The machine's timers are late.",
+            .sentence = "The state machine's timers are late.",
             .advice = "Look for failed timers in the node's log, or lower the load.",
             .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
                        "the cluster runs them, or the cluster is catching up after an outage.",
@@ -651,8 +663,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Messages, timers or answers have become dead letters.",
             .advice = "Read the reasons, then deliver each dead letter again, or drop it.",
             .command = "lockstep dead-letters",
-            .meaning =
-                "The machine could not take a message, a timer or the answer to a job, and no rule has handled that.",
+            .meaning = "The state machine could not process a message, a timer or the answer to a job, and no rule has "
+                       "handled that.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
             .to_do = "Read the reasons in `lockstep dead-letters`, and fix the cause. Then run `lockstep dead-letters "
                      "--again "
@@ -664,12 +676,12 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "entities stopped",
             .sentence = "Entities were stopped after a fault.",
-            .advice = "Fix the machine, then send each entity .resume, .restart or .end.",
+            .advice = "Fix the state machine, then send each entity .resume, .restart or .end.",
             .meaning = "A handler had a fault, and its behaviour stops the entity then. A stopped entity takes no "
                        "messages, and its timer does not fire.",
             .by_itself = "The entity keeps its record, and stays stopped.",
             .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Fix the "
-                     "machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
+                     "state machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
         },
     [PROBLEM_SETTINGS_CHANGING] =
         {
@@ -677,16 +689,17 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_INFO,
             .cell = "settings differ",
             .sentence = "The nodes' files differ from each other, or from the cluster.",
-            .advice = "Give all nodes the same files, with the present members.",
+            .advice = "Give all nodes the same files, with the current members.",
             .meaning = "info: a changed setting has not reached all nodes yet, or a file's members, addresses or ring "
                        "differ from those in the cluster's log. warn: nodes have differed for three minutes in a "
                        "setting that must be equal, or for an hour if the setting needs a restart. A revoked "
                        "certificate or permission may still work at some nodes.",
             .by_itself = "For the members, the log takes precedence. Otherwise each node follows its own files, so the "
                          "answer to a client depends on the node that it asks.",
-            .to_do = "Compare `lockstep config check --show` on the named nodes, and their CA files and revocation "
-                     "lists. Nodes read [access], certificate_name and those files by themselves. For other settings, "
-                     "restart the nodes one at a time.",
+            .to_do =
+                "Compare `lockstep config check --show` on the named nodes, and their CA files and revocation "
+                "lists. Nodes reload [access], certificate_name and those files automatically. For other settings, "
+                "restart the nodes one at a time.",
         },
     [PROBLEM_SETTINGS_DIFFER] =
         {
@@ -700,7 +713,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "reload_failed",
             .level = LEVEL_WARN,
             .cell = "reload failed",
-            .sentence = "NODE has refused a changed file.",
+            .sentence = "NODE has rejected a changed file.",
             .advice = "Fix the file that `lockstep status` names.",
             .meaning = "The node's configuration file, certificate, key, CA file or revocation list is invalid. The "
                        "change is not in effect, and the node may not be able to start again with these files.",
@@ -731,10 +744,11 @@ const struct problem_kind problem_kinds[] = {
             .cell = "wants to stop",
             .sentence = "NODE stops when the cluster can spare it.",
             .advice = "Bring the other voters back.",
-            .meaning = "The node runs with --keep-quorum and has got SIGTERM, as in a rollout or a restart. Without "
-                       "this node, too few voters would be left.",
+            .meaning =
+                "The node runs with --keep-quorum and has received SIGTERM, as in a rollout or a restart. Without "
+                "this node, too few voters would be left.",
             .by_itself = "The node serves as usual, and stops as soon as enough other voters have caught up.",
-            .to_do = "Fix the other problems. SIGINT stops the node at once, and commands are then refused.",
+            .to_do = "Fix the other problems. SIGINT stops the node immediately, and commands are then rejected.",
         },
     [PROBLEM_READ_ONLY] =
         {
@@ -744,7 +758,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE runs with read_only.",
             .advice = "When you have read what you need, start NODE without read_only.",
             .meaning =
-                "The setting keeps a restored state as it is. While this node leads, commands are refused, no timer "
+                "The setting keeps a restored state as it is. While this node leads, commands are rejected, no timer "
                 "fires, and no job is offered.",
             .by_itself = "Queries are answered.",
             .to_do = "Restart the node without the setting. All timers that are overdue then fire.",
@@ -757,8 +771,8 @@ const struct problem_kind problem_kinds[] = {
 
 enum problem_code problem_find(const char *name, enum problem_level level)
 {
-    enum problem_code code = 0;
-    while (code < PROBLEM_CODES && (problem_kinds[code].level != level || strcmp(problem_kinds[code].code, name) != 0))
-        code++;
-    return code;
+    for (enum problem_code code = 0; code < PROBLEM_CODES; code++)
+        if (problem_kinds[code].level == level && strcmp(problem_kinds[code].code, name) == 0) return code;
+
+    return PROBLEM_OF_NEWER_BUILD;
 }

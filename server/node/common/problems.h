@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* problems.h - O3: the table of all that can be wrong with a member. Constant data; needs no node. Thread: any. */
+/* problems.h - the table of everything that can be wrong with a member (O3). Constant data. Thread: any. */
 #ifndef LOCKSTEP_SERVER_NODE_PROBLEMS_H
 #define LOCKSTEP_SERVER_NODE_PROBLEMS_H
 
@@ -13,7 +13,7 @@ enum { PROBLEM_NAME_BYTES_MAX = 32 }; /* of a code, with the final 0 */
 /* O3: an incident that the node has repaired automatically is shown for an hour, so that an operator notices it. */
 #define PROBLEM_INCIDENT_NS UINT64_C(3600000000000)
 
-/* A row for each level of a code. The numbers stay in this process: a report has the code's text and the level. */
+/* One row for each level of a code. These numbers may change: reports carry the code's text and the level. */
 enum problem_code {
     PROBLEM_NO_LEADER,
     PROBLEM_MEMBER_UNREACHABLE,

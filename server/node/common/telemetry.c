@@ -13,7 +13,7 @@
 #include "base/text.h"
 #include "server/node/common/common.h"
 
-enum { FOLLOWED_MAX = 1024 }; /* while so many entries are under way, further entries are not measured */
+enum { FOLLOWED_MAX = 1024 }; /* with this many entries in flight, further entries are not measured */
 
 struct followed_entry {
     raft_index index;
@@ -37,10 +37,12 @@ void node_event_log_add(struct common *common, enum problem_level level, const c
     struct logged_event *event = &t->events[at];
     t->events_ns[at] = common->now_ns;
     *event = (struct logged_event){.seq = t->event_count, .level = level};
+
     va_list args;
     va_start(args, format);
     vsnprintf(event->text, sizeof event->text, format, args);
     va_end(args);
+
     if (node_drop_machine_words(event->text, sizeof event->text)) text_append(event->text, sizeof event->text, ".");
     text_printable(event->text, sizeof event->text, event->text, strlen(event->text));
     text_printable(event->node, sizeof event->node, name, strlen(name));
@@ -55,6 +57,7 @@ uint32_t node_event_log_read(const struct common *common, struct logged_event re
         ret[i] = t->events[at];
         ret[i].age_ms = (common->now_ns - t->events_ns[at]) / NODE_MS;
     }
+
     return count;
 }
 
@@ -76,10 +79,14 @@ const struct equal_setting_kind equal_setting_kinds[] = {
 
 /* --- the stages of an entry --- */
 
+/* Records the latency of the oldest entry that has not passed this stage yet, once for each of its commands. */
 static void stage_pass(struct common *common, enum node_stage stage, uint64_t now_ns)
 {
     struct node_telemetry *t = common->telemetry;
-    const struct followed_entry *entry = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
+    lk_assert(stage == NODE_STAGE_SEALED || t->passed[stage] < t->passed[NODE_STAGE_SEALED]);
+
+    const struct followed_entry *entry = &t->followed[t->passed[stage] % FOLLOWED_MAX];
+    t->passed[stage]++;
     histogram_add(&common->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
 }
 
@@ -87,9 +94,13 @@ void node_stages_begin(struct common *common, struct entry_base base, uint32_t c
 {
     struct node_telemetry *t = common->telemetry;
     uint64_t sealed = t->passed[NODE_STAGE_SEALED];
+
+    /* Any stage can be the slowest: followers may commit an entry before it is durable here. */
     for (enum node_stage stage = 0; stage < NODE_STAGES; stage++)
         if (sealed - t->passed[stage] == FOLLOWED_MAX) return;
-    t->followed[sealed % FOLLOWED_MAX] = (struct followed_entry){base.index, base.next_position - 1, came_ns, count};
+
+    t->followed[sealed % FOLLOWED_MAX] = (struct followed_entry){
+        .index = base.index, .last = base.next_position - 1, .came_ns = came_ns, .count = count};
     stage_pass(common, NODE_STAGE_SEALED, node_clock_ns(common));
 }
 
@@ -103,6 +114,7 @@ static bool stage_is_reached(const struct common *common, enum node_stage stage,
 {
     const struct node_telemetry *t = common->telemetry;
     if (t->passed[stage] == t->passed[NODE_STAGE_SEALED]) return false;
+
     const struct followed_entry *entry = &t->followed[t->passed[stage] % FOLLOWED_MAX];
     if (stage == NODE_STAGE_DURABLE) return entry->index <= progress.durable;
     if (stage == NODE_STAGE_COMMITTED) return entry->index <= progress.committed;
@@ -119,7 +131,7 @@ void node_stages_advance(struct common *common, struct stage_progress progress)
             stage_pass(common, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(common) : common->now_ns);
 }
 
-/* TL4: the lines are about this node. */
+/* Warns about configuration files and certificates that could not be reloaded (TL4). */
 static void telemetry_status(const struct common *common, struct node_status *ret)
 {
     for (unsigned i = 0; i < NODE_RELOADS; i++)

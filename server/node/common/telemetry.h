@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* telemetry.h - what the other modules record for people: the event log, histograms of durations, and the facts of the
- * host. health/ reads all of it. Recording calls no other module, and asks for no loop iteration and no random number.
+/* telemetry.h - data that modules record for operators: the event log, latency histograms, and facts about the host.
+ * health/ reads all of it. Recording calls no other module, requests no loop iteration and draws no random number,
+ * so it cannot change the course of a simulation.
  * Thread: loop, unless a comment names another thread. */
 #ifndef LOCKSTEP_SERVER_NODE_COMMON_TELEMETRY_H
 #define LOCKSTEP_SERVER_NODE_COMMON_TELEMETRY_H
@@ -51,8 +52,8 @@ enum equal_setting {
 };
 
 struct equal_setting_kind {
-    const char
-        *keys; /* a pattern for fnmatch() over the keys of `lockstep config check --show`; NULL = a file's content */
+    /* An fnmatch() pattern for the keys of `lockstep config check --show`; NULL = the content of a file. */
+    const char *keys;
     const char *title; /* NULL = the key */
     bool is_reloaded;  /* with the credentials; any other setting needs a restart */
 };
@@ -82,7 +83,7 @@ struct node_host {
     struct disk_space data, journal;             /* journal: only with a journal_dir */
     uint64_t memory_bytes, machine_memory_bytes; /* resident */
     uint64_t machine_allocated_bytes;            /* that runner.memory limits */
-    uint64_t memory_bytes_max;                   /* of the computer, or of the node's control group */
+    uint64_t memory_bytes_max;                   /* of the host, or of the node's control group */
     uint64_t cpu_ns, machine_cpu_ns;             /* since the start; of all processes that ran a machine */
     uint32_t connections, connections_max;       /* of clients */
     uint32_t descriptors, descriptors_max;
@@ -92,13 +93,14 @@ struct node_host {
     struct setting_digests settings;
     char refused[NODE_RELOADS][NODE_WARNING_BYTES]; /* a line for node_warn() while a reload is refused */
 };
-/* The server calls this once a second. The simulator makes the facts up. */
+
+/* The server calls this once per second. The simulator supplies synthetic values. */
 void node_host_set(struct node *node, const struct node_host *host);
 const struct node_host *node_host_of(const struct node *node);
 
 /* --- durations --- */
 
-/* The way of a command through the leader. DURABLE means on this node's disk, and may come last. */
+/* The stages of a command on the leader. DURABLE refers to the leader's own disk, and may be reached last. */
 enum node_stage {
     NODE_STAGE_SEALED,
     NODE_STAGE_DURABLE,
@@ -122,10 +124,12 @@ struct node_durations *node_durations_of(struct node *node);
 void node_stages_begin(struct common *common, struct entry_base base, uint32_t count, uint64_t came_ns);
 /* Leadership has ended, so the sealed entries are followed no further. */
 void node_stages_forget(struct common *common);
+
 struct stage_progress {
     raft_index durable, committed;
     log_position applied, unanswered; /* unanswered: the first command that has no answer yet */
 };
+
 /* Note the stages that the sealed entries have reached. */
 void node_stages_advance(struct common *common, struct stage_progress progress);
 

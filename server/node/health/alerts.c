@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* alerts.c - O3: collects the problems of all members, and notes in the event log when each begins and ends.
+/* alerts.c - collects the problems of all members (O3), and logs an event when each begins and ends.
  * A problem has one of four sources, and the first source that names it wins:
  *   1. The member's own report.
  *   2. This node's warnings about another member.
@@ -111,7 +111,7 @@ static void alerts_format(const struct health *health, const char *line, unsigne
 
 /* --- the list --- */
 
-/* Every new cluster begins without a cluster, so that problem is no event. */
+/* Whether a problem is worth an event. Every new cluster starts out not bootstrapped, so that problem is not. */
 static bool alerts_is_event(enum problem_code code)
 {
     return problem_kinds[code].level > LEVEL_INFO && code != PROBLEM_NOT_BOOTSTRAPPED;
@@ -122,11 +122,13 @@ static bool alerts_comes_before(const struct overview_problem *a, const struct o
     return a->level != b->level ? a->level > b->level : a->code < b->code;
 }
 
+/* Inserts in order of severity. If the list is full, the least severe problem is dropped. */
 static void alerts_insert(struct overview *o, const struct overview_problem *problem)
 {
     unsigned at = o->problem_count;
     while (at > 0 && alerts_comes_before(problem, &o->problems[at - 1])) at--;
     if (at == OVERVIEW_PROBLEMS_MAX) return;
+
     if (o->problem_count < OVERVIEW_PROBLEMS_MAX) o->problem_count++;
     memmove(&o->problems[at + 1], &o->problems[at], (o->problem_count - 1 - at) * sizeof *problem);
     o->problems[at] = *problem;
@@ -140,17 +142,22 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
     const enum problem_level level = (enum problem_level)reported->level;
     struct overview_problem p = {
         .code = problem_find(reported->name, level), .level = level, .node = peer, .age_ms = reported->age_ms};
-    /* Most differences begin like this: two members have compared, and the deciding report is still on its way. */
+
+    /* Most divergences begin like this: two members have compared, and the deciding report is still in flight. */
     const bool is_undecided = p.code == PROBLEM_STATES_DISAGREE || p.code == PROBLEM_REPLIES_DISAGREE;
     if (is_undecided && p.age_ms < node_silence_ns(health) / NODE_MS) return;
+
     memcpy(p.name, reported->name, sizeof p.name);
     alerts_format(health, reported->line, reporter, &p);
+
+    /* Complete the suggested command with arguments that the table of problems cannot know. */
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
     if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, halted_at);
     if (p.code == PROBLEM_CLIENT_LIMIT_NEAR && p.command[0] != 0 &&
         alerts_is_plain_command(health->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);
+
     alerts_insert(health->alerts->overview, &p);
     if (!target->before.shown[p.code] && !target->now.shown[p.code] && alerts_is_event(p.code))
         node_event_log_add(&health->common, p.level, alerts_name(health, peer), "%s", p.text);
@@ -164,9 +171,11 @@ alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint6
 {
     struct alert_target *target = &health->alerts->targets[peer];
     if (target->now.holds[code]) return;
+
     target->now.holds[code] = true;
     target->age_ms[code] = target->before.holds[code] ? target->age_ms[code] + health->alerts->passed_ms : 0;
     if (target->age_ms[code] < after_ns / NODE_MS) return;
+
     struct reported_problem reported = {.level = problem_kinds[code].level, .age_ms = target->age_ms[code]};
     text_append(reported.name, sizeof reported.name, "%s", problem_kinds[code].code);
     va_list args;
@@ -193,24 +202,28 @@ static unsigned alerts_witness(const struct health *health, const struct member_
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_view *view = node_view_of(health, peer);
-        if (view->is_heard && view->heard_ns > silent->heard_ns + 2 * node_silence_ns(health) &&
-            !node_view_misses(view, silent->id))
-            return peer;
+        bool reported_later = view->is_heard && view->heard_ns > silent->heard_ns + 2 * node_silence_ns(health);
+        if (reported_later && !node_view_misses(view, silent->id)) return peer;
     }
+
     return RAFT_MEMBERS_MAX;
 }
 
+/* Explains a member's silence as precisely as the connection and the other members' reports allow. */
 static void alerts_silent(struct health *health, unsigned peer)
 {
     const struct member_view *view = node_view_of(health, peer);
     const char *name = alerts_name(health, peer);
     unsigned witness = alerts_witness(health, view);
+
     const struct transport_peer_status link = node_peer_link(&health->replication, peer);
-    const char *why = link.connected_out    ? "it is connected, but sends nothing"
-                      : link.reason[0] != 0 ? link.reason
-                                            : "there is no connection";
-    if (link.connected_out && link.member_id != view->id &&
-        node_peer_at(&health->replication, peer)->handshake_cluster_id == 0)
+    const char *why = link.reason[0] != 0 ? link.reason : "there is no connection";
+    if (link.connected_out) why = "it is connected, but sends nothing";
+
+    /* A node answers at the member's address, but with another id and without a cluster. */
+    bool was_wiped = link.connected_out && link.member_id != view->id &&
+                     node_peer_at(&health->replication, peer)->handshake_cluster_id == 0;
+    if (was_wiped)
         alerts_raise(health, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
     else if (witness < RAFT_MEMBERS_MAX)
         alerts_raise(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0,
@@ -220,15 +233,18 @@ static void alerts_silent(struct health *health, unsigned peer)
         alerts_raise(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0, "%s does not answer: %s", name, why);
 }
 
-/* Members notice at different times that another member has left or returned, so a partition must last. */
+/* Reports a partition between running members. Members notice at different times that another member has left or
+ * returned, so the partition is only shown once it has lasted. */
 static void alerts_links(struct health *health, unsigned peer)
 {
     const struct member_view *view = node_view_of(health, peer);
     char names[OVERVIEW_TEXT_BYTES] = "";
     if (view->latest.health.state.effects & PROBLEM_STOPS_LOG) return; /* such a member may read no messages */
+
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
         if (node_view_of(health, other)->is_heard && node_view_misses(view, node_view_of(health, other)->id))
             text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", alerts_name(health, other));
+
     if (names[0] != 0)
         alerts_raise(health, peer, PROBLEM_NETWORK_PARTITION, node_silence_ns(health), "%s receives nothing from %s",
                      alerts_name(health, peer), names);
@@ -256,57 +272,69 @@ static void alerts_behind(struct health *health, unsigned peer)
 
 static void alerts_build(struct health *health, unsigned peer)
 {
-    const struct overview_figures *own = &node_view_of(health, health->options.self)->latest.health.figures,
-                                  *other = &node_view_of(health, peer)->latest.health.figures;
+    const struct overview_figures *own = &node_view_of(health, health->options.self)->latest.health.figures;
+    const struct overview_figures *other = &node_view_of(health, peer)->latest.health.figures;
+
     if (strcmp(own->version, other->version) != 0 || strcmp(own->build_commit, other->build_commit) != 0)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_UPGRADE_OPEN, ALERTS_VERSIONS_NS,
                      "this node runs %s (%s), and %s runs %s (%s)", own->version, own->build_commit,
                      alerts_name(health, peer), other->version, other->build_commit);
 }
 
-/* Write the members in groups of equal digests: "n1, n2 against n3". Returns the number of groups. */
+/* Write the members in groups of equal digests: "n1, n2 vs. n3". Returns the number of groups. */
 static unsigned alerts_group_members(const struct health *health, enum equal_setting setting, bool with_silent,
                                      char ret[NODE_WARNING_BYTES])
 {
     uint64_t digests[RAFT_MEMBERS_MAX];
     unsigned groups = 0;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_view *view = node_view_of(health, peer);
         digests[peer] = view->is_heard || with_silent ? view->latest.health.settings.of[setting] : 0;
     }
+
     ret[0] = 0;
     for (unsigned first = 0; first < RAFT_MEMBERS_MAX; first++) {
         if (digests[first] == 0) continue;
-        text_append(ret, NODE_WARNING_BYTES, "%s%s", groups++ > 0 ? " vs. " : "", health->options.members[first].name);
+
+        text_append(ret, NODE_WARNING_BYTES, "%s%s", groups > 0 ? " vs. " : "", health->options.members[first].name);
+        groups++;
         for (unsigned peer = first + 1; peer < RAFT_MEMBERS_MAX; peer++) {
             if (digests[peer] != digests[first]) continue;
             text_append(ret, NODE_WARNING_BYTES, ", %s", health->options.members[peer].name);
-            digests[peer] = 0;
+            digests[peer] = 0; /* already listed */
         }
     }
+
     return groups;
 }
 
-/* O10: nodes that read the same new file do so within a second or two, which is not worth a line. */
+/* Reports settings that differ between members (O10). Nodes reload a shared file within a second or two, so such
+ * short differences are not shown. */
 static void alerts_settings(struct health *health)
 {
     struct node_alerts *a = health->alerts;
-    char recent[NODE_WARNING_BYTES] = "",
-         lasting[NODE_WARNING_BYTES] = ""; /* a rollout explains the recent differences */
+    char recent[NODE_WARNING_BYTES] = ""; /* differences that a running rollout explains */
+    char lasting[NODE_WARNING_BYTES] = "";
+
     for (enum equal_setting setting = 0; setting < EQUAL_SETTINGS; setting++) {
         const struct equal_setting_kind *kind = &equal_setting_kinds[setting];
         char members[NODE_WARNING_BYTES];
+
         /* A member's silence hides a difference, but does not end it. */
         if (alerts_group_members(health, setting, true, members) <= 1) a->differing_ms[setting] = 0;
+
         bool differs = alerts_group_members(health, setting, false, members) > 1;
         if (differs && a->differed[setting]) a->differing_ms[setting] += a->passed_ms;
         a->differed[setting] = differs;
         if (!differs) continue;
+
         bool lasts = a->differing_ms[setting] >= (kind->is_reloaded ? SETTINGS_RELOAD_MS : SETTINGS_RESTART_MS);
         char *list = lasts ? lasting : recent;
         text_append(list, NODE_WARNING_BYTES, "%s%s (%s)", list[0] != 0 ? ", and in " : "",
                     kind->title != NULL ? kind->title : kind->keys, members);
     }
+
     if (recent[0] != 0)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SETTINGS_CHANGING, 2 * node_silence_ns(health),
                      "The nodes differ in %s", recent);
@@ -319,6 +347,7 @@ static void alerts_no_leader(struct health *health, const struct presence *prese
     /* A node in repair learns of the leader only by a report. */
     uint64_t after_ns = node_is_operational(health) ? 2 * health->options.election_timeout_ns : node_silence_ns(health);
     unsigned needed = presence->voters / 2 + 1;
+
     if (presence->here < needed)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
                      "Commands are refused: %u of %u voters %s available, %u %s needed", presence->here,
@@ -349,16 +378,20 @@ static void alerts_failed_jobs(struct health *health, const struct application *
     const struct application_queue *worst = figures->queues;
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         if (figures->queues[i].failed > worst->failed) worst = &figures->queues[i];
+
     if (figures->totals.failed_jobs == 0) return;
-    if (figures->totals.queue_count == 0 || worst->failed == 0) { /* that queue is left out */
+    if (figures->totals.queue_count == 0 ||
+        worst->failed == 0) { /* the queue is not among those that the state machine reports */
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0, "%s",
                      alerts_amount(figures->totals.failed_jobs, "job has failed", "jobs have failed").text);
         return;
     }
+
     char others[96] = "";
     if (figures->totals.failed_jobs > worst->failed)
         text_append(others, sizeof others, ", and %s in other queues",
                     text_write_count(figures->totals.failed_jobs - worst->failed).text);
+
     alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0,
                  "Queue %s has %s%s; fix the cause, then run `lockstep jobs --retry %s`, or discard the jobs with "
                  "--drop: lockstep jobs %s --failed",
@@ -372,15 +405,18 @@ static void alerts_old_jobs(struct health *health, const struct overview_applica
     size_t oldest = 0, stuck = 0;
     for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
         if (!application->queues[i].is_stuck) continue;
-        if (stuck++ == 0 || queues[i].oldest_ns < queues[oldest].oldest_ns) oldest = i;
+        if (stuck == 0 || queues[i].oldest_ns < queues[oldest].oldest_ns) oldest = i;
+        stuck++;
     }
     if (stuck == 0) return;
+
     const struct application_queue *queue = &queues[oldest];
     char others[96] = "";
     if (stuck > 1)
         text_append(others, sizeof others, ". %s%s old jobs, too",
                     application->figures->totals.queues_left_out > 0 ? "At least " : "",
                     alerts_amount(stuck - 1, "other queue has", "other queues have").text);
+
     alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0,
                  "Queue %s has %s, the oldest for %s%s; start a worker, such as `lockstep work %s --exec PROGRAM`, "
                  "or see why the jobs do not finish: lockstep jobs %s",
@@ -392,39 +428,46 @@ static void alerts_stopped_entities(struct health *health, const struct applicat
 {
     const struct application_type *worst = figures->types;
     uint64_t stopped = 0;
-    for (const struct application_type *type = figures->types; type < figures->types + figures->totals.type_count;
-         type++) {
+    for (size_t i = 0; i < figures->totals.type_count; i++) {
+        const struct application_type *type = &figures->types[i];
         stopped += type->stopped;
         if (type->stopped > worst->stopped) worst = type;
     }
     if (stopped == 0) return;
+
     char others[96] = "";
     if (stopped > worst->stopped)
         text_append(others, sizeof others, ", and %s of other types", text_write_count(stopped - worst->stopped).text);
+
     alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_ENTITIES_STOPPED, 0,
                  "A fault has stopped %s of type %s%s: lockstep list %s --stopped",
                  alerts_amount(worst->stopped, "entity", "entities").text, worst->name, others, worst->name);
 }
 
-/* Under load, a full state moves around its limit. So a problem lasts until the state is 1 % below that limit. */
+/* Adds hysteresis: under load a full state hovers around its limit, so a problem lasts until the state is 1 % below. */
 static bool alerts_is_above(const struct health *health, enum problem_code code, uint64_t bytes, uint64_t limit_bytes)
 {
     bool was_above = health->alerts->targets[OVERVIEW_NOBODY].before.holds[code];
     return bytes > limit_bytes - (was_above ? limit_bytes / 100 : 0);
 }
 
+static const char *alerts_quota_effect(const struct application_totals *totals)
+{
+    if (totals->bytes / 2 > totals->quota_bytes)
+        return "Above twice the quota, timers and messages wait, and commands that add data are refused";
+    if (totals->is_managed) return "Commands whose data does not fit are refused";
+    return "Above the quota, commands that add data are refused";
+}
+
 static void alerts_quota(struct health *health, const struct application_totals *totals)
 {
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
-    const char *effect = totals->bytes / 2 > totals->quota_bytes
-                             ? "Above twice the quota, timers and messages wait, and commands that add data are refused"
-                         : totals->is_managed ? "Commands whose data does not fit are refused"
-                                              : "Above the quota, commands that add data are refused";
+    const uint64_t near_bytes = totals->quota_bytes - totals->quota_bytes / 5; /* 80 % */
+
     if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes + totals->margin_bytes, totals->quota_bytes))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0, "The state uses %s, and its quota is %s. %s",
-                     used.text, quota.text, effect);
-    else if (alerts_is_above(health, PROBLEM_QUOTA_NEAR, totals->bytes,
-                             totals->quota_bytes - totals->quota_bytes / 5 - 1))
+                     used.text, quota.text, alerts_quota_effect(totals));
+    else if (alerts_is_above(health, PROBLEM_QUOTA_NEAR, totals->bytes, near_bytes - 1))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state uses %s, and its quota is %s",
                      used.text, quota.text);
 }
@@ -440,6 +483,7 @@ static void alerts_shard(struct health *health, const struct overview_applicatio
                      "A rejoin has not ended, and %s for other shards",
                      alerts_amount(shard->outbox_messages, "message waits", "messages wait").text);
     if (shard->mode != SHARD_MODE_SERVING) return;
+
     char facts[OVERVIEW_TEXT_BYTES] = "";
     if (application->outbox.is_stuck)
         text_append(facts, sizeof facts, "%s for other shards, some for %s",
@@ -454,20 +498,21 @@ static void alerts_shard(struct health *health, const struct overview_applicatio
 static void alerts_application(struct health *health, const struct overview_application *application)
 {
     if (application->figures == NULL) return;
+
     const struct application_totals *totals = &application->figures->totals;
     alerts_quota(health, totals);
     alerts_shard(health, application);
     alerts_failed_jobs(health, application->figures);
     alerts_old_jobs(health, application);
     alerts_stopped_entities(health, application->figures);
-    if (totals->dead_letters > 0)
-        alerts_raise(
-            health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
-            totals->is_managed
-                ? alerts_amount(totals->dead_letters, "timer or answer is a dead letter",
-                                "timers or answers are dead letters")
-                      .text
-                : alerts_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
+
+    if (totals->dead_letters > 0) {
+        const char *one = totals->is_managed ? "timer or answer is a dead letter" : "message is a dead letter";
+        const char *several = totals->is_managed ? "timers or answers are dead letters" : "messages are dead letters";
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
+                     alerts_amount(totals->dead_letters, one, several).text);
+    }
+
     if (application->timers.is_stuck)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",
                      text_about_duration(application->timers.age_ms).text);
@@ -479,13 +524,18 @@ static void alerts_application(struct health *health, const struct overview_appl
 
 /* --- an update --- */
 
-/* The problems of a silent member have not ended; nothing is known about them. */
+/* Logs an event for each problem of a member that has ended. */
 static void alerts_note_ends(struct health *health, unsigned peer)
 {
     const struct alert_target *target = &health->alerts->targets[peer];
     const char *name = alerts_name(health, peer);
-    for (enum problem_code code = 0; code < PROBLEM_ROWS && node_view_of(health, peer)->is_heard; code++) {
+
+    /* The problems of a silent member have not ended; they are merely unknown. */
+    if (!node_view_of(health, peer)->is_heard) return;
+
+    for (enum problem_code code = 0; code < PROBLEM_ROWS; code++) {
         if (!target->before.shown[code] || target->now.shown[code] || !alerts_is_event(code)) continue;
+
         const struct text_bytes age = text_about_duration(target->age_ms[code] + health->alerts->passed_ms);
         if (code == PROBLEM_MEMBER_UNREACHABLE)
             node_event_log_add(&health->common, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
@@ -495,6 +545,7 @@ static void alerts_note_ends(struct health *health, unsigned peer)
     }
 }
 
+/* Starts an update. The list is rebuilt from scratch each time, and compared with the previous one for events. */
 static void alerts_begin(struct health *health, struct overview *overview)
 {
     struct node_alerts *a = health->alerts;
@@ -502,10 +553,11 @@ static void alerts_begin(struct health *health, struct overview *overview)
     a->passed_ms = health->now_ns / NODE_MS - a->updated_ms;
     a->updated_ms += a->passed_ms;
     overview->problem_count = 0;
+
     for (unsigned peer = 0; peer <= OVERVIEW_NOBODY; peer++) {
         struct alert_target *target = &a->targets[peer];
         raft_member id = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->id : 0;
-        if (target->id != id) *target = (struct alert_target){.id = id};
+        if (target->id != id) *target = (struct alert_target){.id = id}; /* the peer number was reused */
         target->before = target->now;
         memset(&target->now, 0, sizeof target->now);
     }
@@ -516,23 +568,28 @@ void node_alerts_collect(struct health *health, const struct node_status *status
 {
     const struct alert_target *targets = health->alerts->targets;
     alerts_begin(health, ret);
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (node_view_of(health, peer)->is_silent)
             alerts_silent(health, peer);
         else if (node_view_of(health, peer)->has_reported)
             alerts_build(health, peer);
+
         if (!node_view_of(health, peer)->is_heard) continue;
         alerts_reported(health, peer);
         alerts_behind(health, peer);
         alerts_links(health, peer);
     }
+
     for (uint32_t i = 0; i < status->warning_count; i++)
         if (status->warned[i].peer != NODE_WARNING_OWN)
             alerts_raise(health, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
+
     if (health->identity.state == IDENTITY_COMPLETE && node_cluster_leader(health) == RAFT_MEMBERS_MAX)
         alerts_no_leader(health, presence);
     alerts_settings(health);
     alerts_application(health, &ret->application);
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) alerts_note_ends(health, peer);
     for (enum problem_code code = 0; code < PROBLEM_ROWS; code++)
         ret->own_problems[code] =

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cluster_health.c - O1, O2: exchanges the members' health in reports, and concludes whether the cluster works and how
- * many voters may still fail. Owns: the newest report of each member.
- * The two answers err in opposite directions. may_fail is a promise, so only voters that are known to work count.
- * "Commands are refused" takes every node out of its load balancer, so that needs a member that says so. */
+/* cluster_health.c - exchanges the members' health in reports (O1), and concludes whether the cluster works and how
+ * many voters may still fail (O2).
+ * Owns: the newest report of each member.
+ *
+ * The two conclusions err in opposite directions. may_fail is a promise, so only voters that are known to work
+ * count. Declaring the cluster unavailable removes every node from its load balancer, so that needs an explicit
+ * report. */
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -11,7 +14,7 @@
 #include "server/node/health/health.h"
 
 #define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)
-#define CLUSTER_HEALTH_WISH_NS    (500 * NODE_MS)     /* O11: for the wishes of two members to cross */
+#define CLUSTER_HEALTH_WISH_NS    (500 * NODE_MS)     /* for concurrent stop requests to cross (O11) */
 #define CLUSTER_HEALTH_OUTAGE_MS  10000               /* O11: longer than an election with split votes */
 #define CLUSTER_HEALTH_DISPUTE_NS (30000 * NODE_MS)   /* D7: between transfers, which priorities may undo */
 #define CLUSTER_HEALTH_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; sums of ages cannot overflow */
@@ -66,8 +69,12 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     bytes += sizeof ret->report;
     count -= sizeof ret->report;
     memcpy(&c, bytes, sizeof c);
+
+    /* A newer build may send a longer struct, so the problems begin at the size that the sender states. */
     if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / sizeof *ret->problems)
         return false;
+
+    /* The report is untrusted: enums index tables, and texts reach terminals and the dashboard. */
     if (c.problem_count > NODE_WARNINGS_MAX) c.problem_count = NODE_WARNINGS_MAX;
     if (c.state.role >= HEALTH_ROLES) c.state.role = ROLE_UNKNOWN;
     if (c.state.phase >= HEALTH_PHASES) c.state.phase = PHASE_RUNS;
@@ -78,6 +85,7 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     report_clean_text(c.figures.monitor, sizeof c.figures.monitor);
     c.figures.running_ms = MIN(c.figures.running_ms, CLUSTER_HEALTH_AGE_MS_MAX);
     c.figures.leading_ms = MIN(c.figures.leading_ms, CLUSTER_HEALTH_AGE_MS_MAX);
+
     ret->health = c;
     memcpy(ret->problems, bytes + c.bytes, c.problem_count * sizeof *ret->problems);
     for (uint32_t i = 0; i < c.problem_count; i++) report_clean_problem(&ret->problems[i]);
@@ -86,6 +94,7 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
 
 static size_t report_body_bytes(const struct report_body *body)
 {
+    lk_assert(body->health.problem_count <= NODE_WARNINGS_MAX);
     return offsetof(struct report_body, problems) + body->health.problem_count * sizeof *body->problems;
 }
 
@@ -112,10 +121,12 @@ static void cluster_health_take(struct health *health, const struct transport_me
 {
     struct member_view *view = cluster_health_view(health, message->peer, message->member_id);
     const char *name = health->options.members[message->peer].name;
+
     if (view->has_reported && body->report.boot != view->latest.report.boot && body->report.boot != 0)
         node_event_log_add(&health->common, LEVEL_INFO, name, "%s has restarted.", name);
     if (!view->is_heard || memcmp(&view->latest.health.state, &body->health.state, sizeof body->health.state) != 0)
         health->changed = true;
+
     node_backups_hear(&health->requests, body->health.figures.backups);
     memcpy(&view->latest, body, report_body_bytes(body));
     view->has_reported = view->is_heard = true;
@@ -148,25 +159,34 @@ void node_report_message(struct health *health, const struct transport_message *
     struct report_body body;
     if (!report_body_read(message->body, message->body_bytes, &body)) {
         health->counters.frames_refused++;
-    } else if (node_is_operational(health) && body.health.state.role != ROLE_STARTING) {
+        return;
+    }
+
+    if (node_is_operational(health) && body.health.state.role != ROLE_STARTING) {
         if (!node_report_take(&health->apply, message, &body.report)) return;
 
         node_progress_take(&health->apply, message->peer, report_body_progress(&body));
         cluster_health_take(health, message, &body);
-    } else { /* A node in repair has no machine, but it answers a report with its health. */
-        cluster_health_take(health, message, &body);
-        if (body.health.state.role != ROLE_STARTING) cluster_health_send(health, message->peer, &empty);
+        return;
     }
+
+    /* One of the two nodes is being repaired. Such a node sends no periodic reports, and answers each report with its
+ * health instead. An answer is never answered, or two such nodes would loop. */
+    cluster_health_take(health, message, &body);
+    if (body.health.state.role != ROLE_STARTING) cluster_health_send(health, message->peer, &empty);
 }
 
-/* O2: an open connection proves nothing, because a stopped process keeps it. But no report comes without one. */
+/* Decides whether a member is heard, silent or neither (O2). An open connection proves nothing, because a stopped
+ * process keeps its connections. A closed connection does prove that no report will arrive. */
 static void cluster_health_check_silence(struct health *health, unsigned peer, struct member_view *view)
 {
     const struct transport_peer_status link = node_peer_link(&health->replication, peer);
     bool has_hung_up = view->has_reported && !link.connected_in && !link.connected_out;
     uint64_t contact_ns = MAX(view->heard_ns, health->traffic_ns[peer]);
     bool is_late = health->now_ns - contact_ns > node_silence_ns(health);
-    /* A pause of this process counts as one short step, because no report could be read meanwhile. */
+
+    /* If this process was paused, it could not read reports. Count such a pause as one short step, so that the node
+     * does not blame its peers. */
     view->listened_ns += MIN(health->now_ns - health->cluster_health->updated_ns, CLUSTER_HEALTH_SILENCE_NS / 4);
     if (has_hung_up || is_late) view->is_heard = false;
     if (has_hung_up || (is_late && view->listened_ns > node_silence_ns(health))) view->is_silent = true;
@@ -185,7 +205,7 @@ static struct member_progress cluster_health_progress(const struct health *healt
     unsigned leader = replication_leader(&health->replication);
     if (peer != health->options.self || leader == peer || leader == RAFT_MEMBERS_MAX) return ret;
 
-    /* The news of what this node lacks arrives no faster than the entries do. */
+    /* Over a congested link this node cannot see its own lag, because the leader's commit index is delayed too. */
     uint64_t news_age_ns = node_round_trip_ns(&health->replication, leader);
     if (node_view_of(health, leader)->is_heard && news_age_ns >= node_silence_ns(health)) {
         ret.log_lag_ns = MAX(ret.log_lag_ns, news_age_ns);
@@ -203,6 +223,7 @@ struct report_body *node_views_update(struct health *health)
         struct member_view *view = cluster_health_view(health, peer, known->kind == NODE_PEER_MEMBER ? known->id : 0);
         if (view->id != 0) cluster_health_check_silence(health, peer, view);
     }
+
     struct member_view *own = cluster_health_view(health, health->options.self, health->identity.member_id);
     own->has_reported = own->is_heard = true;
     own->heard_ns = c->updated_ns = health->now_ns;
@@ -213,6 +234,11 @@ struct report_body *node_views_update(struct health *health)
 }
 
 /* --- who is present. A set of members is a uint32_t with a bit for each peer number. --- */
+
+static bool peer_set_has(uint32_t set, unsigned peer)
+{
+    return (set & (1u << peer)) != 0;
+}
 
 static const struct member_state *cluster_health_state(const struct health *health, unsigned peer)
 {
@@ -225,6 +251,7 @@ static bool cluster_health_could_lead(const struct health *health, unsigned peer
            (cluster_health_state(health, peer)->effects & PROBLEM_STOPS_MACHINE) == 0;
 }
 
+/* How many voters are present beyond a majority; negative if there is no majority. */
 static int presence_spare(struct presence presence)
 {
     return (int)presence.here - (int)(presence.voters / 2 + 1);
@@ -239,13 +266,14 @@ static struct presence presence_count(const struct node_status *status, uint32_t
         if (!status->members[peer].voter) continue;
         if (role != CONFIGURATION_INCOMING) {
             before.voters++;
-            before.here += set >> peer & 1;
+            if (peer_set_has(set, peer)) before.here++;
         }
         if (role == CONFIGURATION_VOTER || role == CONFIGURATION_INCOMING) {
             after.voters++;
-            after.here += set >> peer & 1;
+            if (peer_set_has(set, peer)) after.here++;
         }
     }
+
     return presence_spare(before) < presence_spare(after) ? before : after;
 }
 
@@ -254,13 +282,16 @@ static unsigned presence_worst_linked(const struct health *health, uint32_t set)
 {
     unsigned broken[RAFT_MEMBERS_MAX + 1] = {0}, worst = RAFT_MEMBERS_MAX;
     for (unsigned a = 0; a < RAFT_MEMBERS_MAX; a++) {
-        if ((set >> a & 1) == 0) continue;
+        if (!peer_set_has(set, a)) continue;
         for (unsigned b = 0; b < RAFT_MEMBERS_MAX; b++) {
+            if (!peer_set_has(set, b)) continue;
+
             const struct member_view *one = node_view_of(health, a), *other = node_view_of(health, b);
-            if (set >> b & 1) broken[a] += node_view_misses(one, other->id) || node_view_misses(other, one->id);
+            if (node_view_misses(one, other->id) || node_view_misses(other, one->id)) broken[a]++;
         }
         if (broken[a] > broken[worst]) worst = a;
     }
+
     return worst;
 }
 
@@ -274,11 +305,17 @@ struct presence node_cluster_presence(const struct health *health, const struct 
         if ((state->effects & PROBLEM_STOPS_LOG) == 0 && state->phase != PHASE_STOPS) present |= 1u << peer;
         if (cluster_health_could_lead(health, peer)) applying |= 1u << peer;
     }
+
     /* Any voter may be the next to fail, so all voters that count must be able to elect each other. */
-    for (unsigned worst; (worst = presence_worst_linked(health, present)) < RAFT_MEMBERS_MAX;)
+    for (;;) {
+        unsigned worst = presence_worst_linked(health, present);
+        if (worst == RAFT_MEMBERS_MAX) break;
         present &= ~(1u << worst);
+    }
+
     struct presence ret = presence_count(status, present);
-    /* One working machine must be left to answer the clients. */
+
+    /* One working state machine must be left to answer the clients. */
     int spare = MIN(presence_spare(ret), __builtin_popcount(present & applying) - 1);
     ret.may_fail = spare > 0 ? (unsigned)spare : 0;
     return ret;
@@ -287,6 +324,7 @@ struct presence node_cluster_presence(const struct health *health, const struct 
 unsigned node_cluster_leader(const struct health *health)
 {
     if (node_is_operational(health)) return replication_leader(&health->replication);
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (node_view_of(health, peer)->is_heard && cluster_health_state(health, peer)->role == ROLE_LEADER)
             return peer;
@@ -295,9 +333,9 @@ unsigned node_cluster_leader(const struct health *health)
 
 bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status)
 {
-    if (node_disk_refuses(&health->replication) ||
-        (cluster_health_state(health, health->options.self)->effects & PROBLEM_STOPS_MACHINE))
-        return true;
+    if (node_disk_refuses(&health->replication)) return true;
+    if (cluster_health_state(health, health->options.self)->effects & PROBLEM_STOPS_MACHINE) return true;
+
     uint32_t unable = 0, silent = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (node_view_of(health, peer)->is_silent)
@@ -305,6 +343,7 @@ bool node_cluster_leader_refuses(const struct health *health, const struct node_
         else if (status->members[peer].voter && (cluster_health_state(health, peer)->effects & PROBLEM_STOPS_LOG))
             unable |= 1u << peer;
     }
+
     /* Silence alone is left to the core, which gives up leadership without a majority. */
     return unable != 0 && presence_spare(presence_count(status, ~(unable | silent))) < 0;
 }
@@ -320,7 +359,7 @@ static unsigned dispute_count_unreached(const struct health *health, const struc
         const struct member_view *other = node_view_of(health, peer);
         const struct configuration_member *member = configuration_find(c, other->id);
         if (member == NULL || member->role == CONFIGURATION_LEARNER) continue;
-        count += node_view_misses(view, other->id) || (other->is_heard && node_view_misses(other, view->id));
+        if (node_view_misses(view, other->id) || (other->is_heard && node_view_misses(other, view->id))) count++;
     }
     return count;
 }
@@ -364,31 +403,46 @@ static bool stop_finds_outage(const struct overview *o)
     return false;
 }
 
+/* Whether this node, which wants to stop, should do so now: either the cluster can spare it, or waiting cannot help. */
 static bool stop_is_harmless(const struct health *health, const struct node_status *status, const struct overview *o)
 {
     struct presence presence = node_cluster_presence(health, status);
     struct node_cluster_health *c = health->cluster_health;
+
+    /* Waiting is pointless if the cluster can never spare a voter, or is already down. */
     c->has_had_three |= presence.voters >= 3;
     if (!status->operational || !c->has_had_three || presence.voters <= 1 || stop_finds_outage(o)) return true;
+
+    /* Another member may have been told to stop at the same moment. Let its report arrive, or each of the two would
+     * count on the other. */
     if (health->now_ns - c->stop_wish_ns < CLUSTER_HEALTH_WISH_NS) return false;
+
     uint32_t staying = 0;
     bool all_wish = true, has_machine = false, is_alone = true;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_state *state = cluster_health_state(health, peer);
         if (peer == health->options.self || !status->members[peer].voter || !node_view_of(health, peer)->is_heard)
             continue;
+
         bool wishes = state->wishes_to_stop != 0;
         all_wish &= wishes || state->phase == PHASE_STOPS;
         is_alone &= state->phase == PHASE_STOPS || (state->effects & PROBLEM_STOPS_LOG) != 0;
+
         /* An older report may be that of a node which has frozen since. */
-        if ((presence.present >> peer & 1) == 0 || node_view_of(health, peer)->heard_ns <= c->stop_wish_ns) continue;
-        /* A node that knows no leader does not know what it lacks. */
+        if (!peer_set_has(presence.present, peer) || node_view_of(health, peer)->heard_ns <= c->stop_wish_ns) continue;
+
+        /* A node without a leader cannot know which entries it lacks. */
         bool has_caught_up = state->phase == PHASE_RUNS && (state->role == ROLE_LEADER || state->path != PATH_NONE);
-        if (!has_caught_up || (wishes && node_view_of(health, peer)->id < health->identity.member_id)) continue;
+        bool stops_first = wishes && node_view_of(health, peer)->id < health->identity.member_id;
+        if (!has_caught_up || stops_first) continue;
+
         staying |= 1u << peer;
         has_machine |= cluster_health_could_lead(health, peer);
     }
-    return (all_wish && !is_alone) || (has_machine && presence_spare(presence_count(status, staying)) >= 0);
+
+    /* If the whole cluster is being shut down, the last nodes would otherwise wait forever. */
+    if (all_wish && !is_alone) return true;
+    return has_machine && presence_spare(presence_count(status, staying)) >= 0;
 }
 
 void node_stop_judge(struct health *health, const struct node_status *status, const struct overview *overview)
@@ -400,6 +454,7 @@ void node_stop_judge(struct health *health, const struct node_status *status, co
 bool health_may_stop(struct health *health)
 {
     if (health->cluster_health->stop_wish_ns != 0) return health->cluster_health->may_stop;
+
     health->cluster_health->stop_wish_ns = node_clock_ns(health);
     health->changed = true;
     node_wake(health, NODE_LOOP);
@@ -424,7 +479,8 @@ static void headline_set(struct overview *o, enum problem_level level, const cha
 static unsigned headline_count_unheard(const struct overview *o)
 {
     unsigned count = 0;
-    for (unsigned i = 0; i < o->node_count; i++) count += !o->nodes[i].is_heard;
+    for (unsigned i = 0; i < o->node_count; i++)
+        if (!o->nodes[i].is_heard) count++;
     return count;
 }
 
@@ -442,20 +498,22 @@ static void headline_not_bootstrapped(struct overview *o)
     unsigned missing = headline_count_unheard(o);
     headline_set(o, LEVEL_BAD, missing > 0 ? "No cluster yet; waiting for " : "No cluster yet",
                  "Commands are refused until a cluster is bootstrapped or restored.");
+
     for (unsigned i = 0; i < o->node_count; i++) {
         if (o->nodes[i].is_heard) continue;
         missing--;
-        text_append(o->headline, sizeof o->headline, "%s%s", o->nodes[i].listed.name,
-                    missing > 1    ? ", "
-                    : missing == 1 ? " and "
-                                   : "");
+        text_append(o->headline, sizeof o->headline, "%s", o->nodes[i].listed.name);
+        if (missing > 0) text_append(o->headline, sizeof o->headline, "%s", missing > 1 ? ", " : " and ");
     }
 }
 
 static void headline_working(const struct health *health, struct overview *o)
 {
     unsigned count = 0;
-    for (unsigned i = 0; i < o->problem_count; i++) count += o->problems[i].level > LEVEL_INFO;
+    for (unsigned i = 0; i < o->problem_count; i++)
+        if (o->problems[i].level > LEVEL_INFO) count++;
+
+    /* Each more specific headline replaces the one before. */
     headline_set(o, count > 0 ? LEVEL_WARN : LEVEL_OK, count > 0 ? "Working, with a problem" : "Working normally", "");
     if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
     for (unsigned i = 0; i < o->problem_count; i++)
@@ -463,6 +521,7 @@ static void headline_working(const struct health *health, struct overview *o)
             headline_set(o, LEVEL_WARN, "Fenced, and serves no entity", "");
     if (o->nodes[o->leader].is_heard && cluster_health_state(health, node_cluster_leader(health))->lags != 0)
         headline_set(o, LEVEL_WARN, "Commands are delayed", "");
+
     text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
                 text_about_duration(o->leader_ms).text);
     if (o->may_fail > 0)
@@ -502,6 +561,8 @@ void node_cluster_health_describe(const struct health *health, const struct pres
         headline_refusing(presence, o);
     else
         headline_working(health, o);
+
+    /* Never promise spare voters while the cluster is unavailable. */
     if (o->level == LEVEL_BAD || o->leader == OVERVIEW_NOBODY) o->may_fail = 0;
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.h - the layer that judges this node and the cluster, for people. Health is only shown: neither consensus nor a
- * change of the machine may depend on it. Thread: loop.
+/* health.h - the layer that assesses this node and the cluster for operators. The safety of consensus and of state
+ * machine changes must never depend on this layer. Thread: loop.
  *
  *   the modules' warnings ─> member_health.c ─┐                      ┌─> alerts.c ─┐
  *                                             ├─> cluster_health.c ──┤             ├─> overview.c
@@ -38,11 +38,11 @@ enum health_role { ROLE_UNKNOWN, ROLE_STARTING, ROLE_FOLLOWER, ROLE_CANDIDATE, R
 enum health_phase { PHASE_RUNS, PHASE_CATCHES_UP, PHASE_STOPS, HEALTH_PHASES };
 enum health_path { PATH_NONE, PATH_TCP, PATH_MEMORY, HEALTH_PATHS };
 
-/* O1: how a member is, as it reports. A newer build may add fields at the end. */
+/* A member's health, in the wire format of a report (O1). A newer build may add fields at the end. */
 struct member_health {
     uint32_t bytes; /* of this struct in the sender's build; the problems follow */
     uint32_t problem_count;
-    /* A change of these fields is reported at once. */
+    /* A change of these fields is reported immediately. */
     struct member_state {
         uint8_t role, phase, path;
         uint8_t effects;              /* enum problem_effect */
@@ -50,7 +50,7 @@ struct member_health {
         uint8_t wishes_to_stop, lags; /* not 0: the member has PROBLEM_STOP_WAITS; PROBLEM_APPLY_LAG_HIGH */
         uint8_t unused;
         uint64_t problems_digest;             /* changes when a problem begins or ends */
-        raft_member misses[RAFT_MEMBERS_MAX]; /* the members that the sender does not hear; 0 = a free place */
+        raft_member misses[RAFT_MEMBERS_MAX]; /* the members that the sender does not hear; 0 = unused */
     } state;
     struct overview_figures figures;
     struct setting_digests settings;
@@ -71,18 +71,19 @@ struct report_body {
     struct reported_problem problems[NODE_WARNINGS_MAX];
 };
 
-/* What this node knows about a member. All enums are in range, and all texts are printable. */
+/* This node's view of a member. All enums are in range, and all texts are printable. */
 struct member_view {
     raft_member id;
     bool has_reported;
-    bool is_heard;        /* O2 */
+    bool is_heard;        /* the member's report is fresh (O2) */
     bool is_silent;       /* a member that has had no time to report yet is neither heard nor silent */
     uint64_t heard_ns;    /* when the last report came, or when this node began to wait for the first report */
     uint64_t listened_ns; /* how long this node has run since heard_ns */
-    struct member_progress progress; /* O12 */
+    struct member_progress progress; /* how far the member has caught up (O12) */
     struct report_body latest;
 };
 
+/* The voters that are known to work. */
 struct presence {
     uint32_t present; /* a bit for each peer number */
     /* In a joint configuration, these two counts are of the side with fewer voters to spare. */
@@ -95,7 +96,7 @@ struct presence {
 /* By peer number, as of the last node_views_update(). This node is always heard. */
 const struct member_view *node_view_of(const struct health *health, unsigned peer);
 bool node_view_misses(const struct member_view *view, raft_member id);
-/* O2: after so long without a report, a member is silent. */
+/* O2: after this long without a report, a member is silent. */
 uint64_t node_silence_ns(const struct health *health);
 /* D7: as the leader of a disputed state, hand over to a voter that can bring the log to more voters. */
 void node_dispute_hand_over(struct health *health);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* member_health.c - how this member is: its figures, the problems that they show, and whether it
- * is ready. Its report (O1) carries all that to the other members. */
+/* member_health.c - the health of this member: its statistics, the problems that they reveal, and its readiness. The
+ * member's report carries all of this to the other members (O1). */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
@@ -15,8 +15,8 @@
 #define HEALTH_NOT_READY_NS  (5000 * NODE_MS)
 
 enum {
-    HEALTH_SLOW_S = 60, /* flushes that are slow for so long are a problem */
-    HEALTH_IDLE_S = 10, /* a disk without a flush for so long no longer counts as slow */
+    HEALTH_SLOW_S = 60, /* flushes that are slow for this long are a problem */
+    HEALTH_IDLE_S = 10, /* a disk without a flush for this long no longer counts as slow */
 };
 
 struct node_member_health {
@@ -45,15 +45,17 @@ static const struct report_body *health_leader_report(const struct health *healt
     return peer < RAFT_MEMBERS_MAX && node_view_of(health, peer)->is_heard ? &node_view_of(health, peer)->latest : NULL;
 }
 
-/* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
- * knows that only when an entry of its own term is committed. */
+/* Finds the index that this node must reach to be ready. A follower's commit index is limited by its own log, so the
+ * leader's report must tell how far the cluster is. A new leader only knows that once an entry of its term is
+ * committed. */
 static void health_find_goal(struct health *health)
 {
     const struct report_body *leader = health_leader_report(health);
     raft_index goal = raft_commit_index(health->raft);
     if (leader == NULL || raft_term_at(health->raft, goal) != raft_current_term(health->raft)) return;
     if (leader->health.figures.commit > goal) goal = leader->health.figures.commit;
-    /* Any such index will do, so the lowest is kept: one false report does not last. */
+
+    /* Any such index is sufficient. Keep the lowest, so that one false report cannot keep the node unready. */
     if (health->member_health->goal == 0 || goal < health->member_health->goal) health->member_health->goal = goal;
 }
 
@@ -65,18 +67,21 @@ static bool health_votes(const struct health *health, raft_member id)
 }
 
 /* Whether this voter and each voter that the leader hears also hear each other. Otherwise the two could not elect each
- * other, and a rolling restart must not go on. The leader must be known. */
+ * other, and a rolling restart must not continue. The leader must be known. */
 static bool health_is_linked(const struct health *health)
 {
     const struct member_view *own = node_view_of(health, health->options.self);
     const struct member_view *leader = node_view_of(health, replication_leader(&health->replication));
     if (leader == own || !health_votes(health, own->id)) return true;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_view *other = node_view_of(health, peer);
         if (other == own || !health_votes(health, other->id) || node_view_misses(leader, other->id)) continue;
+
         bool reads_messages = (other->latest.health.state.effects & PROBLEM_STOPS_LOG) == 0;
         if (!other->is_heard || (reads_messages && node_view_misses(other, own->id))) return false;
     }
+
     return true;
 }
 
@@ -127,13 +132,15 @@ struct node_gauges health_gauges_read(const struct health *health)
     return ret;
 }
 
-/* A command is no load if it was in the log at the node's start, came in a snapshot, or is applied again. */
+/* Counts newly applied commands, for the throughput. Commands do not count if they were in the log at startup,
+ * arrived in a snapshot, or are replayed. */
 static void health_count_applied(struct health *health)
 {
     struct node_member_health *h = health->member_health;
     const struct child *child = health->machine->child;
     if (h->uncounted == 0) h->uncounted = ring_last(health->ring).next_position;
     if (!child_runs(child)) return;
+
     h->uncounted = MAX(h->uncounted, child->base.next_position);
     uint64_t next = MAX(h->uncounted, child->status.applied_position + 1);
     health->counters.commands_applied += next - h->uncounted;
@@ -143,10 +150,14 @@ static void health_count_applied(struct health *health)
 void node_progress_step(struct health *health)
 {
     health_count_applied(health);
-    node_stages_advance(&health->common,
-                        (struct stage_progress){raft_durable_index(health->raft), raft_commit_index(health->raft),
-                                                node_machine_status(&health->apply)->applied_position,
-                                                node_proposals_unanswered(&health->requests)});
+
+    const struct stage_progress progress = {
+        .durable = raft_durable_index(health->raft),
+        .committed = raft_commit_index(health->raft),
+        .applied = node_machine_status(&health->apply)->applied_position,
+        .unanswered = node_proposals_unanswered(&health->requests),
+    };
+    node_stages_advance(&health->common, progress);
 }
 
 void node_health_step(struct health *health)
@@ -156,20 +167,32 @@ void node_health_step(struct health *health)
         health_find_goal(health);
     if (!h->was_linked && h->goal != 0 && health_leader_report(health) != NULL)
         h->was_linked = health_is_linked(health);
+
+    /* The rest runs once per second. */
     if (health->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
     h->second = (health->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
 
     struct node_durations *durations = &health->durations;
     h->commits = histogram_since(&durations->commit[NODE_STAGE_ANSWERED], &h->commits_seen);
     h->flushes = histogram_since(&durations->flush, &h->flushes_seen);
+
     uint64_t commands = health->counters.commands_applied - h->sampled_commands;
     uint64_t passed_ms = (health->now_ns - h->sampled_ns) / NODE_MS;
     h->commands_per_s = passed_ms > 0 ? (commands * 1000 + passed_ms / 2) / passed_ms : 0;
     h->sampled_ns = health->now_ns;
     h->sampled_commands += commands;
+
+    /* A very slow disk completes no flush in some seconds. Keep the last measurement across such gaps. */
     h->idle_s = h->flushes.count == 0 ? h->idle_s + 1 : 0;
     if (h->idle_s == 0) h->flush_ns = h->flushes.p99_ns;
-    h->slow_s = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S ? h->slow_s + 1 : 0;
+    bool is_slow = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S;
+    h->slow_s = is_slow ? h->slow_s + 1 : 0;
+}
+
+/* Rounds up, because 0 means that nothing was measured. */
+static uint32_t health_microseconds(uint64_t ns)
+{
+    return (uint32_t)((ns + 999) / 1000);
 }
 
 static struct overview_figures health_figures(const struct health *health, const struct node_status *status)
@@ -188,10 +211,11 @@ static struct overview_figures health_figures(const struct health *health, const
         .disk_total_bytes = host->data.size_bytes,
         .memory_bytes = host->memory_bytes + host->machine_memory_bytes,
         .commands_per_second = (uint32_t)h->commands_per_s,
-        .commit_p50_us = (uint32_t)((h->commits.p50_ns + 999) / 1000),
-        .commit_p99_us = (uint32_t)((h->commits.p99_ns + 999) / 1000),
-        .flush_p99_us = (uint32_t)((h->flushes.p99_ns + 999) / 1000),
+        .commit_p50_us = health_microseconds(h->commits.p50_ns),
+        .commit_p99_us = health_microseconds(h->commits.p99_ns),
+        .flush_p99_us = health_microseconds(h->flushes.p99_ns),
     };
+
     text_printable(ret.version, sizeof ret.version, build->version, strlen(build->version));
     text_printable(ret.build_commit, sizeof ret.build_commit, build->commit, strlen(build->commit));
     text_printable(ret.machine_version, sizeof ret.machine_version, status->version.text, strlen(status->version.text));
@@ -228,25 +252,32 @@ const char *node_health_own_trouble(struct health *health, const struct node_sta
     const char *problem = health_stopped_by(status);
     const struct report_body *leader = health_leader_report(health);
     if (health->failed != 0) return health->failed_why;
+
+    /* If there is no leader because the peers' builds are incompatible, name that cause (U9, U13). */
     for (unsigned peer = 0; health->leader == 0 && peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == health->options.self) continue;
         const struct transport_peer_status link = node_peer_link(&health->replication, peer);
-        if (link.refused == LOCKSTEP_EVERSION) /* U9, U13 */
+        if (link.refused == LOCKSTEP_EVERSION)
             return memcpy(health->member_health->not_ready, link.reason, sizeof link.reason);
     }
+
     if (problem != NULL) return memcpy(health->member_health->not_ready, problem, NODE_WARNING_BYTES);
     if (node_removal_is_known(&health->replication)) return "no longer a member of the cluster: it was removed";
     if (health->stopping) return "draining";
-    if (health->leader == 0)
-        return node_peers_move_advice(&health->replication) != NULL ? node_peers_move_advice(&health->replication)
-                                                                    : "no leader is known";
+    if (health->leader == 0) {
+        const char *advice = node_peers_move_advice(&health->replication);
+        return advice != NULL ? advice : "no leader is known";
+    }
+
     if (!status->runner.started) return "the machine is starting";
     if (health_catches_up(health, status)) return "catching up";
+
     /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
     if (!health->member_health->was_linked)
         return "this node and another running voter have not reached each other yet; see `lockstep status`";
     if (node_reports_await_agreement(&health->apply))
         return "this build is new here, and its replica has not agreed with another member; see `lockstep status`";
+
     if (leader == NULL) return NULL;
     if (node_view_misses(node_view_of(health, replication_leader(&health->replication)), health->identity.member_id))
         return "the leader receives nothing from this node; check the network to the leader's peer address";
@@ -264,8 +295,9 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
 static void health_check_space(struct node_status *ret, struct disk_space space, uint64_t needed_bytes,
                                const char *directory)
 {
-    if (space.size_bytes == 0 || (space.free_bytes >= space.size_bytes / 10 && space.free_bytes >= needed_bytes))
-        return;
+    if (space.size_bytes == 0) return; /* not measured */
+    if (space.free_bytes >= space.size_bytes / 10 && space.free_bytes >= needed_bytes) return;
+
     node_warn(ret, PROBLEM_DISK_LOW, "this node has %s of disk left in %s%s", text_about_bytes(space.free_bytes).text,
               directory, space.free_bytes < needed_bytes ? ", less than a snapshot needs" : "");
 }
@@ -285,20 +317,24 @@ static void health_status(const struct health *health, struct node_status *ret)
     static const enum node_queue limits[] = {NODE_QUEUE_CONNECTIONS, NODE_QUEUE_DESCRIPTORS, NODE_QUEUE_SESSIONS};
     const struct node_member_health *h = health->member_health;
     const struct node_gauges gauges = health_gauges_read(health);
+
     struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
     size_t count = health->owner.warnings != NULL ? health->owner.warnings(health->owner.context, owners) : 0;
     for (size_t i = 0; i < count; i++) node_warn(ret, owners[i].code, "%s", owners[i].line);
+
     for (size_t i = 0; i < sizeof limits / sizeof limits[0]; i++) {
         const struct queue_use *use = &gauges.queues[limits[i]];
         if (use->ratio > 0.9)
             node_warn(ret, PROBLEM_CLIENT_LIMIT_NEAR, "this node has %s of %s %s", text_write_count(use->used).text,
                       text_write_count(use->limit).text, node_queue_names[limits[i]]);
     }
+
     if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
     uint64_t used_bytes = health->host.machine_allocated_bytes, limit_bytes = health->options.memory_bytes;
     if (limit_bytes != 0 && used_bytes > limit_bytes / 10 * 9)
         node_warn(ret, PROBLEM_MEMORY_LOW, "the machine uses %s, and runner.memory is %s",
                   text_about_bytes(used_bytes).text, text_about_bytes(limit_bytes).text);
+
     health_check_space(ret, health->host.data, ret->storage.snapshot_bytes, health->options.data_directory);
     health_check_space(ret, health->host.journal, 0, health->options.journal_directory);
     if (h->slow_s >= HEALTH_SLOW_S)
@@ -326,15 +362,18 @@ static void health_list_problems(struct health *health, const struct node_status
         const enum problem_code code = status->warned[i].code;
         const struct problem_kind *kind = &problem_kinds[code];
         if (status->warned[i].peer != NODE_WARNING_OWN) continue;
+
         if (!h->has[code]) h->since_ns[code] = health->now_ns;
         has[code] = true;
         own->health.state.effects |= (uint8_t)kind->effects;
+
         struct reported_problem *problem = &own->problems[own->health.problem_count++];
         *problem =
             (struct reported_problem){.level = kind->level, .age_ms = (health->now_ns - h->since_ns[code]) / NODE_MS};
         text_printable(problem->name, sizeof problem->name, kind->code, strlen(kind->code));
         text_printable(problem->line, sizeof problem->line, status->warnings[i], strlen(status->warnings[i]));
     }
+
     memcpy(h->has, has, sizeof has);
     own->health.state.wishes_to_stop = has[PROBLEM_STOP_WAITS];
     own->health.state.lags = has[PROBLEM_APPLY_LAG_HIGH];
@@ -348,6 +387,7 @@ void node_health_describe(struct health *health, const struct node_status *statu
     own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(health, status)};
     own->health.settings = health->host.settings;
     own->health.figures.backups = node_backups_own(&health->requests);
+
     state->role = (uint8_t)health_role_of(status);
     if (health->stopping || node_removal_is_known(&health->replication))
         state->phase = PHASE_STOPS;
@@ -355,10 +395,13 @@ void node_health_describe(struct health *health, const struct node_status *statu
         state->phase = PHASE_CATCHES_UP;
     if (state->role == ROLE_FOLLOWER && status->leader_peer < RAFT_MEMBERS_MAX)
         state->path = status->members[status->leader_peer].shared_memory ? PATH_MEMORY : PATH_TCP;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (!node_view_of(health, peer)->is_heard) state->misses[peer] = node_view_of(health, peer)->id;
     health_list_problems(health, status, own);
     state->refuses = state->role == ROLE_LEADER && node_cluster_leader_refuses(health, status);
+
+    /* Tell the other members about a change now, instead of with the next periodic report. */
     if (memcmp(&before, state, sizeof before) == 0 || !status->operational) return;
     health->changed = true;
     node_reports_soon(&health->apply);

@@ -40,13 +40,16 @@ static struct child *application_child(const struct health *health)
     return node_machine_is_starting(&health->apply) ? NULL : health->machine->child;
 }
 
+/* Whether to request new figures from the state machine. */
 static bool application_is_outdated(const struct health *health, const struct child *child)
 {
     const struct application_cache *a = &health->overview->application;
     uint32_t step = child->channel.board->application_step;
-    if (step == APPLICATION_WANTED || step == APPLICATION_READY) return false;
-    return step != APPLICATION_TAKEN ||
-           (a->figures.totals.quota_bytes != 0 && a->asked_index != child->status.applied_index);
+    if (step == APPLICATION_WANTED || step == APPLICATION_READY) return false; /* a request is pending */
+    if (step != APPLICATION_TAKEN) return true;                                /* this process has never been asked */
+
+    bool has_figures = a->figures.totals.quota_bytes != 0;
+    return has_figures && a->asked_index != child->status.applied_index;
 }
 
 void node_application_step(struct health *health)
@@ -54,13 +57,17 @@ void node_application_step(struct health *health)
     struct application_cache *a = &health->overview->application;
     struct child *child = application_child(health);
     if (child == NULL) return;
+
     if (child->channel.board->application_step == APPLICATION_READY) {
         uint64_t before_ns = a->figures.totals.time_ns;
         channel_application_take(&child->channel, &a->figures);
         if (a->figures.totals.time_ns != before_ns) a->moved_ns = health->now_ns;
+
+        /* Pause in proportion to the cost of the figures, which are computed on the thread that applies commands. */
         uint64_t spent_ns = MIN(a->figures.totals.spent_ns, APPLICATION_PAUSE_NS_MAX / APPLICATION_PAUSE_PER_SPENT);
         a->resume_ns = health->now_ns + MAX(APPLICATION_PAUSE_NS_MIN, spent_ns * APPLICATION_PAUSE_PER_SPENT);
     }
+
     if (health->now_ns < a->resume_ns || !application_is_outdated(health, child)) return;
     a->asked_index = child->status.applied_index;
     child->channel.board->application_step = APPLICATION_WANTED;
@@ -71,17 +78,20 @@ static uint64_t application_deadline_ns(const struct health *health)
 {
     const struct child *child = application_child(health);
     uint64_t resume_ns = health->overview->application.resume_ns;
-    return child != NULL && resume_ns > health->now_ns && application_is_outdated(health, child) ? resume_ns
-                                                                                                 : UINT64_MAX;
+    bool is_waiting = child != NULL && resume_ns > health->now_ns && application_is_outdated(health, child);
+    return is_waiting ? resume_ns : UINT64_MAX;
 }
 
-/* The log time at which the figures are true. An idle cluster appends no entries, so the newest entry may be hours old. */
+/* Estimates the log time that the figures describe. An idle cluster appends no entries, so the newest entry may be
+ * hours old. */
 static uint64_t application_now_ns(const struct health *health)
 {
     const struct application_cache *a = &health->overview->application;
     uint64_t log_ns = a->figures.totals.time_ns + (health->now_ns - a->moved_ns);
     uint64_t majority_ns = node_is_operational(health) ? node_majority_time(&health->replication).reached_ns : 0;
     uint64_t now_ns = MAX(log_ns, majority_ns);
+
+    /* A lagging replica shows the past. Its work would look stuck if it were measured against the present. */
     return now_ns - MIN(now_ns, health->lag_ns);
 }
 
@@ -91,12 +101,13 @@ static struct overview_wait application_wait(const struct health *health, uint64
     return (struct overview_wait){age_ns / NODE_MS, age_ns >= health->options.stuck_after_ns};
 }
 
-/* The figures stay while the machine starts again. */
+/* Computes how long work has waited. The previous figures remain while the state machine restarts. */
 static void application_describe(const struct health *health, struct overview_application *ret)
 {
     const struct application *figures = &health->overview->application.figures;
     ret->figures = figures->totals.quota_bytes != 0 ? figures : NULL;
     if (ret->figures == NULL) return;
+
     uint64_t now_ns = application_now_ns(health);
     ret->timers = application_wait(health, now_ns, figures->totals.timer_ns);
     ret->messages = application_wait(health, now_ns, figures->totals.oldest_message_ns);
@@ -104,6 +115,7 @@ static void application_describe(const struct health *health, struct overview_ap
     ret->move = application_wait(health, now_ns, figures->totals.shard.move_ns);
     ret->outbox.is_stuck |= ret->outbox.age_ms >= SHARD_STUCK_MS;
     ret->move.is_stuck |= ret->move.age_ms >= SHARD_STUCK_MS;
+
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         ret->queues[i] = application_wait(health, now_ns, figures->queues[i].oldest_ns);
 }
@@ -115,6 +127,7 @@ static void application_status(const struct health *health, struct node_status *
     uint64_t host_bytes = health->host.memory_bytes_max, bytes = health->options.memory_bytes;
     bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
     if (is_host) bytes = host_bytes;
+
     if (bytes != 0 && totals->quota_bytes > bytes / 2)
         node_warn(ret, PROBLEM_MEMORY_LOW, "this node has %s %s, and the state may %s twice its quota of %s",
                   text_about_bytes(bytes).text, is_host ? "of memory" : "as runner.memory",
@@ -132,11 +145,13 @@ static struct overview_row history_row(const struct overview *overview)
         if (!overview->nodes[i].is_heard) continue;
         if (figures->flush_p99_us > row.flush_p99_us) row.flush_p99_us = figures->flush_p99_us;
         if (figures->apply_lag_us > row.apply_lag_us) row.apply_lag_us = figures->apply_lag_us;
+
         if (i != overview->leader) continue;
         row.commands = figures->commands_per_second;
         row.commit_p50_us = figures->commit_p50_us;
         row.commit_p99_us = figures->commit_p99_us;
     }
+
     return row;
 }
 
@@ -146,6 +161,7 @@ static void history_sample(struct node_overview *o)
     const struct overview *overview = &o->view;
     uint64_t seconds = overview->nodes[overview->self].figures.running_ms / 1000;
     if (seconds <= o->row_count) return;
+
     /* The seconds in which this process was stopped get empty rows, so that a row's number tells its time. */
     if (seconds - o->row_count > OVERVIEW_ROWS_MAX) o->row_count = seconds - OVERVIEW_ROWS_MAX;
     const struct overview_row row = history_row(overview), empty = {.leader = row.leader};
@@ -163,6 +179,7 @@ static void overview_describe(const struct health *health, const struct node_sta
     static const char *const paths[HEALTH_PATHS] = {"", "tcp", "memory"};
     const struct member_view *view = node_view_of(health, peer);
     const struct member_health *reported = &view->latest.health;
+
     *ret = (struct overview_node){
         .listed = health->options.members[peer],
         .id = status->members[peer].id,
@@ -176,27 +193,33 @@ static void overview_describe(const struct health *health, const struct node_sta
         .applied = view->latest.report.applied_index,
         .hashes = view->latest.report.hashes[0],
         .is_same = true,
-        .confinement = peer == health->options.self
-                           ? health->options.confinement
-                           : (enum confinement)(view->latest.report.flags >> REPORT_CONFINEMENT_SHIFT),
-        .allows_shards = peer == health->options.self ? health->options.allows_shards
-                                                      : (view->latest.report.flags & REPORT_ALLOWS_SHARDS) != 0,
+        .confinement = (enum confinement)(view->latest.report.flags >> REPORT_CONFINEMENT_SHIFT),
+        .allows_shards = (view->latest.report.flags & REPORT_ALLOWS_SHARDS) != 0,
         .figures = reported->figures,
     };
+
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));
     if (!view->progress.has_log) /* the member itself may not know how much it lacks */
         ret->figures.apply_lag_us = MAX(ret->figures.apply_lag_us, view->progress.log_lag_ns / 1000);
     if (view->has_reported) ret->figures.running_ms += ret->heard_ms;
-    if (peer == health->options.self && status->runner.started) { /* newer than this node's last report */
+
+    /* For this node, use the current values rather than its last report. */
+    if (peer == health->options.self) {
+        ret->confinement = health->options.confinement;
+        ret->allows_shards = health->options.allows_shards;
+    }
+    if (peer == health->options.self && status->runner.started) {
         ret->applied = status->runner.applied_index;
         ret->hashes =
             (struct runner_hashes){status->runner.hash_index, status->runner.state_hash, status->runner.reply_hash};
     }
+
     /* A node without a cluster gets no reports, and knows only its connections. */
     if (health->identity.state != IDENTITY_COMPLETE && status->members[peer].connected) {
         ret->is_heard = true;
         ret->state = "connected";
     }
+
     ret->level = ret->state[0] != 0 ? LEVEL_INFO : LEVEL_OK;
 }
 
@@ -204,28 +227,36 @@ static void overview_describe(const struct health *health, const struct node_sta
 static void overview_mark(struct overview_node *row, const struct overview_problem *problem)
 {
     if (problem->code == PROBLEM_STATE_DIVERGED || problem->code == PROBLEM_STATES_DISAGREE) row->is_same = false;
-    if (row->level > LEVEL_INFO || (problem->level == LEVEL_INFO && problem_kinds[problem->code].effects == 0)) return;
+
+    bool is_harmless = problem->level == LEVEL_INFO && problem_kinds[problem->code].effects == 0;
+    if (row->level > LEVEL_INFO || is_harmless) return;
+
     row->state = problem_kinds[problem->code].cell;
     row->level = problem->level;
 }
 
-/* List the members without gaps, and turn peer numbers into places in that list. */
+/* List the members without gaps, and turn peer numbers into indexes into that list. */
 static void overview_list(const struct health *health, const struct node_status *status, uint32_t present,
                           struct overview *o)
 {
-    unsigned places[OVERVIEW_NOBODY + 1] = {[OVERVIEW_NOBODY] = OVERVIEW_NOBODY}, leader = node_cluster_leader(health);
+    unsigned places[OVERVIEW_NOBODY + 1] = {[OVERVIEW_NOBODY] = OVERVIEW_NOBODY};
+    unsigned leader = node_cluster_leader(health);
     o->node_count = o->voters = 0;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         enum node_peer_kind kind = node_peer_at(&health->replication, peer)->kind;
         bool is_listed =
             kind == NODE_PEER_MEMBER || kind == NODE_PEER_LISTED || peer == health->options.self || peer == leader;
         places[peer] = is_listed ? o->node_count++ : OVERVIEW_NOBODY;
         if (!is_listed) continue;
+
         overview_describe(health, status, peer, &o->nodes[places[peer]]);
-        o->nodes[places[peer]].is_present = present >> peer & 1;
-        o->voters += status->members[peer].voter;
+        o->nodes[places[peer]].is_present = (present & (1u << peer)) != 0;
+        if (status->members[peer].voter) o->voters++;
     }
+
     o->self = places[health->options.self];
+    lk_assert(o->self < o->node_count);
     o->leader = places[leader];
     for (struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
         p->node = places[p->node];
@@ -247,11 +278,14 @@ static void overview_update(struct health *health, const struct node_status *sta
     struct overview *o = &health->overview->view;
     if (status->ready != health->overview->was_ready) health->changed = true;
     health->overview->was_ready = status->ready;
+
+    /* Each stage uses the results of the previous ones: health of members, presence, problems, rows, headline. */
     node_health_describe(health, status, node_views_update(health));
     const struct presence presence = node_cluster_presence(health, status);
     application_describe(health, &o->application);
     node_alerts_collect(health, status, &presence, o);
     overview_list(health, status, presence.present, o);
+
     o->backups = node_backups_known(&health->requests);
     o->may_fail = presence.may_fail;
     o->leader_ms = overview_leader_ms(health, o);
@@ -264,6 +298,7 @@ const struct overview *node_overview_read(struct health *health, const struct no
 {
     struct node_overview *o = health->overview;
     overview_update(health, status);
+
     o->view.event_count = node_event_log_read(&health->common, o->view.events);
     o->view.rows = o->rows;
     o->view.rows_first = o->row_count - MIN(o->row_count, OVERVIEW_ROWS_MAX);

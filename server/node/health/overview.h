@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* overview.h - the whole cluster as one node sees it: health (O2), problems (O3), members, history and events.
- * A reader only draws these values and judges nothing. All texts are printable ASCII. The clocks of hosts differ, so
- * every time is an age: so many milliseconds before the call. Thread: loop. */
+ * Readers only display these values, and draw no conclusions of their own. All texts are printable ASCII. The clocks of
+ * hosts differ, so every time is an age in milliseconds. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_OVERVIEW_H
 #define LOCKSTEP_SERVER_NODE_OVERVIEW_H
 
@@ -23,7 +23,7 @@ struct overview_figures {
     uint64_t leading_ms; /* 0 = the member does not lead */
     raft_term term;
     raft_index commit, durable;
-    uint64_t apply_lag_us; /* O7 */
+    uint64_t apply_lag_us; /* how long the oldest unapplied entry has waited (O7) */
     uint64_t disk_free_bytes, disk_total_bytes, memory_bytes;
     /* Of the last second. */
     uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us;
@@ -46,7 +46,7 @@ struct overview_node {
     raft_index applied;
     struct runner_hashes hashes;
     bool is_same;                 /* false: the member's state differs from that of others */
-    enum confinement confinement; /* X12 */
+    enum confinement confinement; /* the sandbox of the state machine's process (X12) */
     bool allows_shards;
     struct overview_figures figures;
 };
@@ -55,7 +55,7 @@ struct overview_problem {
     enum problem_code code;
     char name[PROBLEM_NAME_BYTES_MAX]; /* the code's text, also of a problem that only a newer build knows */
     enum problem_level level;
-    unsigned node; /* a place in `nodes`; OVERVIEW_NOBODY = the whole cluster */
+    unsigned node; /* an index into `nodes`; OVERVIEW_NOBODY = the whole cluster */
     uint64_t age_ms;
     char text[OVERVIEW_TEXT_BYTES], advice[OVERVIEW_TEXT_BYTES]; /* whole sentences; `text` names the node */
     char command[OVERVIEW_TEXT_BYTES];                           /* "" = none */
@@ -71,7 +71,7 @@ struct overview_row {
 
 struct overview_wait {
     uint64_t age_ms;
-    bool is_stuck; /* O9 */
+    bool is_stuck; /* the wait is long enough to be a problem (O9) */
 };
 
 /* O8: the application, as this node's machine has it. */
@@ -89,7 +89,7 @@ struct overview {
     char headline[OVERVIEW_TEXT_BYTES]; /* "Working, with a problem" */
     char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are refused." */
     uint32_t voters, may_fail;
-    unsigned self, leader;           /* places in `nodes`; OVERVIEW_NOBODY = no leader */
+    unsigned self, leader;           /* indexes into `nodes`; OVERVIEW_NOBODY = no leader */
     uint64_t leader_ms;              /* for how long the leader has led */
     uint64_t leader_changes;         /* that this process has seen; its first leader is no change */
     bool own_problems[PROBLEM_ROWS]; /* this node or the whole cluster has the problem */
@@ -107,7 +107,7 @@ struct overview {
 /* Judge the cluster now. The node owns the result, which is valid until the next call or iteration. Never allocates. */
 const struct overview *node_overview(struct node *node);
 
-/* All that can become full. */
+/* The bounded resources of a node. */
 enum node_queue {
     NODE_QUEUE_RING,
     NODE_QUEUE_JOURNAL,

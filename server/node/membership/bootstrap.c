@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* bootstrap.c - bootstraps a cluster, once, and brings a node without a cluster into an existing one.
  * Thread: loop. Owns: the identity until it is complete.
- * I2 (README.md) says when the first listed node may bootstrap the cluster. That node makes a bootstrap record, or goes
- * on with its pending record if all ids in that record still match. A node is fresh while it has no complete record.
+ *
+ * The first node in the configuration file coordinates a two-phase commit of the bootstrap record, under the conditions
+ * of I2 (README.md). A node is "fresh" until it has a complete record.
  *
  *   fresh --store--> pending --all acknowledged / complete record seen--> complete
  *
@@ -11,7 +12,7 @@
  *
  * Messages: struct bootstrap_message, then a bootstrap record if the kind has one. COMPLETE in
  * answer to ASK also contains {index u64} and the committed configuration of that index.
- *   ASK       from a node without a complete record to every peer, again and again; also from a node that has no leader
+ *   ASK       from a node without a complete record to every peer, periodically; also from a node that has no leader
  *             and meets an unknown peer (I4)
  *   STATE     the answer of a fresh node that has heard of no cluster
  *   STORE     from the first node to all listed nodes: store this record as pending
@@ -32,9 +33,9 @@
 
 struct node_bootstrap {
     uint64_t retry_ns;
-    unsigned listen_rounds; /* for so many more periods of NODE_BOOTSTRAP_RETRY_NS this node only listens */
-    enum node_init init;    /* the order that this node has got, */
-    uint64_t init_until_ns; /* and its end */
+    unsigned listen_rounds; /* the remaining periods of NODE_BOOTSTRAP_RETRY_NS in which to listen for a cluster */
+    enum node_init init;    /* the operator's order to this node */
+    uint64_t init_until_ns; /* when that order expires */
     /* A member of an existing cluster has contacted this node. identity.has_heard is the durable copy. */
     bool heard;
     /* What must happen before this node belongs to a cluster; "" = this node has a cluster. */
@@ -65,7 +66,7 @@ enum bootstrap_kind {
 struct bootstrap_message {
     uint8_t kind;
     uint8_t state; /* enum identity_state of the sender; in REFUSED: enum bootstrap_refusal */
-    uint8_t init;  /* enum node_init: the order that the sender has got */
+    uint8_t init;  /* enum node_init: the order that the sender has received */
     uint8_t has_listened;
     uint32_t record_bytes;
 };
@@ -78,11 +79,13 @@ static void bootstrap_send_all(struct membership *membership, unsigned peer, con
     struct bootstrap_message message = *head;
     if (record != NULL) message.record_bytes = bootstrap_record_write(record, bytes);
     size_t count = message.record_bytes;
+
     if (joined != NULL) {
         memcpy(bytes + count, &joined->index, sizeof joined->index);
         count += sizeof joined->index;
         count += configuration_write(&joined->configuration, bytes + count);
     }
+
     /* The peer may not be connected, or there may be no space. Every request is repeated, so nothing is lost. */
     (void)node_send(&membership->replication, peer, MESSAGE_BOOTSTRAP, &message, sizeof message, bytes, count);
 }
@@ -105,6 +108,8 @@ int membership_cluster_init(struct membership *membership, enum node_init init)
     struct node_bootstrap *b = membership->bootstrap;
     if (membership->identity.state == IDENTITY_COMPLETE) return 0;
     if (b->heard) return LOCKSTEP_EEXIST;
+
+    /* Act on a new order without waiting for the next retry. */
     if (bootstrap_own_order(membership) == NODE_INIT_NONE) b->retry_ns = 0;
     b->init = init;
     b->init_until_ns = node_clock_ns(membership) + NODE_BOOTSTRAP_ORDER_NS;
@@ -137,14 +142,15 @@ __attribute__((format(printf, 3, 4))) static void bootstrap_waits(struct members
     va_start(args, format);
     vsnprintf(waits, sizeof waits, format, args);
     va_end(args);
+
     if (strcmp(waits, membership->bootstrap->waits) == 0) return;
     memcpy(membership->bootstrap->waits, waits, sizeof waits);
     membership->changed = true;
     node_log(membership, level, "%s", waits);
 }
 
-/* `who` has shown that the cluster exists. It is not known yet whether the cluster has this node as a member. */
-static void bootstrap_exists(struct membership *membership, enum node_log_level level, const char *who)
+/* Reports that `source` knows of the cluster. Whether this node is a member is not known yet. */
+static void bootstrap_exists(struct membership *membership, enum node_log_level level, const char *source)
 {
     const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
@@ -153,7 +159,7 @@ static void bootstrap_exists(struct membership *membership, enum node_log_level 
         "not admitted: %s has shown that cluster \"%s\" exists, and no other one is bootstrapped: lockstep member "
         "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is permanently lost, empty "
         "the data directory",
-        who, o->cluster, self->name, self->client, self->peer);
+        source, o->cluster, self->name, self->client, self->peer);
 }
 
 void node_bootstrap_begin(struct membership *membership)
@@ -175,13 +181,18 @@ static bool bootstrap_is_allowed(const struct membership *membership)
 {
     const struct node_bootstrap *b = membership->bootstrap;
     bool have_listened = b->listen_rounds == 0;
+
+    /* Every listed node must answer, not just a majority: a silent node may belong to an existing cluster. */
     for (unsigned i = 1; i < membership->listed_count; i++) {
         if (!b->peers[i].answered || node_peer_at(&membership->replication, i)->ring_bytes == 0) return false;
         have_listened &= b->peers[i].has_listened;
     }
-    return !b->heard && node_bootstrap_order(membership) >= (have_listened ? NODE_INIT_ORDERED : NODE_INIT_AT_ONCE);
+
+    enum node_init needed = have_listened ? NODE_INIT_ORDERED : NODE_INIT_AT_ONCE;
+    return !b->heard && node_bootstrap_order(membership) >= needed;
 }
 
+/* Compares the encoded records, because the structs may differ in padding and unused bytes. */
 static bool same_record(const struct bootstrap_record *a, const struct bootstrap_record *b)
 {
     uint8_t a_bytes[BOOTSTRAP_RECORD_BYTES_MAX], b_bytes[BOOTSTRAP_RECORD_BYTES_MAX];
@@ -194,14 +205,19 @@ static bool names_id(const struct bootstrap_record *record, raft_member id)
     return configuration_find(&record->configuration, id) != NULL;
 }
 
+/* Stores the record durably. The identity in memory changes only afterwards, so that no message reveals a state that
+ * a crash could undo. */
 static int bootstrap_store(struct membership *membership, enum identity_state state,
                            const struct bootstrap_record *record, const struct storage_configuration *joined)
 {
+    lk_assert(membership->identity.state != IDENTITY_COMPLETE); /* a complete record is final */
+
     struct identity next = membership->identity;
     next.state = state;
     next.bootstrap = *record;
     if (joined != NULL) next.joined = *joined;
     if (state == IDENTITY_COMPLETE) next.has_heard = false;
+
     int rc = identity_store(membership->directory, &next);
     if (rc == 0)
         membership->identity = next;
@@ -221,6 +237,7 @@ static void bootstrap_hear(struct membership *membership)
 {
     membership->bootstrap->heard = true;
     if (membership->identity.has_heard) return;
+
     struct identity next = membership->identity;
     next.has_heard = true;
     int rc = identity_store(membership->directory, &next);
@@ -236,21 +253,25 @@ static void become_complete(struct membership *membership, const struct bootstra
 {
     char why[NODE_WHY_BYTES_MAX];
     if (bootstrap_store(membership, IDENTITY_COMPLETE, record, joined) != 0) return;
+
     membership->bootstrap->waits[0] = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
     node_log(membership, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u", record->cluster,
              (unsigned long long)members->cluster_id, members->member_count);
+
     int rc = node_become_operational(membership, why, sizeof why);
     if (rc != 0) {
         node_fail(membership, rc, "%s", why);
         return;
     }
+
+    /* The handshake now carries the cluster id. */
     struct transport_handshake handshake;
     replication_transport_handshake(&membership->replication, &handshake);
     membership->transport->ops->handshake_set(membership->transport, &handshake);
 }
 
-/* M10 */
+/* Chooses the values that all replicas share for the lifetime of the cluster (M10). */
 static struct machine_constants bootstrap_constants(struct membership *membership)
 {
     struct machine_constants constants = {.first_quota_bytes = membership->options.first_quota_bytes};
@@ -270,6 +291,7 @@ static int record_make(struct membership *membership)
     for (unsigned i = 0; i < membership->listed_count; i++)
         if (i != o->self && node_peer_at(&membership->replication, i)->ring_bytes < ring_bytes)
             ring_bytes = node_peer_at(&membership->replication, i)->ring_bytes;
+
     struct bootstrap_record record = {
         .cluster_id = membership->env.random(membership->env.context),
         .configuration = {.uncommitted_bytes_max = node_ring_share(ring_bytes),
@@ -284,11 +306,13 @@ static int record_make(struct membership *membership)
                           .machine.active_from = 1,
                           .member_count = membership->listed_count},
     };
+
     record.configuration.cluster_id = record.cluster_id;
     record.configuration.constants = bootstrap_constants(membership);
     record.configuration.machine.active = plugin_version(o->plugin);
     snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
+
     for (unsigned i = 0; i < membership->listed_count; i++) {
         struct configuration_member *member = &record.configuration.members[i];
         member->id = i == o->self ? membership->identity.member_id : membership->bootstrap->peers[i].id;
@@ -297,12 +321,16 @@ static int record_make(struct membership *membership)
         snprintf(member->client, sizeof member->client, "%s", o->members[i].client);
         snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
     }
+
+    /* Keep the pending record if only the random fields differ. Otherwise each retry would void all
+     * acknowledgements. */
     if (membership->identity.state == IDENTITY_PENDING) {
         struct bootstrap_record again = record; /* the new record with the id and the constants of the pending one */
         again.cluster_id = again.configuration.cluster_id = membership->identity.bootstrap.cluster_id;
         again.configuration.constants = membership->identity.bootstrap.configuration.constants;
         if (same_record(&again, &membership->identity.bootstrap)) return 0;
     }
+
     for (unsigned i = 0; i < membership->listed_count; i++) membership->bootstrap->peers[i].stored = false;
     return bootstrap_store(membership, IDENTITY_PENDING, &record, NULL);
 }
@@ -312,13 +340,17 @@ static void bootstrap_lead(struct membership *membership)
 {
     const struct node_options *o = &membership->options;
     if (!bootstrap_is_allowed(membership) || record_make(membership) != 0) return;
-    bool all = true;
+
+    /* Phase one: every listed node stores the record as pending. */
+    bool all_stored = true;
     for (unsigned i = 0; i < membership->listed_count; i++) {
         if (i == o->self || membership->bootstrap->peers[i].stored) continue;
-        all = false;
+        all_stored = false;
         bootstrap_send(membership, i, BOOTSTRAP_STORE, &membership->identity.bootstrap);
     }
-    if (!all) return;
+    if (!all_stored) return;
+
+    /* Phase two: the cluster exists once the record is complete here. A node that misses the message will ask again. */
     struct bootstrap_record record = membership->identity.bootstrap;
     become_complete(membership, &record, NULL);
     if (membership->identity.state != IDENTITY_COMPLETE || membership->failed != 0) return;
@@ -330,11 +362,14 @@ void node_bootstrap_step(struct membership *membership)
 {
     if (membership->failed != 0 || membership->now_ns < membership->bootstrap->retry_ns) return;
     membership->bootstrap->retry_ns = membership->now_ns + NODE_BOOTSTRAP_RETRY_NS;
-    /* Iterations are counted, not time: while the process is stopped, it hears no other node. */
+
+    /* Count rounds rather than time: a stopped process hears nobody, so that time must not count as listening. */
     if (membership->bootstrap->listen_rounds > 0) membership->bootstrap->listen_rounds--;
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (i != membership->options.self && membership->options.members[i].name[0] != 0)
             bootstrap_send(membership, i, BOOTSTRAP_ASK, NULL);
+
     if (membership->options.self == 0) bootstrap_lead(membership);
 }
 
@@ -345,14 +380,17 @@ static int bootstrap_read(const struct transport_message *message, struct bootst
 {
     if (message->body_bytes < sizeof *ret_head) return LOCKSTEP_EPROTO;
     memcpy(ret_head, message->body, sizeof *ret_head);
+
     const uint8_t *at = message->body + sizeof *ret_head;
     size_t left = message->body_bytes - sizeof *ret_head;
     if (ret_head->record_bytes > left) return LOCKSTEP_EPROTO;
     if (ret_head->record_bytes != 0 && bootstrap_record_read(at, ret_head->record_bytes, ret_record) != 0)
         return LOCKSTEP_EPROTO;
+
     at += ret_head->record_bytes;
     left -= ret_head->record_bytes;
     if (left == 0) return 0;
+
     if (left < sizeof ret_joined->index || ret_head->record_bytes == 0) return LOCKSTEP_EPROTO;
     memcpy(&ret_joined->index, at, sizeof ret_joined->index);
     return configuration_read(at + sizeof ret_joined->index, left - sizeof ret_joined->index,
@@ -375,10 +413,13 @@ static void answer_complete(struct membership *membership, const struct transpor
 {
     const struct storage_configuration *committed = node_configuration_committed(&membership->replication);
     struct bootstrap_message head = {.kind = BOOTSTRAP_COMPLETE, .state = IDENTITY_COMPLETE};
+
     bool is_first_incarnation =
         replication_cluster_id(&membership->replication) == membership->identity.bootstrap.configuration.cluster_id;
     bool is_first_member = is_first_incarnation && names_id(&membership->identity.bootstrap, message->member_id);
-    /* I4: the record has the cluster's secret, and ids are public. The name that owns this id must have asked. */
+
+    /* The record contains the cluster's secret, and member ids are public. So send it only to the name that owns the
+     * id (I4). */
     const struct node_peer *peer = node_peer_at(&membership->replication, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
     if (is_member && (is_first_member || configuration_find(&committed->configuration, message->member_id) != NULL)) {
@@ -392,13 +433,16 @@ void node_bootstrap_handshake(struct membership *membership, const struct transp
 {
     const struct identity *identity = &membership->identity;
     if (identity->state == IDENTITY_COMPLETE || handshake->cluster_id == 0) return;
-    /* A node of another cluster. Its handshake is refused with an explanation. */
+
+    /* A node of another cluster. Its handshake is rejected with an explanation. */
     if (strcmp(handshake->cluster, membership->options.cluster) != 0) return;
+
     /* A member of the cluster that is being bootstrapped. Its record is complete already. */
     if (identity->state == IDENTITY_PENDING && handshake->cluster_id == identity->bootstrap.cluster_id) return;
-    bool again = membership->bootstrap->heard;
+
+    bool had_heard = membership->bootstrap->heard;
     bootstrap_hear(membership);
-    if (again) return;
+    if (had_heard) return;
     bootstrap_exists(membership, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, handshake->name);
 }
 
@@ -421,6 +465,38 @@ static void bootstrap_refused(struct membership *membership, bool wiped)
                         o->cluster, self->name, self->client, self->peer);
 }
 
+/* The coordinator records the answer of a fresh node. */
+static void bootstrap_handle_state(struct membership *membership, const struct transport_message *message,
+                                   const struct bootstrap_message *head)
+{
+    struct node_bootstrap *b = membership->bootstrap;
+
+    /* A new id means that the peer's directory was emptied, along with our pending record. */
+    if (b->peers[message->peer].id != message->member_id) b->peers[message->peer].stored = false;
+
+    b->peers[message->peer].answered = true;
+    b->peers[message->peer].has_listened = head->has_listened != 0;
+    b->peers[message->peer].init = MIN(head->init, NODE_INIT_AT_ONCE);
+    b->peers[message->peer].id = message->member_id;
+}
+
+/* A fresh node stores the coordinator's record as pending, and acknowledges it. */
+static void bootstrap_handle_store(struct membership *membership, unsigned peer, const struct bootstrap_record *record)
+{
+    /* The record may name an earlier id of this node. */
+    if (!names_id(record, membership->identity.member_id)) return;
+
+    /* No error is needed here, because the rejected handshake explains such a mismatch. */
+    if (strcmp(record->cluster, membership->options.cluster) != 0) return;
+    if (strcmp(record->machine, membership->options.plugin->name) != 0) return;
+
+    bool stored =
+        membership->identity.state == IDENTITY_PENDING && same_record(&membership->identity.bootstrap, record);
+    if (!stored && bootstrap_store(membership, IDENTITY_PENDING, record, NULL) != 0) return;
+
+    bootstrap_send(membership, peer, BOOTSTRAP_STORED, record);
+}
+
 void node_bootstrap_message(struct membership *membership, const struct transport_message *message)
 {
     struct bootstrap_message head;
@@ -428,6 +504,7 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
     struct storage_configuration joined = {0};
     if (node_repair_runs(membership)) return;
     if (bootstrap_read(message, &head, &record, &joined) != 0) goto refuse;
+
     bool has_record = head.record_bytes != 0;
     bool complete = membership->identity.state == IDENTITY_COMPLETE;
     bool first_listed = membership->options.self == 0;
@@ -440,28 +517,17 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
         else
             bootstrap_send(membership, message->peer, BOOTSTRAP_STATE, NULL);
         return;
+
     case BOOTSTRAP_STATE:
-        if (complete || !first_listed) return;
-        if (membership->bootstrap->peers[message->peer].id != message->member_id)
-            membership->bootstrap->peers[message->peer].stored = false;
-        membership->bootstrap->peers[message->peer].answered = true;
-        membership->bootstrap->peers[message->peer].has_listened = head.has_listened != 0;
-        membership->bootstrap->peers[message->peer].init = MIN(head.init, NODE_INIT_AT_ONCE);
-        membership->bootstrap->peers[message->peer].id = message->member_id;
+        if (!complete && first_listed) bootstrap_handle_state(membership, message, &head);
         return;
+
     case BOOTSTRAP_STORE:
         if (!has_record) goto refuse;
         if (complete || first_listed || message->peer != 0 || membership->bootstrap->heard) return;
-        /* Ignore a record that names an earlier id of this node. */
-        if (!names_id(&record, membership->identity.member_id)) return;
-        if (strcmp(record.cluster, membership->options.cluster) != 0 ||
-            strcmp(record.machine, membership->options.plugin->name) != 0)
-            return; /* such a handshake is refused with an explanation */
-        bool stored =
-            membership->identity.state == IDENTITY_PENDING && same_record(&membership->identity.bootstrap, &record);
-        if (!stored && bootstrap_store(membership, IDENTITY_PENDING, &record, NULL) != 0) return;
-        bootstrap_send(membership, message->peer, BOOTSTRAP_STORED, &record);
+        bootstrap_handle_store(membership, message->peer, &record);
         return;
+
     case BOOTSTRAP_STORED:
         if (!has_record) goto refuse;
         if (complete || !first_listed || membership->identity.state != IDENTITY_PENDING) return;
@@ -470,25 +536,33 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
             bootstrap_lead(membership);
         }
         return;
+
     case BOOTSTRAP_COMPLETE:
         if (!has_record) goto refuse;
+
+        /* A member only asks in order to verify an unknown peer, and needs just the configuration (I5). */
         if (complete) node_peers_vouch(&membership->replication, message, &joined);
         if (complete || strcmp(record.cluster, membership->options.cluster) != 0) return;
+
+        /* This node is either one of the original members, or was admitted later. */
         if (names_id(&record, membership->identity.member_id))
             become_complete(membership, &record, NULL);
         else if (joined.index != 0 && configuration_find(&joined.configuration, membership->identity.member_id) != NULL)
             become_complete(membership, &record, &joined);
         return;
+
     case BOOTSTRAP_REFUSED:
         if (complete) return;
         membership->bootstrap->peers[message->peer].answered = false;
         if (head.state != REFUSED_HEARSAY)
             bootstrap_refused(membership, head.state == REFUSED_WIPED);
-        else if (!membership->bootstrap->heard) /* that node may be wrong, so this one goes on asking */
+        else if (!membership->bootstrap->heard) /* that node may be wrong, so this one keeps asking */
             bootstrap_exists(membership, NODE_LOG_WARN, "another listed node");
         return;
+
     default: break;
     }
+
 refuse:
     membership->counters.frames_refused++;
 }
@@ -499,19 +573,22 @@ void node_bootstrap_look(struct membership *membership)
         int refused = node_peer_look(&membership->replication, number);
         bool is_member = number != membership->options.self &&
                          node_peer_at(&membership->replication, number)->kind == NODE_PEER_MEMBER;
+
         if (is_member && node_claims_are_open(&membership->replication))
             bootstrap_send(membership, number, BOOTSTRAP_ASK, NULL);
+
         if (is_member && refused == LOCKSTEP_EGONE) node_removal_note(&membership->replication);
-        if ((refused == LOCKSTEP_ENOTFOUND || refused == LOCKSTEP_EEXIST) &&
-            membership->identity.state != IDENTITY_COMPLETE)
+
+        bool is_not_admitted = refused == LOCKSTEP_ENOTFOUND || refused == LOCKSTEP_EEXIST;
+        if (is_not_admitted && membership->identity.state != IDENTITY_COMPLETE)
             bootstrap_refused(membership, refused == LOCKSTEP_EEXIST);
     }
 }
 
 static uint64_t bootstrap_deadline_ns(const struct membership *membership)
 {
-    return node_is_operational(membership) || node_repair_runs(membership) ? UINT64_MAX
-                                                                           : membership->bootstrap->retry_ns;
+    if (node_is_operational(membership) || node_repair_runs(membership)) return UINT64_MAX;
+    return membership->bootstrap->retry_ns;
 }
 
 static void bootstrap_status(const struct membership *membership, struct node_status *ret)

@@ -2,23 +2,20 @@
 /* change.c - the leader adds, promotes, removes, replaces and moves members, one change at a time.
  * Thread: loop. Owns: the running change.
  *
- *   add      DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        DIAL      connect to the new node and read its handshake; nothing
- *   promote                   CATCH_UP ─> VOTE ─> done                  is appended unless the node is fresh and alike (I2, R11)
- *   replace  DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        LEARN     append its id as a learner (T36)
- *   remove                                VOTE ─> done        CATCH_UP  send it the log until it is caught up (O12)
- *   move                                  MOVE ─> done        VOTE      change the voters in one joint configuration
- *   set priority                      PRIORITY ─> done        MOVE      keep the members, change the addresses of one
- *                                                             PRIORITY  set one member's priority; also ends any other change
- *                                                                       that names a priority which the member does not have yet
+ *   add, replace   DIAL ─> LEARN ─> CATCH_UP ─> VOTE
+ *   promote                         CATCH_UP ─> VOTE
+ *   remove                                      VOTE
+ *   move           MOVE
+ *   set priority   PRIORITY
  *
- *   - Every step is a configuration in the log, and the log shows how far the change got. An operator who repeats the request,
- *     at this leader or at the next, continues the change; a request for what is already true changes nothing.
- *   - The core decides which configuration may follow which, whether a member lags, and whether a quorum would be lost.
- *     Every leader ends a joint configuration that it finds, also when an earlier leader's change began it.
- *   - A voter is not removed while the remaining voters are too far behind to serve without it.
- *   - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
- *   - A member that answers at its peer address is moved only to the address in its own configuration file: a typing error
- *     would disconnect the member. A member that does not answer has no connection to lose, and may be moved again. */
+ * - Progress is recorded only in the log's configurations, so requests are idempotent. Repeating a request, on this
+ *   leader or the next, continues the change.
+ * - The core decides which configuration may follow which, whether a member lags, and whether quorum would be lost.
+ *   Every leader finishes a joint configuration that it finds, even if an earlier leader began it.
+ * - A voter is not removed while the remaining voters are too far behind to serve without it.
+ * - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
+ * - A member that answers at its peer address is moved only to the address in its own configuration file, because a
+ *   typo would disconnect the member. A member that does not answer has no connection to lose. */
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -31,7 +28,15 @@
 #define NODE_CHANGE_REDIAL_NS (2000 * NODE_MS)
 #define NODE_CHANGE_LOOK_NS   (20 * NODE_MS)
 
-enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHANGE_VOTE, CHANGE_MOVE, CHANGE_PRIORITY };
+enum change_step {
+    CHANGE_NONE,
+    CHANGE_DIAL,     /* connect to the new node, and check that it is fresh and compatible (I2, R11) */
+    CHANGE_LEARN,    /* add the node as a learner (T36) */
+    CHANGE_CATCH_UP, /* wait until the learner has caught up (O12) */
+    CHANGE_VOTE,     /* change the voters, in one joint configuration */
+    CHANGE_MOVE,     /* change a member's addresses */
+    CHANGE_PRIORITY, /* set a member's priority; also the last step of any other change that requests a priority */
+};
 
 /* The change of members that this leader carries out. */
 struct node_change {
@@ -45,8 +50,10 @@ struct node_change {
     raft_member id, old_id; /* the member that is added or changed, and the member that is removed; 0 = none */
     bool votes;             /* member `id` becomes a voter; decided in the step VOTE */
     unsigned peer;          /* the number of the JOINING peer; RAFT_MEMBERS_MAX = none */
-    uint64_t begun_ns, dial_deadline_ns, hear_deadline_ns, deadline_ns;
-    raft_index waits_index; /* index of the configuration that the current step appended; 0 = none yet */
+    uint64_t begun_ns, deadline_ns;
+    uint64_t dial_deadline_ns; /* the new node must have connected by then */
+    uint64_t hear_deadline_ns; /* only from then on is a member's silence, or its answer, reason to fail the change */
+    raft_index waits_index;    /* index of the configuration that the current step appended; 0 = none yet */
     char progress[NODE_WHY_BYTES_MAX];
 };
 
@@ -66,6 +73,7 @@ static void change_configuration_make(const struct raft_configuration *plan, con
         ret->members[i] = *member;
         ret->members[i].role = plan->members[i].role;
     }
+
     configuration_removed_update(ret, now);
 }
 
@@ -76,31 +84,41 @@ void node_joint_step(struct membership *membership)
     struct raft_configuration joint, plan;
     struct configuration next;
     if (!membership->effects.leave_joint || !raft_is_leader(membership->raft)) return;
+
+    /* The effects are from the previous take, so check that they still apply. */
     if (newest->index > raft_commit_index(membership->raft) || !configuration_is_joint(&newest->configuration)) return;
+
     node_configuration_core(&newest->configuration, &joint);
     raft_configuration_leave(&joint, &plan);
     change_configuration_make(&plan, &newest->configuration, &newest->configuration, &next);
-    /* no space: the next iteration tries again */
+
+    /* If there is no space, the next iteration tries again. */
     if (node_proposals_clear(&membership->requests) == 0)
         (void)node_propose_configuration(&membership->requests, &next);
 }
 
 /* --- the change that runs ------------------------------------------------------------------------------------ */
 
+/* Ends the change, and answers its caller. */
 __attribute__((format(printf, 3, 4))) static void change_end(struct membership *membership, int error,
                                                              const char *format, ...)
 {
     struct node_change *c = membership->change;
+    lk_assert(c->step != CHANGE_NONE); /* the caller gets exactly one answer */
+
     struct node_change_result result = {
         .error = error, .id = c->id, .index = node_configuration(&membership->replication)->index};
+
     va_list args;
     va_start(args, format);
     vsnprintf(result.why, sizeof result.why, format, args);
     va_end(args);
+
     node_peer_release(&membership->replication, c->peer);
     c->step = CHANGE_NONE;
     c->progress[0] = 0;
     membership->changed = true;
+
     if (error != 0)
         node_log(membership, NODE_LOG_WARN, "member change failed: name=%s: %s", c->request.name, result.why);
     membership->owner.member_changed(membership->owner.context, c->tag, &result);
@@ -200,8 +218,8 @@ static raft_member change_awaited_voter(const struct membership *membership, con
         if (!change_has_heard(membership, m->id)) progress.has_log = progress.is_caught_up = false;
 
         voters++;
-        with_log += progress.has_log;
-        caught_up += progress.is_caught_up;
+        if (progress.has_log) with_log++;
+        if (progress.is_caught_up) caught_up++;
         if (!progress.has_log) without_log = m->id;
         if (!progress.is_caught_up) behind = m->id;
     }
@@ -219,15 +237,19 @@ static bool change_propose(struct membership *membership, const struct configura
     struct raft_configuration wanted, plan;
     raft_member about;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+
     /* Seal the open entry first: no entry may come between the plan and the configuration. */
     if (node_proposals_clear(&membership->requests) != 0) return false;
+
     node_configuration_core(target, &wanted);
     enum raft_change may = raft_change_plan(membership->raft, &wanted, false, &plan, &about);
-    /* the core knows no addresses, so a move looks unchanged to it */
+
+    /* The core knows no addresses, so a move looks like no change. */
     if (may == RAFT_CHANGE_SAME && c->step == CHANGE_MOVE) {
         plan = wanted;
         may = RAFT_CHANGE_MAY;
     }
+
     switch (may) {
     case RAFT_CHANGE_MAY: {
         raft_member awaited = change_awaited_voter(membership, target);
@@ -308,15 +330,44 @@ static void begin_dial(struct membership *membership)
                    RAFT_MEMBERS_MAX);
         return;
     }
+
     c->peer = node_peer_take(&membership->replication, NODE_PEER_JOINING, r->name, r->client, r->peer);
     if (c->peer == RAFT_MEMBERS_MAX) {
         change_end(membership, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no space for one more",
                    r->name, r->peer);
         return;
     }
+
     node_peers_update(&membership->replication); /* stop dialling other members at this address meanwhile */
     c->dial_deadline_ns = membership->now_ns + NODE_CHANGE_DIAL_NS;
     change_step_to(membership, CHANGE_DIAL);
+}
+
+/* The node that was to be added already belongs to this cluster, or once did. Ends the change accordingly. */
+static void dial_found_member(struct membership *membership, raft_member id)
+{
+    struct node_change *c = membership->change;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    c->id = id;
+
+    /* If the new node has the old node's name, the old id may already be the replacement's: the request was repeated,
+ * which is not an error. If the names differ, the new node runs with the old node's directory. */
+    bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
+    if (is_old)
+        change_end(membership, LOCKSTEP_EINVAL,
+                   "%s still runs with its old data (member id %016" PRIx64
+                   "), nothing was changed; to replace it, stop it, give it an empty directory, start it and ask again",
+                   c->request.name, id);
+    else if (id == c->old_id)
+        change_conclude(membership, "it is a member already");
+    else if (configuration_find(now, id) != NULL)
+        change_end(membership, LOCKSTEP_EINVAL, "the node at %s is already the member %s", c->request.peer,
+                   name_of(membership, id));
+    else
+        change_end(membership, LOCKSTEP_EINVAL,
+                   "%s has a directory that was a member of this cluster before; give it an empty one: ids are never "
+                   "used again",
+                   c->request.name);
 }
 
 /* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster,
@@ -324,40 +375,26 @@ static void begin_dial(struct membership *membership)
 static void dial_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
+    lk_assert(c->peer < RAFT_MEMBERS_MAX);
+
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct transport_peer_status peer = node_peer_link(&membership->replication, c->peer);
+
+    /* These rejections, by either side, will not go away with another attempt. */
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
     if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION || refused == LOCKSTEP_EHANDSHAKE ||
         refused == LOCKSTEP_EDENIED) {
         change_end(membership, LOCKSTEP_EINVAL, "%s cannot join: %s", c->request.name, peer.reason);
         return;
     }
+
+    /* Only a fresh node may join (R11). Our outgoing handshake already shows whether the node has a cluster. */
     raft_member id = node_peer_at(&membership->replication, c->peer)->id;
-    if (peer.connected_out &&
-        node_peer_at(&membership->replication, c->peer)->handshake_cluster_id != 0) { /* no need to dial back */
-        c->id = id;
-        /* If the new node has the old node's name, the old id may already be the replacement's: the request was
-         * repeated, which is no error. If the names differ, the new node runs with the old node's directory. */
-        bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
-        if (is_old)
-            change_end(membership, LOCKSTEP_EINVAL,
-                       "%s still runs with its old data (member id %016" PRIx64
-                       "), nothing was changed; to replace it, stop it, "
-                       "give it an empty directory, start it and ask again",
-                       c->request.name, id);
-        else if (id == c->old_id)
-            change_conclude(membership, "it is a member already");
-        else if (configuration_find(now, id) != NULL)
-            change_end(membership, LOCKSTEP_EINVAL, "the node at %s is already the member %s", c->request.peer,
-                       name_of(membership, id));
-        else
-            change_end(
-                membership, LOCKSTEP_EINVAL,
-                "%s has a directory that was a member of this cluster before; give it an empty one: ids are never used "
-                "again",
-                c->request.name);
+    if (peer.connected_out && node_peer_at(&membership->replication, c->peer)->handshake_cluster_id != 0) {
+        dial_found_member(membership, id);
         return;
     }
+
     if (!peer.connected_out || !peer.connected_in || id == 0) {
         bool is_replaced = c->request.kind == NODE_CHANGE_REPLACE;
         change_progress(membership, "dialling %s at %s%s: %s", c->request.name, c->request.peer,
@@ -367,8 +404,10 @@ static void dial_step(struct membership *membership)
         change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         return;
     }
+
+    /* A smaller ring could not hold the largest entries in the log (R10). */
     uint64_t ring_bytes = node_peer_at(&membership->replication, c->peer)->ring_bytes;
-    uint64_t needed = RING_PER_UNCOMMITTED * now->uncommitted_bytes_max; /* R10 */
+    uint64_t needed = RING_PER_UNCOMMITTED * now->uncommitted_bytes_max;
     if (ring_bytes < needed) {
         change_end(
             membership, LOCKSTEP_EINVAL,
@@ -377,27 +416,33 @@ static void dial_step(struct membership *membership)
             c->request.name, text_write_bytes(ring_bytes).text, text_write_bytes(needed).text, c->request.name);
         return;
     }
+
     c->id = id;
     change_step_to(membership, CHANGE_LEARN);
 }
 
+/* Appends a configuration with the new node as a learner, and waits for its commit. */
 static void learn_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     if (c->waits_index == 0) {
         struct configuration target = node_configuration(&membership->replication)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
+
         struct configuration_member member = {
             .id = c->id, .role = CONFIGURATION_LEARNER, .priority = c->request.priority};
         snprintf(member.name, sizeof member.name, "%s", c->request.name);
         snprintf(member.client, sizeof member.client, "%s", c->request.client);
         snprintf(member.peer, sizeof member.peer, "%s", c->request.peer);
+
         lk_assert(target.member_count < RAFT_MEMBERS_MAX);
         target.members[target.member_count++] = member;
         if (!change_propose(membership, &target)) return;
     }
+
     change_progress(membership, "admitting %s as a learner", c->request.name);
     if (node_configuration_committed(&membership->replication)->index < c->waits_index) return;
+
     c->dial_deadline_ns = membership->now_ns + NODE_CHANGE_REDIAL_NS;
     change_step_to(membership, CHANGE_CATCH_UP);
 }
@@ -409,6 +454,7 @@ static void vote_target(struct membership *membership, struct configuration *ret
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_find(now, c->old_id);
     c->votes = c->request.kind != NODE_CHANGE_REPLACE || (old != NULL && old->role == CONFIGURATION_VOTER);
+
     *ret = *now;
     ret->member_count = 0;
     for (uint32_t i = 0; i < now->member_count; i++) {
@@ -419,16 +465,21 @@ static void vote_target(struct membership *membership, struct configuration *ret
     }
 }
 
+/* Reads the core's status, and finds the member's index in status->peers. False if the member is not a peer. */
 static bool change_peer_of(const struct membership *membership, raft_member id, struct raft_status *status,
                            uint32_t *ret)
 {
     raft_status_read(membership->raft, status);
-    for (*ret = 0; *ret < status->peer_count; (*ret)++)
-        if (status->peers[*ret].id == id) return true;
+    for (uint32_t i = 0; i < status->peer_count; i++) {
+        if (status->peers[i].id != id) continue;
+        *ret = i;
+        return true;
+    }
+
     return false;
 }
 
-/* A node that is admitted gets the cluster's id, and makes its connections anew. */
+/* A newly admitted node reconnects with the cluster's id, so it counts as connected during a grace period. */
 static bool change_member_is_connected(const struct membership *membership)
 {
     const struct node_change *c = membership->change;
@@ -447,6 +498,7 @@ static void catch_up_step(struct membership *membership)
         change_end(membership, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
         return;
     }
+
     if (status.peers[at].recently_active)
         change_progress(membership, "%s is catching up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
                         status.peers[at].match, status.last_index);
@@ -458,9 +510,11 @@ static void catch_up_step(struct membership *membership)
             "%s is unreachable: start it; if its directory is gone, it cannot come back: lockstep member remove "
             "%016" PRIx64,
             c->request.name, c->id);
+
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
 
-    /* A young log is no proof that the replica works. It must have passed its own admission and every upgrade. */
+    /* Having the log does not prove that the replica works. The replica must have applied its own admission, and so
+     * every upgrade before that. */
     const struct report *report = node_report_of(&membership->apply, c->id);
     if (!node_member_progress(&membership->apply, c->id).is_caught_up ||
         report->applied_index < node_configuration_committed(&membership->replication)->index) {
@@ -482,9 +536,12 @@ static bool is_done(const struct membership *membership)
     const struct storage_configuration *committed = node_configuration_committed(&membership->replication);
     const struct configuration_member *member = configuration_find(&committed->configuration, c->id);
     if (c->waits_index == 0 || committed->index < c->waits_index) return false;
+
     if (c->step == CHANGE_MOVE) return member != NULL && is_there(member, &c->request);
     if (c->step == CHANGE_PRIORITY) return true; /* change_conclude() checks the result */
     if (c->step != CHANGE_VOTE) return false;
+
+    /* A change of voters takes two entries, and waits_index is only the joint one. */
     if (configuration_is_joint(&committed->configuration)) return false;
     if (configuration_find(&committed->configuration, c->old_id) != NULL) return false;
     return c->id == 0 || (member != NULL && (member->role == CONFIGURATION_VOTER || !c->votes));
@@ -494,19 +551,22 @@ static bool is_done(const struct membership *membership)
  * partitioned. */
 static bool voter_is_silent(const struct membership *membership, raft_member id)
 {
+    if (membership->change->request.kind != NODE_CHANGE_REMOVE || id == membership->identity.member_id) return false;
+
     struct raft_status status;
     uint32_t at;
-    return membership->change->request.kind == NODE_CHANGE_REMOVE && id != membership->identity.member_id &&
-           change_peer_of(membership, id, &status, &at) && status.peers[at].role == RAFT_VOTER &&
-           !status.peers[at].heard;
+    if (!change_peer_of(membership, id, &status, &at)) return false;
+    return status.peers[at].role == RAFT_VOTER && !status.peers[at].heard;
 }
 
+/* Appends the joint configuration. node_joint_step() appends the final one. */
 static void vote_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     if (c->waits_index == 0) {
         struct configuration target;
         if (configuration_is_joint(&node_configuration(&membership->replication)->configuration)) return;
+
         if (!c->request.force && voter_is_silent(membership, c->old_id)) {
             change_progress(membership, "%s is unreachable", name_of(membership, c->old_id));
             if (membership->now_ns < c->hear_deadline_ns) return;
@@ -517,13 +577,16 @@ static void vote_step(struct membership *membership)
                 name_of(membership, c->old_id));
             return;
         }
+
         vote_target(membership, &target);
         if (!change_propose(membership, &target)) {
+            /* Unless the change has ended, check again that the learner is still caught up before the next attempt. */
             if (c->step == CHANGE_VOTE && c->request.kind != NODE_CHANGE_REMOVE)
                 change_step_to(membership, CHANGE_CATCH_UP);
             return;
         }
     }
+
     change_progress(membership, c->request.kind == NODE_CHANGE_REMOVE ? "removing %s" : "%s becomes a voter",
                     c->request.name);
 }
@@ -536,6 +599,7 @@ static bool move_disconnects(const struct membership *membership, const struct c
     uint32_t at;
     const char *peer = membership->change->request.peer;
     unsigned number = node_peer_of(&membership->replication, m->id);
+
     if (strcmp(m->peer, peer) == 0) return false;
     if (number != RAFT_MEMBERS_MAX && strcmp(node_peer_at(&membership->replication, number)->said_peer, peer) == 0)
         return false;
@@ -550,12 +614,14 @@ static void move_step(struct membership *membership)
     if (c->waits_index == 0) {
         struct configuration target = node_configuration(&membership->replication)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
+
         uint32_t i = 0;
         while (i < target.member_count && target.members[i].id != c->id) i++;
         if (i == target.member_count) {
             change_end(membership, LOCKSTEP_EINVAL, "%s was removed meanwhile", r->name);
             return;
         }
+
         struct configuration_member *m = &target.members[i];
         if (move_disconnects(membership, m)) {
             change_progress(membership, "%s answers at %s", m->name, m->peer);
@@ -567,10 +633,12 @@ static void move_step(struct membership *membership)
                 m->name, m->peer, r->peer);
             return;
         }
+
         memcpy(m->client, r->client, sizeof m->client);
         memcpy(m->peer, r->peer, sizeof m->peer);
         if (!change_propose(membership, &target)) return;
     }
+
     change_progress(membership, "moving %s to %s", r->name, r->peer);
 }
 
@@ -599,12 +667,14 @@ static void begin_move(struct membership *membership, const struct configuration
     c->id = m->id;
     if (c->request.client[0] == 0) memcpy(c->request.client, m->client, sizeof c->request.client);
     if (c->request.peer[0] == 0) memcpy(c->request.peer, m->peer, sizeof c->request.peer);
+
     const struct configuration_member *taken = find_taken(&newest->configuration, &c->request, m->id);
     if (taken != NULL) {
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
         return;
     }
+
     change_step_to(membership, CHANGE_MOVE);
     if (!is_there(m, &c->request)) return;
     if (newest->index <= raft_commit_index(membership->raft))
@@ -627,7 +697,7 @@ static void begin_promote(struct membership *membership, const struct configurat
         change_step_to(membership, CHANGE_CATCH_UP);
 }
 
-/* Admit the requested node, or go on with the learner of an earlier request. A replacement may share its name and
+/* Admit the requested node, or continue with the learner of an earlier request. A replacement may share its name and
  * addresses with the member c->old_id. */
 static void begin_add(struct membership *membership)
 {
@@ -643,7 +713,8 @@ static void begin_add(struct membership *membership)
         begin_promote(membership, taken);
 }
 
-/* Tells a repeated request from a mistyped name. The configuration records the names of removed members, but not their ids. */
+/* Distinguishes a repeated request from a mistyped name. The configuration records only the names of removed
+ * members, so any id is accepted. */
 static bool change_names_former_member(const struct configuration *now, const char *name)
 {
     uint8_t id[sizeof(raft_member)];
@@ -658,6 +729,7 @@ static void begin_replace(struct membership *membership)
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_member_named(now, c->request.old_name);
     if (old == NULL) {
+        /* The old member is gone. That is a success if an earlier request has completed this very replacement. */
         const struct configuration_member *taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && is_as_asked(taken, &c->request) && change_names_former_member(now, c->request.old_name))
@@ -667,11 +739,13 @@ static void begin_replace(struct membership *membership)
                        c->request.old_name);
         return;
     }
+
     if (old->id == membership->identity.member_id) {
         change_end(membership, LOCKSTEP_EINVAL,
                    "%s leads: it is not gone; move leadership first: lockstep leader transfer", old->name);
         return;
     }
+
     c->old_id = old->id;
     if (!c->request.sets_priority) c->request.priority = old->priority;
     if (c->request.client[0] == 0) memcpy(c->request.client, old->client, sizeof c->request.client);
@@ -704,6 +778,7 @@ void node_change_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     if (c->step == CHANGE_NONE) return;
+
     /* A leader that removed itself steps down in the event that commits its removal, before the effects report the
      * commit. So read the commit index from the core. */
     node_configurations_commit(&membership->replication, raft_commit_index(membership->raft));
@@ -711,10 +786,12 @@ void node_change_step(struct membership *membership)
         change_conclude(membership, "");
         return;
     }
+
     if (!raft_is_leader(membership->raft)) {
         change_end(membership, LOCKSTEP_EUNAVAILABLE, "leadership was lost; ask again: it goes on where it stopped");
         return;
     }
+
     if (membership->now_ns >= c->deadline_ns) {
         if (c->step == CHANGE_DIAL) /* nothing was appended */
             change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
@@ -723,6 +800,8 @@ void node_change_step(struct membership *membership)
                        c->progress[0] != 0 ? c->progress : "not done in time");
         return;
     }
+
+    /* Not a switch: when a step completes, the next one runs in the same iteration. */
     if (c->step == CHANGE_DIAL) dial_step(membership);
     if (c->step == CHANGE_LEARN) learn_step(membership);
     if (c->step == CHANGE_CATCH_UP) catch_up_step(membership);
@@ -731,6 +810,8 @@ void node_change_step(struct membership *membership)
     if (c->step == CHANGE_PRIORITY) priority_step(membership);
 }
 
+/* Starts a requested change. This is deferred to the iteration, because a change may end immediately, and callbacks
+ * must only be called from node_drain(). */
 void node_change_begin_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -740,16 +821,21 @@ void node_change_begin_step(struct membership *membership)
         c->superseded = false;
         membership->owner.member_changed(membership->owner.context, c->superseded_tag, &result);
     }
+
     if (!c->begins) return;
+    lk_assert(c->step == CHANGE_NONE);
+
     c->begins = false;
     c->id = c->old_id = 0;
     c->peer = RAFT_MEMBERS_MAX;
     c->progress[0] = 0;
     c->begun_ns = membership->now_ns;
     c->hear_deadline_ns = membership->now_ns + 2 * membership->options.election_timeout_ns;
+
     /* change_end() needs a running change; begin_*() below sets the real step. */
     change_step_to(membership, CHANGE_VOTE);
     if (!raft_is_leader(membership->raft)) return; /* node_change_step() reports the lost leadership */
+
     switch (c->request.kind) {
     case NODE_CHANGE_ADD: begin_add(membership); break;
     case NODE_CHANGE_REPLACE: begin_replace(membership); break;
@@ -766,13 +852,15 @@ static uint64_t change_deadline_ns(const struct membership *membership)
     return membership->change->step != CHANGE_NONE ? membership->now_ns + NODE_CHANGE_LOOK_NS : UINT64_MAX;
 }
 
-/* Whether `b` repeats the request `a`. Each may name the old member by name or by id, and `b` may leave out addresses. */
+/* Whether `b` repeats the request `a`. Either may identify the old member by name or by id, and `b` may omit
+ * addresses. */
 static bool is_same(const struct membership *membership, const struct node_change_request *a,
                     const struct node_change_request *b)
 {
     if (a->kind != b->kind || a->learner != b->learner || strcmp(a->name, b->name) != 0) return false;
     if (b->client[0] != 0 && strcmp(a->client, b->client) != 0) return false;
     if (b->peer[0] != 0 && strcmp(a->peer, b->peer) != 0) return false;
+
     raft_member old = node_member_named(&membership->replication, a->old_name);
     return strcmp(a->old_name, b->old_name) == 0 ||
            (old != 0 && old == node_member_named(&membership->replication, b->old_name));
@@ -783,10 +871,14 @@ int membership_change_members(struct membership *membership, const struct node_c
     struct node_change *c = membership->change;
     lk_assert(!membership->in_iteration);
     node_wake(membership, NODE_LOOP);
+
     if (!node_is_operational(membership) || membership->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(membership->raft)) return membership->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(membership, &c->request, request)))
-        return LOCKSTEP_EUNAVAILABLE;
+
+    /* One change at a time. A repeated request takes over, since its first caller has probably disconnected. */
+    if (c->begins || c->superseded) return LOCKSTEP_EUNAVAILABLE;
+    if (c->step != CHANGE_NONE && !is_same(membership, &c->request, request)) return LOCKSTEP_EUNAVAILABLE;
+
     if (c->step != CHANGE_NONE) {
         c->superseded = true;
         c->superseded_tag = c->tag;
@@ -801,6 +893,7 @@ int membership_change_members(struct membership *membership, const struct node_c
         c->request = *request;
         c->begins = true;
     }
+
     c->tag = tag;
     c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
     return 0;

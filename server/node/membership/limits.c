@@ -6,7 +6,7 @@
  *     members.
  *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
  *     (change.c).
- *   - A rolling restart raises the limits. Each node says the size of its ring in its handshake. When all members have
+ *   - A rolling restart raises the limits. Each node states the size of its ring in its handshake. When all members have
  *     space for more, the leader appends a configuration with the larger number.
  *   - The number never falls, because the log holds entries of that size. */
 #include <stdio.h>
@@ -22,8 +22,10 @@ struct node_limits {
 static uint64_t ring_bytes_of(const struct membership *membership, raft_member id)
 {
     if (id == membership->identity.member_id) return membership->options.ring_bytes;
+
     unsigned number = node_peer_of(&membership->replication, id);
     if (number == RAFT_MEMBERS_MAX) return 0;
+
     const struct transport_peer_status peer = node_peer_link(&membership->replication, number);
     return peer.connected_out && peer.member_id == id ? node_peer_at(&membership->replication, number)->ring_bytes : 0;
 }
@@ -40,6 +42,7 @@ static const struct configuration_member *smallest_ring(const struct membership 
         smallest = &c->members[i];
         *ret_bytes = bytes;
     }
+
     return smallest;
 }
 
@@ -47,8 +50,10 @@ bool membership_limits_why(const struct membership *membership, char ret[TRANSPO
 {
     uint64_t bytes, agreed = node_agreed_bytes(&membership->replication);
     if (node_ring_share(membership->options.ring_bytes) <= agreed) return false;
+
     const struct configuration_member *smallest = smallest_ring(membership, &bytes);
     if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
+
     snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
              "log entries have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
     if (bytes != 0)
@@ -59,20 +64,24 @@ bool membership_limits_why(const struct membership *membership, char ret[TRANSPO
     return true;
 }
 
+/* Raises the agreed limit once every member's ring allows it. */
 void node_limits_step(struct membership *membership)
 {
     struct configuration next;
     uint64_t bytes;
     if (!membership->limits->due || !raft_is_leader(membership->raft)) return;
     membership->limits->due = false;
-    /* Let a change of members end first: the ring of the new node may have space for the present limit only. */
+
+    /* Wait for a membership change to finish: the joining node's ring was only checked against the current limit. */
     if (node_change_runs(membership)) return;
+
     (void)smallest_ring(membership, &bytes);
-    if (node_ring_share(bytes) <= node_agreed_bytes(&membership->replication) ||
-        node_configuration_prepare(&membership->requests, &next) != 0)
-        return;
+    if (node_ring_share(bytes) <= node_agreed_bytes(&membership->replication)) return;
+    if (node_configuration_prepare(&membership->requests, &next) != 0) return;
+
     next.uncommitted_bytes_max = node_ring_share(bytes);
     if (node_propose_configuration(&membership->requests, &next) != 0) return;
+
     node_log(membership, NODE_LOG_INFO,
              "all members have larger rings now, so larger log entries are accepted: entry<=%s",
              text_write_bytes(next.uncommitted_bytes_max).text);

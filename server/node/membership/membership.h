@@ -37,16 +37,16 @@ bool membership_drained(const struct membership *membership);
 /* --- bootstrap.c: a node without a cluster bootstraps one, or waits to be admitted (I2). */
 /* Begin to ask for a cluster: the directory has no complete bootstrap record. */
 void node_bootstrap_begin(struct membership *membership);
-/* The order in force, which may have reached another listed node. */
+/* The operator's current `cluster init` order, whether it was sent to this node or to another listed node. */
 enum node_init node_bootstrap_order(const struct membership *membership);
 /* The step of a node that is neither operational nor in repair. */
 void node_bootstrap_step(struct membership *membership);
 void node_bootstrap_message(struct membership *membership, const struct transport_message *message);
-/* Called for every handshake, accepted or refused: a handshake may show that the cluster exists already.
+/* Called for every handshake, accepted or rejected: a handshake may show that the cluster exists already.
  * is_asked  this node asks the peer next, and logs the answer */
 void node_bootstrap_handshake(struct membership *membership, const struct transport_handshake *handshake,
                               bool is_asked);
-/* Look at each peer's connections, and learn from a refusal that this node is not admitted, or was removed. */
+/* Check each peer's connections. A rejected handshake tells this node that it is not admitted, or was removed. */
 void node_bootstrap_look(struct membership *membership);
 
 /* --- change.c: the change of members that this leader carries out. */
@@ -67,7 +67,7 @@ void node_limits_look(struct membership *membership);
 int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, const char *why);
 bool node_repair_runs(const struct membership *membership);
 void node_repair_step(struct membership *membership); /* during a repair */
-/* Add what other members have given. The repair owns it until the node is operational. */
+/* Add the data that other members have supplied. The repair owns that data until the node is operational. */
 void node_repair_options(const struct membership *membership, struct storage_options *options);
 /* The number of entries and snapshots that were repaired since the start. */
 uint64_t node_repair_count(const struct membership *membership);

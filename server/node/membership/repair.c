@@ -15,7 +15,8 @@
  *             is checked, and then replaces this node's snapshot and the log before it. The node's votes and the log
  *             after the snapshot stay.
  *
- * Entries come first. If the members have compacted them, the node also fetches a snapshot, and takes whichever arrives. */
+ * Entries are tried first. If the members have compacted them, the node also fetches a snapshot, and uses whichever
+ * arrives first. */
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -35,7 +36,7 @@ struct node_repair {
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
     uint32_t lacking_peers;        /* a bit for each peer that lacks the next entry */
-    struct storage_patch *patches; /* the entries that other members gave; each is allocated by itself */
+    struct storage_patch *patches; /* the entries that other members supplied, each in its own allocation */
     uint32_t patch_count;
     uint64_t repaired; /* entries and snapshots repaired since the start */
     uint64_t due_ns;   /* of the next iteration */
@@ -98,6 +99,7 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
 
     int rc = node_configurations_assume(&membership->replication, &recovered->members);
     if (rc != 0) return rc;
+
     /* With entries missing, a later configuration may be among them. */
     bool is_alone = node_configuration(&membership->replication)->configuration.member_count < 2;
     if (is_alone && (!entries || membership->listed_count < 2)) return LOCKSTEP_ECORRUPT;
@@ -119,6 +121,7 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
                  repair->missing_count, (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
     else
         repair_want_snapshot(membership);
+
     repair->due_ns = membership->now_ns;
     membership->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
     repair->opening = true;
@@ -126,8 +129,9 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
     return LOCKSTEP_EUNAVAILABLE;
 }
 
-/* Find the next entry to ask for. Each received entry names the entry before it. Returns false if none is missing. */
-static bool next_name(const struct node_repair *repair, struct fetch_request *ret)
+/* Finds the next entry to request; false if none is missing. A range is repaired backwards, because only an entry's
+ * successor knows its checksum. */
+static bool repair_next_request(const struct node_repair *repair, struct fetch_request *ret)
 {
     for (uint32_t i = 0; i < repair->missing_count; i++) {
         const struct storage_missing *missing = &repair->missing[i];
@@ -142,6 +146,7 @@ static bool next_name(const struct node_repair *repair, struct fetch_request *re
             ret->index--;
         }
     }
+
     return false;
 }
 
@@ -156,14 +161,16 @@ static void open_again(struct membership *membership)
     repair->receiver = NULL;
 
     int rc = node_become_operational(membership, why, sizeof why);
-    if (rc == LOCKSTEP_EUNAVAILABLE) return;
+    if (rc == LOCKSTEP_EUNAVAILABLE) return; /* node_repair_begin() has started another round */
     if (rc != 0) {
         node_fail(membership, rc, "%s", why);
         return;
     }
+
     node_log(membership, NODE_LOG_INFO, "repair: done: entries=%u snapshot=%" PRIu64, count, snapshot);
     repair->opening = false;
-    repair->repaired += count + (snapshot != 0);
+    repair->repaired += count;
+    if (snapshot != 0) repair->repaired++;
     repair->missing_count = 0;
     repair_forget(repair);
     node_peers_handshake_update(&membership->replication); /* the handshake contains the number of this start */
@@ -191,16 +198,21 @@ static int repair_snapshot_read(struct membership *membership, struct storage_in
     struct runner_configuration configuration;
     uint8_t bytes[RUNNER_PEEK_BYTES];
     size_t count = 0;
+
     int rc = storage_reader_open(membership->repair->receiver, &reader);
     if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
     if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
     if (rc == 0) rc = runner_snapshot_peek(bytes, count, membership->options.plugin->name, &base, &configuration);
     if (rc == 0 && !node_base_same(&base, &said)) rc = LOCKSTEP_ECORRUPT;
+
     if (rc == 0) {
         *ret = (struct storage_install_configuration){.index = configuration.index, .count = configuration.count};
         memcpy(ret->bytes, configuration.bytes, configuration.count);
     }
+
+    /* Read to the end, so that corruption anywhere is found before the snapshot replaces ours. */
     while (rc == 0 && count > 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
+
     storage_content_close(content);
     storage_reader_close(reader);
     return rc;
@@ -291,9 +303,11 @@ static int add_patch(struct node_repair *repair, const uint8_t *entry, const str
     struct storage_patch *more = realloc(repair->patches, (repair->patch_count + 1) * sizeof *more);
     if (more == NULL) return LOCKSTEP_ENOMEM;
     repair->patches = more;
+
     uint8_t *copy = malloc(header->bytes);
     if (copy == NULL) return LOCKSTEP_ENOMEM;
     memcpy(copy, entry, header->bytes);
+
     repair->patches[repair->patch_count++] = (struct storage_patch){
         .index = header->index, .crc = header->header_crc, .bytes = header->bytes, .entry = copy};
     return 0;
@@ -304,7 +318,7 @@ static void repair_entries_take(struct membership *membership, const struct fetc
     struct node_repair *repair = membership->repair;
     const struct fetch_request *name = &chunk->head.request;
     if (chunk->count == 0) {
-        /* The members are asked in turn, so at the second refusal by one of them, all have been asked. */
+        /* The members are asked in turn, so at the second empty reply from one of them, all have been asked. */
         uint32_t peer_bit = 1u << chunk->peer;
         if ((repair->lacking_peers & peer_bit) != 0 && !repair->wants_snapshot) repair_want_snapshot(membership);
         repair->lacking_peers |= peer_bit;
@@ -318,8 +332,10 @@ static void repair_entries_take(struct membership *membership, const struct fetc
     struct entry_header header;
     for (size_t at = 0; at < chunk->count; at += header.bytes) {
         const uint8_t *entry = chunk->bytes + at;
-        if (entry_header_read(entry, chunk->count - at, &header) != 0 || header.bytes > chunk->count - at ||
-            header.index != index || header.header_crc != crc || entry_body_check(entry, &header) != 0) {
+        size_t left = chunk->count - at;
+        bool is_complete = entry_header_read(entry, left, &header) == 0 && header.bytes <= left;
+        bool is_expected = is_complete && header.index == index && header.header_crc == crc;
+        if (!is_expected || entry_body_check(entry, &header) != 0) {
             membership->counters.frames_refused++;
             return;
         }
@@ -337,15 +353,18 @@ static void repair_entries_take(struct membership *membership, const struct fetc
 void node_repair_step(struct membership *membership)
 {
     struct node_repair *repair = membership->repair;
-    struct fetch_request name;
+    struct fetch_request request;
     struct fetch_chunk chunk;
+    lk_assert(repair->opening);
+    lk_assert(!node_is_operational(membership));
+
     repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
     if (membership->failed == 0 && repair->wants_snapshot) snapshot_step(membership);
     if (membership->failed != 0 || repair->missing_count == 0) return;
 
-    if (!next_name(repair, &name))
+    if (!repair_next_request(repair, &request))
         open_again(membership);
-    else if (node_fetch(&membership->replication, &name, 0, &chunk))
+    else if (node_fetch(&membership->replication, &request, 0, &chunk))
         repair_entries_take(membership, &chunk);
 }
 

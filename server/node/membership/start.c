@@ -49,6 +49,7 @@ static int core_open(struct membership *membership, const struct storage_recover
         .entries_batch = batch_from_ring,
         .entries_context = membership,
     };
+
     struct raft_start start = {
         .hard_state = {.term = recovered->hard_state.term, .vote = recovered->hard_state.vote},
         .base_index = recovered->base.index,
@@ -59,23 +60,28 @@ static int core_open(struct membership *membership, const struct storage_recover
         .promise_ns = node_promise_inherit(&membership->replication, recovered->promise_ns),
         .campaigns_at_once = o->self == 0 && node_bootstrap_order(membership) == NODE_INIT_AT_ONCE,
     };
+
     const struct storage_configuration *newest = node_configuration(&membership->replication);
     node_configuration_core(&newest->configuration, &start.configuration);
     start.configuration_index = newest->index;
-    if (newest !=
-        node_configuration_committed(&membership->replication)) { /* the newest configuration may still be truncated */
+
+    /* An uncommitted configuration may still be truncated, and the core then needs its predecessor (R6). */
+    if (newest != node_configuration_committed(&membership->replication)) {
         node_configuration_core(&newest[-1].configuration, &start.configuration_before);
         start.configuration_before_index = newest[-1].index;
     }
+
     struct raft_term_run *runs = calloc(recovered->run_count + 1, sizeof *runs);
     membership->raft_memory = aligned_alloc(64, (raft_bytes() + 63) & ~(size_t)63);
     if (runs == NULL || membership->raft_memory == NULL) {
         free(runs);
         return LOCKSTEP_ENOMEM;
     }
+
     for (uint32_t i = 0; i < recovered->run_count; i++)
         runs[i] = (struct raft_term_run){recovered->runs[i].first_index, recovered->runs[i].term};
     start.runs = runs;
+
     membership->raft = raft_open(membership->raft_memory, &options, &start, membership->now_ns);
     free(runs);
     return 0;
@@ -116,8 +122,27 @@ void node_storage_options(struct membership *membership, struct storage_options 
     node_repair_options(membership, ret);
 }
 
+/* Opens a storage reader for each thread, peer and child process. A reader is never shared. */
+static int start_open_readers(struct membership *membership)
+{
+    int rc = storage_reader_open(membership->storage, &membership->control_reader);
+    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->snapshot_reader);
+    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->machine_reader);
+    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->loop_reader);
+
+    for (unsigned i = 0; rc == 0 && i < RAFT_MEMBERS_MAX; i++)
+        rc = storage_reader_open(membership->storage, &membership->peer_readers[i]);
+    for (unsigned i = 0; rc == 0 && i < NODE_CHILDREN_MAX; i++)
+        rc = storage_reader_open(membership->storage, &membership->child_readers[i]);
+
+    return rc;
+}
+
 int node_become_operational(struct membership *membership, char *why, size_t why_capacity)
 {
+    lk_assert(membership->identity.state == IDENTITY_COMPLETE);
+    lk_assert(!node_is_operational(membership));
+
     const struct node_options *o = &membership->options;
     const struct bootstrap_record *bootstrap = &membership->identity.bootstrap;
     if (membership->identity.joined.index == 0 &&
@@ -126,6 +151,7 @@ int node_become_operational(struct membership *membership, char *why, size_t why
             LOCKSTEP_EFOREIGN, why, why_capacity,
             "%s: the cluster's bootstrap record does not know %s by this directory; start it with its own name",
             o->data_directory, o->members[o->self].name);
+
     struct storage_options storage_options;
     node_storage_options(membership, &storage_options);
     struct storage_recovered recovered;
@@ -140,32 +166,33 @@ int node_become_operational(struct membership *membership, char *why, size_t why
 
     membership->ring = storage_ring(membership->storage);
     membership->boot = recovered.boot;
-    rc = storage_reader_open(membership->storage, &membership->control_reader);
-    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->snapshot_reader);
-    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->machine_reader);
-    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->loop_reader);
-    for (unsigned i = 0; rc == 0 && i < RAFT_MEMBERS_MAX; i++)
-        rc = storage_reader_open(membership->storage, &membership->peer_readers[i]);
-    for (unsigned i = 0; rc == 0 && i < NODE_CHILDREN_MAX; i++)
-        rc = storage_reader_open(membership->storage, &membership->child_readers[i]);
+
+    /* The core needs the configurations, and the state machine needs its versions and skips, so recover those first. */
+    rc = start_open_readers(membership);
     if (rc == 0) rc = node_configurations_recover(&membership->replication, &recovered);
     if (rc == 0) rc = node_machine_changes_recover(&membership->apply, recovered.snapshot.base.index);
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "%s: the log cannot be read: %s; check the disk and its permissions",
                          o->data_directory, lockstep_error_text(rc));
+
     rc = node_versions_start(&membership->apply, why, why_capacity);
     if (rc != 0) return rc;
     node_snapshots_start(&membership->apply, &recovered);
+
     rc = core_open(membership, &recovered);
     if (rc != 0) return text_fail(rc, why, why_capacity, "not enough memory for the core: %zu bytes", raft_bytes());
+
     node_proposals_begin_at(&membership->requests, recovered.last.next_position);
     node_machine_start(&membership->apply, recovered.commit);
     node_divergence_start(&membership->apply);
+
+    /* Publish the recovered state now. From here on, the core's effects keep it current. */
     storage_commit(membership->storage, recovered.commit);
     ring_commit(membership->ring, recovered.commit);
     node_ring_follow_raft(&membership->replication, 0);
     ring_cluster_set(membership->ring, replication_cluster_id(&membership->replication));
     membership->changed = true;
+
     node_log(
         membership, NODE_LOG_INFO,
         "operational: member=%016llx start=%llu term=%llu base=%llu snapshot=%llu last=%llu commit=%llu stored=%llu",
@@ -173,6 +200,7 @@ int node_become_operational(struct membership *membership, char *why, size_t why
         (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
         (unsigned long long)recovered.snapshot.base.index, (unsigned long long)recovered.last.index,
         (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
+
     /* release: pairs with the acquire load in node_work(); the storage must be visible before the flag */
     atomic_store_explicit(&membership->operational, true, memory_order_release);
     for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) node_wake(membership, thread);
@@ -195,10 +223,12 @@ int node_check_bootstrap(const struct node_options *options, const struct bootst
         return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
                          options->data_directory, bootstrap->cluster, options->cluster);
+
     if (strcmp(bootstrap->machine, options->plugin->name) != 0)
         return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: its log is for machine \"%s\", the configuration names \"%s\"; name the same one",
                          options->data_directory, bootstrap->machine, options->plugin->name);
+
     if (bootstrap->configuration.level != (uint32_t)options->level)
         return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: bootstrapped with durability \"%s\", the configuration says \"%s\"; write the former",
@@ -214,16 +244,21 @@ int node_start(struct membership *membership, char *why, size_t why_capacity)
                            membership->env.random(membership->env.context), &membership->directory,
                            &membership->identity, why, why_capacity);
     if (rc != 0) return rc;
-    /* R5: the previous process held the lock of the directory until it ended. So it made all its promises before
-     * now. */
+
+    /* Read the clock only after taking the directory lock. The previous process held that lock until it exited, so
+     * all its lease promises began before this time (R5). */
     membership->now_ns = node_clock_ns(membership);
     if (membership->identity.state != IDENTITY_COMPLETE) {
+        /* An existing journal belongs to another node, or is all that is left of this one. Never overwrite it. */
         const char *journal = options->journal_directory[0] != 0 ? options->journal_directory : NULL;
         rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_capacity);
         if (rc == 0) node_bootstrap_begin(membership);
         return rc;
     }
+
     rc = node_check_bootstrap(options, &membership->identity.bootstrap, why, why_capacity);
     if (rc == 0) rc = node_become_operational(membership, why, why_capacity);
+
+    /* EUNAVAILABLE means that a repair has begun, which continues in the loop. */
     return rc == LOCKSTEP_EUNAVAILABLE ? 0 : rc;
 }

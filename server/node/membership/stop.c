@@ -12,12 +12,13 @@ struct node_stop {
     bool transfer_asked;
     uint64_t deadline_ns; /* the end of the first phase, in which work is finished */
     raft_index index;     /* the last entry when the stop began; a drained node has that entry on disk */
-    uint64_t apply_ns;    /* of the machine when the stop began */
+    uint64_t apply_ns;    /* the state machine's total time in apply when the stop began */
 };
 
 void membership_stop(struct membership *membership)
 {
     if (membership->stopping) return;
+
     node_wake(membership, NODE_LOOP);
     membership->stopping = true;
     membership->stop->deadline_ns = membership->now_ns + NODE_STOP_NS;
@@ -26,29 +27,35 @@ void membership_stop(struct membership *membership)
     membership->changed = true;
 }
 
-/* N1: whether a snapshot would spare the next start a replay, and can be in force before the stop's time is over. */
+/* Whether to wait for a snapshot, because it spares the next start a long replay and can finish in time (N1). */
 static bool stop_awaits_snapshot(const struct membership *membership)
 {
-    if (membership->options.snapshot_after_bytes == 0 || node_snapshot_worth_ns(&membership->apply) >= 2 * NODE_STOP_NS)
-        return false;
+    if (membership->options.snapshot_after_bytes == 0) return false;
+
+    uint64_t worth_ns = node_snapshot_worth_ns(&membership->apply);
+    if (worth_ns >= 2 * NODE_STOP_NS) return false;
     if (node_snapshots_busy(&membership->apply)) return true;
+    if (!node_machine_may_snapshot(&membership->apply)) return false;
+
+    /* Count only the work from before the stop. A follower keeps applying, and would otherwise never be done. */
     const struct child *child = membership->machine->child;
-    return node_machine_may_snapshot(&membership->apply) &&
-           MIN(membership->stop->apply_ns, child->status.apply_ns) >=
-               child->saved_ns + node_snapshot_worth_ns(&membership->apply);
+    return MIN(membership->stop->apply_ns, child->status.apply_ns) >= child->saved_ns + worth_ns;
 }
 
 /* Before a leader stops, its appended entries are finished, and then leadership is handed over. So no client is
  * interrupted. */
 void node_stop_step(struct membership *membership)
 {
-    if (membership->stopping && stop_awaits_snapshot(membership)) (void)node_snapshot_want(&membership->apply);
-    if (!membership->stopping || membership->stop->transfer_asked || !raft_is_leader(membership->raft)) return;
+    if (!membership->stopping) return;
+    if (stop_awaits_snapshot(membership)) (void)node_snapshot_want(&membership->apply);
+
+    if (membership->stop->transfer_asked || !raft_is_leader(membership->raft)) return;
     if (node_proposals_waiting(&membership->requests) > 0 && membership->now_ns < membership->stop->deadline_ns) return;
+
     const struct raft_result result =
         node_step(&membership->replication, (struct raft_event){.type = RAFT_EVENT_TRANSFER});
-    /* Not possible now: no other member is heard, or the first entry of the term is not committed. The next iteration
-     * tries again. */
+
+    /* EUNAVAILABLE is temporary: no other member is heard, or the term's first entry is not committed yet. */
     bool later = result.error == LOCKSTEP_EUNAVAILABLE && membership->now_ns < membership->stop->deadline_ns;
     membership->stop->transfer_asked = !later;
 }
@@ -59,6 +66,7 @@ static uint64_t stop_deadline_ns(const struct membership *membership)
 {
     if (!membership->stopping) return UINT64_MAX;
     if (membership->now_ns < membership->stop->deadline_ns) return membership->stop->deadline_ns;
+
     uint64_t give_up_ns = membership->stop->deadline_ns + NODE_STOP_NS;
     return membership->now_ns < give_up_ns ? give_up_ns : UINT64_MAX;
 }
@@ -68,12 +76,15 @@ bool membership_drained(const struct membership *membership)
     if (!membership->stopping) return false;
     if (!node_is_operational(membership) || membership->failed != 0) return true;
     if (membership->now_ns >= membership->stop->deadline_ns + NODE_STOP_NS) return true;
-    if (node_snapshots_healing(&membership->apply) || stop_awaits_snapshot(membership))
-        return false; /* J7, N1: the next start needs the snapshot that is being taken */
+
+    /* The next start needs the snapshot that is being taken (J7, N1). */
+    if (node_snapshots_healing(&membership->apply) || stop_awaits_snapshot(membership)) return false;
+
     /* An entry that other members made durable may be applied here before it is on this disk. A clean stop waits for
      * this disk. */
     if (raft_durable_index(membership->raft) < MIN(raft_last_index(membership->raft), membership->stop->index))
         return false;
+
     if (raft_is_leader(membership->raft))
         return membership->stop->transfer_asked && !raft_is_transferring(membership->raft);
     return node_proposals_waiting(&membership->requests) == 0 &&

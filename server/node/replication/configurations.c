@@ -4,10 +4,12 @@
  * R6: the newest configuration counts from the moment it is appended. So the list keeps every configuration that a
  * truncation of the log can return to: the newest committed one, and all above it (T31, T32).
  *
- * Any member can tell a removed node that it was removed. Ids are never used again, so an id is gone for good if a committed
- * configuration does not name it and is newer than every configuration that did.
- * A restored or recovered cluster has a new cluster id. Nodes with the same cluster id therefore share one history, and compare
- * configurations by index. Only identity.joined, which a node stored before it had a log, may come from an older history. */
+ * Any member can tell a removed node about its removal. Ids are never reused, so an id is permanently gone if a
+ * committed configuration lacks the id and is newer than every configuration that had it.
+ *
+ * A restored or recovered cluster has a new cluster id. Nodes with the same cluster id therefore share one history, and
+ * compare configurations by index. Only identity.joined, which a node stored before it had a log, may come from an
+ * older history. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -38,16 +40,18 @@ const struct storage_configuration *node_configuration_committed(const struct re
 
 const struct storage_configuration *node_configuration_known(const struct replication *replication)
 {
-    const struct storage_configuration *newest = node_configuration(replication),
-                                       *joined = &replication->identity.joined;
+    const struct storage_configuration *newest = node_configuration(replication);
+    const struct storage_configuration *joined = &replication->identity.joined;
+
     if (joined->index == 0) return newest;
     return newest == NULL || configuration_is_newer(joined, newest) ? joined : newest;
 }
 
 const struct storage_configuration *node_configuration_settled(const struct replication *replication)
 {
-    const struct storage_configuration *committed = node_configuration_committed(replication),
-                                       *joined = &replication->identity.joined;
+    const struct storage_configuration *committed = node_configuration_committed(replication);
+    const struct storage_configuration *joined = &replication->identity.joined;
+
     return committed == NULL || configuration_is_newer(joined, committed) ? joined : committed;
 }
 
@@ -96,6 +100,7 @@ uint32_t node_entry_bytes_max(const struct replication *replication)
 
 uint32_t replication_command_bytes_max(const struct replication *replication)
 {
+    /* Commands are padded to a multiple of 8 bytes, and must fit into an entry of their own. */
     uint32_t fits = (node_entry_bytes_max(replication) & ~7u) - ENTRY_HEADER_BYTES - (uint32_t)command_bytes(0);
     return fits < replication->options.command_bytes_max ? fits : replication->options.command_bytes_max;
 }
@@ -103,13 +108,14 @@ uint32_t replication_command_bytes_max(const struct replication *replication)
 const struct configuration_member *configuration_member_named(const struct configuration *c, const char *name)
 {
     const struct configuration_member *found = NULL;
-    char *rest;
-    uint64_t id = strtoull(name, &rest, 16);
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         bool voter = m->role != CONFIGURATION_LEARNER && m->role != CONFIGURATION_INCOMING;
         if (strcmp(m->name, name) == 0 && (found == NULL || voter)) found = m;
     }
+
+    char *rest;
+    uint64_t id = strtoull(name, &rest, 16);
     if (found == NULL && strlen(name) == 16 && *rest == 0) found = configuration_find(c, id);
     return found;
 }
@@ -124,11 +130,12 @@ raft_member node_member_named(const struct replication *replication, const char 
 
 /* R10: the newest configuration sets how many uncommitted bytes the log may have. The leader asked every member for
  * its ring size before the change, but this node may have been restarted with a smaller ring just then. Such a ring
- * could never take the next large entry, so the node ends. */
+ * could never take the next large entry, so the node exits. */
 static void limits_follow(struct replication *replication)
 {
     uint64_t agreed = node_configuration(replication)->configuration.uncommitted_bytes_max;
     if (replication->raft == NULL) return; /* storage_open() checks the ring */
+
     raft_uncommitted_max_set(replication->raft, agreed);
     if (replication->options.ring_bytes / RING_PER_UNCOMMITTED < agreed)
         node_fail(replication, LOCKSTEP_EINVAL,
@@ -143,6 +150,7 @@ int node_configuration_push(struct replication *replication, raft_index index,
 {
     struct node_configurations *c = replication->configurations;
     lk_assert(c->count == 0 || c->list[c->count - 1].index < index);
+
     if (c->count == c->capacity) {
         uint32_t capacity = c->capacity == 0 ? 4 : 2 * c->capacity;
         struct storage_configuration *more = realloc(c->list, capacity * sizeof *more);
@@ -150,11 +158,15 @@ int node_configuration_push(struct replication *replication, raft_index index,
         c->list = more;
         c->capacity = capacity;
     }
+
     c->list[c->count].index = index;
     c->list[c->count++].configuration = *configuration;
+
     node_peers_update(replication);
     replication->changed = true;
     limits_follow(replication);
+
+    /* Exit before this node acknowledges a format level that it cannot write (U9). */
     if (configuration->format_level > replication->options.build.levels.max)
         node_format_level_refuse(replication, configuration->format_level);
     return 0;
@@ -168,6 +180,7 @@ void node_configurations_truncate(struct replication *replication, raft_index tr
         node_peers_update(replication);
         replication->changed = true;
     }
+
     lk_assert(c->count > 0); /* a committed configuration is never truncated */
     limits_follow(replication);
 }
@@ -178,6 +191,7 @@ static void look_for_removal(struct replication *replication)
     const struct storage_configuration *committed = node_configuration_committed(replication);
     if (replication->configurations->removed || !configuration_is_newer(committed, &replication->identity.joined))
         return;
+
     if (configuration_find(&committed->configuration, replication->identity.member_id) != NULL) return;
     node_removal_note(replication);
 }
@@ -190,6 +204,7 @@ static void configurations_log_events(struct replication *replication, const str
         if (configuration_find(after, m->id) == NULL)
             node_event_log_add(&replication->common, LEVEL_INFO, m->name, "%s (member %016" PRIx64 ") is removed.",
                                m->name, m->id);
+
     for (const struct configuration_member *m = after->members; m < after->members + after->member_count; m++) {
         const struct configuration_member *old = configuration_find(before, m->id);
         if (old == NULL)
@@ -205,14 +220,22 @@ static void configurations_log_events(struct replication *replication, const str
 void node_configurations_commit(struct replication *replication, raft_index commit)
 {
     struct node_configurations *c = replication->configurations;
-    uint32_t old = 0;
-    while (old + 1 < c->count && c->list[old + 1].index <= commit)
-        replication->on_configuration_committed(replication->listener, &c->list[++old]);
-    if (old == 0) return;
+
+    /* Announce each newly committed configuration in order, since each may carry a state machine change. */
+    uint32_t committed = 0;
+    while (committed + 1 < c->count && c->list[committed + 1].index <= commit) {
+        committed++;
+        replication->on_configuration_committed(replication->listener, &c->list[committed]);
+    }
+    if (committed == 0) return;
+
     if (node_is_operational(replication))
-        configurations_log_events(replication, &c->list[0].configuration, &c->list[old].configuration);
-    memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);
-    c->count -= old;
+        configurations_log_events(replication, &c->list[0].configuration, &c->list[committed].configuration);
+
+    /* No truncation can return to the earlier configurations any more. */
+    memmove(c->list, c->list + committed, (c->count - committed) * sizeof *c->list);
+    c->count -= committed;
+
     replication->changed = true;
     node_peers_update(replication);
     node_peers_handshake_update(replication);
@@ -226,6 +249,7 @@ void node_configuration_install(struct replication *replication, raft_index inde
     replication->configurations->count = 0;
     int rc = node_configuration_push(replication, index, configuration);
     lk_assert(rc == 0); /* the list always has space for one */
+
     node_peers_handshake_update(replication);
     configurations_store_level(replication);
     look_for_removal(replication);
@@ -248,6 +272,7 @@ int node_configurations_recover(struct replication *replication, const struct st
         rc = node_configuration_push(replication, recovered->configurations[i].index,
                                      &recovered->configurations[i].configuration);
     if (rc != 0) return rc;
+
     node_configurations_commit(replication, recovered->commit);
     node_peers_fill(replication);
     return 0;
@@ -260,6 +285,7 @@ void node_configuration_core(const struct configuration *from, struct raft_confi
                       (int)CONFIGURATION_OUTGOING == (int)RAFT_OUTGOING &&
                       (int)CONFIGURATION_LEAVING == (int)RAFT_LEAVING,
                   "roles are the core's");
+
     *ret = (struct raft_configuration){.count = from->member_count};
     for (uint32_t i = 0; i < from->member_count; i++) {
         ret->members[i].id = from->members[i].id;
@@ -272,9 +298,11 @@ void node_removal_note(struct replication *replication)
 {
     struct node_configurations *c = replication->configurations;
     if (c->removed) return;
+
     c->removed = true;
     c->removed_ns = replication->now_ns;
     replication->changed = true;
+
     node_log(replication, NODE_LOG_WARN, "removed: %s is no member of cluster %s any more: member=%016llx",
              replication->options.members[replication->options.self].name, replication->options.cluster,
              (unsigned long long)replication->identity.member_id);

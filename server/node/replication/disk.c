@@ -3,10 +3,10 @@
  * does not complete its writes (J8).
  * Thread: loop. Nothing here waits for a disk. Its state is judged by the progress of journal and log.
  *
- *   full      data.mdb cannot grow. New entries stay in ring and journal until both are full. Then commands are
- *             refused, but votes and reads go on. A leader hands over if another voter can serve (X10),
- *             and otherwise keeps leading. The node does the same if the journal finds no
- *             space, which happens on file systems that copy on write. But then no vote becomes durable either.
+ *   full      data.mdb cannot grow. New entries stay in the ring and the journal until both are full. Then commands
+ *             are rejected, but votes and reads continue. A leader hands over if another voter can serve (X10). The
+ *             same applies if the journal finds no space, which happens on copy-on-write file systems, except that
+ *             votes cannot become durable either.
  *             The disk counts as full until NODE_SPACE_NS have passed without a lack of space. Under load, one write
  *             may find a little space and the next one fails again.
  *   stalled   The journal completed no write for NODE_STALL_TIMEOUTS election timeouts although it had work. A
@@ -15,7 +15,7 @@
  *   slow log  The same for data.mdb. Commands are accepted while the ring has space, so the node reacts as to a full
  *             disk.
  *
- * Each of these states ends by itself. Only the time in which iterations run is counted, so a disk does not count as
+ * Each of these states ends automatically. Only the time in which iterations run is counted, so a disk does not count as
  * stalled because the process was stopped. */
 #include <stdio.h>
 #include <string.h>
@@ -56,6 +56,8 @@ struct node_disk {
 
 void node_disk_persist(struct replication *replication, const struct raft_effects *fx)
 {
+    lk_assert(fx->persist_seq > replication->disk->asked_seq);
+
     struct storage_persist persist = {
         .seq = fx->persist_seq,
         .has_hard_state = fx->persist_hard_state,
@@ -77,8 +79,11 @@ static void disk_completions(struct replication *replication)
         node_fail(replication, error, "%s: %s", replication->options.data_directory, why);
         node_step(replication, (struct raft_event){.type = RAFT_EVENT_DISK_FAILED});
     }
+
     uint64_t seq = storage_persisted(replication->storage);
     if (seq == replication->disk->persisted_seq) return;
+    lk_assert(seq <= replication->disk->asked_seq);
+
     replication->disk->persisted_seq = seq;
     node_step(replication, (struct raft_event){.type = RAFT_EVENT_PERSISTED, .as.persisted.seq = seq});
 }
@@ -88,7 +93,8 @@ static uint64_t disk_stall_ns(const struct replication *replication)
     return NODE_STALL_TIMEOUTS * replication->options.election_timeout_ns;
 }
 
-/* A disk whose writes all take long is slow, and not stalled. If all disks are like that, stepping down only harms. */
+/* How long a write may take before the disk counts as stalled. A disk that is always slow is not stalled: if all
+ * disks are like that, stepping down only does harm. */
 static uint64_t disk_write_timeout_ns(const struct replication *replication, uint64_t last_write_ns)
 {
     /* A write takes twice as long behind a flush marker, and that must not come near the limit. */
@@ -99,19 +105,24 @@ static uint64_t disk_write_timeout_ns(const struct replication *replication, uin
 static void disk_measure(struct replication *replication, const struct storage_status *status)
 {
     struct node_disk *d = replication->disk;
+
     /* Iterations are closer together than an election timeout, unless the process was stopped. */
     uint64_t passed = MIN(replication->now_ns - d->iteration_ns, replication->options.election_timeout_ns);
     if (d->iteration_ns == 0) passed = 0;
     d->iteration_ns = replication->now_ns;
-    bool journal_idle = replication->disk->persisted_seq >= d->asked_seq;
-    if (d->persisted_seq != d->done_seq) d->journal_took_ns = d->journal_ns;
-    d->journal_ns = journal_idle || replication->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
-    d->done_seq = replication->disk->persisted_seq;
+
+    bool journal_idle = d->persisted_seq >= d->asked_seq;
+    bool journal_advanced = d->persisted_seq != d->done_seq;
+    if (journal_advanced) d->journal_took_ns = d->journal_ns;
+    d->journal_ns = journal_idle || journal_advanced ? 0 : d->journal_ns + passed;
+    d->done_seq = d->persisted_seq;
+
     /* Only entries that are durable here can be stored in the log. */
-    raft_index may = MIN(raft_commit_index(replication->raft), raft_durable_index(replication->raft));
-    bool log_idle = status->stored >= may || storage_installing(replication->storage);
-    if (status->stored != d->stored) d->log_took_ns = d->log_ns;
-    d->log_ns = log_idle || status->stored != d->stored ? 0 : d->log_ns + passed;
+    raft_index storable = MIN(raft_commit_index(replication->raft), raft_durable_index(replication->raft));
+    bool log_idle = status->stored >= storable || storage_installing(replication->storage);
+    bool log_advanced = status->stored != d->stored;
+    if (log_advanced) d->log_took_ns = d->log_ns;
+    d->log_ns = log_idle || log_advanced ? 0 : d->log_ns + passed;
     d->stored = status->stored;
 }
 
@@ -119,10 +130,11 @@ static void disk_measure(struct replication *replication, const struct storage_s
 static enum trouble disk_space_judge(const struct replication *replication, const struct storage_status *status)
 {
     if (status->journal_full) return TROUBLE_JOURNAL_FULL;
-    bool comes = storage_installing(replication->storage) ||
-                 replication->now_ns - replication->disk->install.chunk_ns < disk_stall_ns(replication);
+
+    bool is_receiving = storage_installing(replication->storage) ||
+                        replication->now_ns - replication->disk->install.chunk_ns < disk_stall_ns(replication);
     /* This comes first: the snapshot would replace the log, and then the log has space again. */
-    if (status->install_full && comes) return TROUBLE_SNAPSHOT_FULL;
+    if (status->install_full && is_receiving) return TROUBLE_SNAPSHOT_FULL;
     return status->log_stalled ? TROUBLE_LOG_FULL : TROUBLE_NONE;
 }
 
@@ -134,18 +146,23 @@ static enum trouble disk_trouble_judge(struct replication *replication, const st
         d->full = full;
         d->full_ns = replication->now_ns;
     }
+
+    /* A full disk also makes no progress, so it takes precedence over a stall. */
     if (replication->now_ns - d->full_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
     if (d->full != TROUBLE_NONE) return d->full;
+
     if (d->journal_ns >= disk_write_timeout_ns(replication, d->journal_took_ns)) return TROUBLE_JOURNAL_STALLED;
     return d->log_ns >= disk_write_timeout_ns(replication, d->log_took_ns) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
 }
 
+/* Updates the description of the trouble, and logs it when it changes. */
 static void disk_trouble_say(struct replication *replication, enum trouble trouble)
 {
     struct node_disk *d = replication->disk;
     const struct node_options *o = &replication->options;
     const char *journal = o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
     char why[NODE_WHY_BYTES_MAX] = "";
+
     switch (trouble) {
     case TROUBLE_NONE: break;
     case TROUBLE_LOG_FULL:
@@ -181,6 +198,7 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
                  o->data_directory);
         break;
     }
+
     if (strcmp(why, d->why) == 0) return;
     if (why[0] != 0) {
         if (d->why[0] == 0) d->since_ns = replication->now_ns;
@@ -189,6 +207,7 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
         node_log(replication, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
                  (unsigned long long)((replication->now_ns - d->since_ns) / NODE_MS));
     }
+
     snprintf(d->why, sizeof d->why, "%s", why);
     replication->changed = true;
 }
@@ -207,6 +226,7 @@ void node_disk_step(struct replication *replication, struct install_progress ins
     d->install = install;
     disk_completions(replication);
     if (replication->failed != 0) return;
+
     storage_status_read(replication->storage, &status);
     disk_measure(replication, &status);
     d->trouble = disk_trouble_judge(replication, &status);

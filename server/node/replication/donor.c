@@ -59,12 +59,13 @@ struct node_donor {
     bool state_differs;
 };
 
-/* Copy what the job wants of these bytes, which are at `offset` in the whole. Call with ascending offsets. */
+/* Copies the part of these bytes that the job wants. They are at `offset` in the stream; offsets must ascend. */
 static void donor_job_copy(struct donor_job *job, uint64_t offset, const uint8_t *bytes, size_t count)
 {
     uint64_t next = job->reply.offset + job->count;
     if (next < offset || next - offset >= count) return;
 
+    lk_assert(job->count <= job->capacity);
     size_t copied = MIN(count - (next - offset), job->capacity - job->count);
     memcpy(job->bytes + job->count, bytes + (next - offset), copied);
     job->count += copied;
@@ -76,8 +77,11 @@ static void donor_job_copy(struct donor_job *job, uint64_t offset, const uint8_t
 static bool donor_entry_add(struct donor_job *job, raft_index index, uint32_t crc, const uint8_t *entry, size_t bytes)
 {
     struct fetch_reply *reply = &job->reply;
+
+    /* Only the first entry's checksum needs comparing: the checksum chain then identifies all earlier entries. */
     bool is_first = index == reply->request.index;
-    if (is_first ? crc != reply->request.crc : reply->total_bytes + bytes > ENTRIES_BYTES_MAX) return false;
+    if (is_first && crc != reply->request.crc) return false;
+    if (!is_first && reply->total_bytes + bytes > ENTRIES_BYTES_MAX) return false;
 
     donor_job_copy(job, reply->total_bytes, entry, bytes);
     reply->total_bytes += bytes;
@@ -140,6 +144,8 @@ static void donor_snapshot_read(struct replication *replication, struct donor_jo
         pin = node_pin_find(replication, job->peer, request->index, request->crc, job->is_progress);
     if (pin == NULL && node_pin_newest(replication, job->peer, &pin) != 0) return;
 
+    /* If the peer's partial copy is of another snapshot, or cannot be continued at its offset, start from the
+     * beginning. */
     bool is_same = pin->is.base.index == request->index && pin->is.checksum == request->crc;
     bool is_aligned = reply->offset % pin->chunk_bytes == 0 || reply->offset == pin->is.bytes;
     if (!is_same || reply->offset > pin->is.bytes || (job->range.bytes == 0 && !is_aligned)) reply->offset = 0;
@@ -163,7 +169,7 @@ static void donor_file_read(struct replication *replication, struct donor_job *j
 {
     const struct node_options *options = &replication->options;
     struct fetch_reply *reply = &job->reply;
-    if (!options->files_travel) return; /* U8 */
+    if (!options->files_travel) return; /* sending code to peers must be enabled (U8) */
 
     int rc = version_file_chunk(options->disk, options->data_directory, &reply->request.sha256, reply->offset,
                                 job->bytes, job->capacity, &job->count, &reply->total_bytes);
@@ -252,7 +258,8 @@ static void donor_progress_note(struct replication *replication, const struct do
 /* If the member is not connected or the transport has no space, the reply is lost and the member asks again. */
 static void donor_reply_send(struct replication *replication, const struct donor_job *job)
 {
-    if (node_peer_at(replication, job->peer)->id != job->member) return;
+    if (node_peer_at(replication, job->peer)->id != job->member)
+        return; /* the peer number was reused during the read */
     donor_progress_note(replication, job);
 
     struct {
@@ -283,6 +290,7 @@ static bool donor_job_take(struct replication *replication, struct donor_job *re
                                   .received_ns = oldest->received_ns};
         ret->capacity = ret->range.bytes != 0 ? ret->range.bytes : kinds[oldest->request.kind].bytes_max;
 
+        lk_assert(donor->queued >= queue->count);
         queue->count--;
         memmove(queue->requests, queue->requests + 1, queue->count * sizeof *oldest);
         donor->queued--;

@@ -83,7 +83,7 @@ static void fetch_stream_end(struct fetch_stream *stream, enum stream_state stat
     stream->state = state;
 }
 
-/* The request for this offset of what the donor has begun to send. */
+/* The request for this offset of the open stream. */
 static struct fetch_request fetch_request_at(const struct fetch_stream *stream, uint64_t offset)
 {
     struct fetch_request request = stream->opening;
@@ -168,6 +168,7 @@ static void fetch_window_fill(struct replication *replication, struct fetch_stre
     }
 }
 
+/* After a timeout, repeats one request with exponential back-off, or gives up on the donor. */
 static void fetch_timeout_check(struct replication *replication, struct fetch_stream *stream)
 {
     uint64_t timeout_ns = FETCH_RETRY_NS_MIN + stream->backoff_ns + 2 * stream->latency_ns;
@@ -213,6 +214,7 @@ static void fetch_stream_open(struct replication *replication, struct fetch_stre
 
 /* --- the caller ------------------------------------------------------------------------------------------------- */
 
+/* Whether the open stream continues exactly where the caller's request begins. */
 static bool fetch_stream_serves(const struct fetch_stream *stream, const struct fetch_request *request,
                                 raft_member from)
 {
@@ -239,11 +241,15 @@ static uint64_t fetch_ready_bytes(const struct replication *replication, const s
 
 static bool fetch_stream_take(struct replication *replication, struct fetch_stream *stream, struct fetch_chunk *ret)
 {
+    lk_assert(stream->taken <= stream->received);
+    lk_assert(stream->received <= stream->requested);
+
     uint64_t at = (stream->taken - stream->head.offset) % stream->capacity;
     uint64_t bytes = fetch_ready_bytes(replication, stream, at);
     if (bytes == 0) return false;
 
-    *ret = (struct fetch_chunk){stream->peer, stream->head, stream->buffer + at, bytes};
+    *ret =
+        (struct fetch_chunk){.peer = stream->peer, .head = stream->head, .bytes = stream->buffer + at, .count = bytes};
     ret->head.offset = stream->taken;
 
     stream->taken += bytes;
@@ -326,6 +332,7 @@ static void fetch_reply_note(const struct replication *replication, struct fetch
     stream->backoff_ns = 0;
 }
 
+/* The first member that replies with bytes becomes the donor. */
 static void fetch_opening_reply(struct replication *replication, struct fetch_stream *stream,
                                 const struct fetch_chunk *chunk, const struct fetch_range *echo)
 {
@@ -364,6 +371,7 @@ static void fetch_lost_ranges_send(struct replication *replication, struct fetch
     }
 }
 
+/* Slides the window past the ranges that have arrived without a gap. */
 static void fetch_window_advance(const struct replication *replication, struct fetch_stream *stream, uint64_t held_ns)
 {
     unsigned arrived = 0;
@@ -375,7 +383,8 @@ static void fetch_window_advance(const struct replication *replication, struct f
     if (stream->range_count == 0) stream->requested = stream->received;
 
     /* A slow disk at the donor is no queue on the link, and needs a larger window rather than a smaller one. */
-    const struct flow_limits limits = {stream->capacity, replication->options.heartbeat_ns, .queue_percent = 25};
+    const struct flow_limits limits = {
+        .window_bytes_max = stream->capacity, .heartbeat_ns = replication->options.heartbeat_ns, .queue_percent = 25};
     raft_flow_arrived(&stream->flow, stream->received, limits, replication->now_ns - MIN(held_ns, replication->now_ns));
 }
 
@@ -428,6 +437,7 @@ void node_fetch_reply_message(struct replication *replication, const struct tran
 
 /* --- the module ------------------------------------------------------------------------------------------------- */
 
+/* Frees the buffers of finished and abandoned streams. The last chunk's caller needed its buffer until now. */
 void node_fetch_step(struct replication *replication)
 {
     struct node_fetch *fetch = replication->fetch;

@@ -18,7 +18,7 @@ enum {
 };
 
 struct node_handshake {
-    /* Checksums of the refusals that were logged last, so that the same line is not logged again and again. */
+    /* Checksums of the refusals that were logged last, so that the same line is not logged repeatedly. */
     uint32_t refused_said[NODE_REFUSALS_REMEMBERED];
     unsigned refused_next;
     unsigned lines; /* that were logged in the minute that ends at minute_ends_ns */
@@ -39,6 +39,7 @@ void replication_transport_handshake(const struct replication *replication, stru
         .ring_bytes = o->ring_bytes,
     };
     ret->configuration_index = node_configuration_settled(replication)->index;
+
     snprintf(ret->commit, sizeof ret->commit, "%s", o->build.commit);
     snprintf(ret->cluster, sizeof ret->cluster, "%s", o->cluster);
     snprintf(ret->name, sizeof ret->name, "%s", o->members[o->self].name);
@@ -54,30 +55,39 @@ int node_handshake_refuse(struct replication *replication, char *reason, int cod
     va_start(args, format);
     vsnprintf(reason, TRANSPORT_REASON_BYTES_MAX, format, args);
     va_end(args);
+
     struct node_handshake *m = replication->handshake;
     uint32_t crc = crc32c(reason, strlen(reason));
     for (unsigned i = 0; i < NODE_REFUSALS_REMEMBERED; i++)
         if (m->refused_said[i] == crc) return code;
+
+    /* Rate-limit the log too: any host can send handshakes with ever new names. */
     if (replication->now_ns >= m->minute_ends_ns) {
         m->minute_ends_ns = replication->now_ns + 60000 * NODE_MS;
         m->lines = 0;
     }
     if (m->lines == NODE_REFUSALS_A_MINUTE_MAX) return code;
+
     m->lines++;
     m->refused_said[m->refused_next++ % NODE_REFUSALS_REMEMBERED] = crc;
     node_log(replication, NODE_LOG_WARN, "handshake refused: %s", reason);
     return code;
 }
 
-/* U9. The handshake may have nothing but its levels. Nodes without a cluster would bootstrap it at their newest level. */
+/* Checks that each build can run at the other node's format level (U9). A handshake from an incompatible build may
+ * have no valid field except its levels. */
 static int handshake_compare_levels(struct replication *replication, const struct transport_handshake *theirs,
                                     char *reason)
 {
     const struct format_levels *their = &theirs->format_levels, *our = &replication->options.build.levels;
     const uint32_t own_level = node_format_level(replication), level = MAX(theirs->format_level, own_level);
-    if ((theirs->format_level == 0 || format_levels_have(*our, theirs->format_level)) &&
-        (own_level == 0 || format_levels_have(*their, own_level)) && (level != 0 || their->max == our->max))
-        return 0;
+
+    bool we_support_theirs = theirs->format_level == 0 || format_levels_have(*our, theirs->format_level);
+    bool they_support_ours = own_level == 0 || format_levels_have(*their, own_level);
+    /* Level 0 means no cluster yet. Each node would bootstrap at its newest level, so those must be equal. */
+    bool agree_on_bootstrap = level != 0 || their->max == our->max;
+    if (we_support_theirs && they_support_ours && agree_on_bootstrap) return 0;
+
     return node_handshake_refuse(
         replication, reason, LOCKSTEP_EVERSION,
         "%s runs at format levels %u to %u, the other node at %u to %u; use lockstep %s on both",
@@ -90,32 +100,39 @@ int node_handshake_compare(struct replication *replication, const struct transpo
     const struct node_options *o = &replication->options;
     int rc = handshake_compare_levels(replication, handshake, reason);
     if (rc != 0) return rc;
+
     if (!text_is_name(handshake->name) || handshake->member_id == 0 || handshake->ring_bytes < RING_BYTES_MIN)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EINVAL,
                                      "a node without a valid name, member id or ring sent a handshake");
+
     if (o->build.needs_own_commit && strcmp(handshake->commit, o->build.commit) != 0)
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EVERSION,
             "%s runs commit %s, and the other node a development build of another commit, which "
             "mixes with no other build; run the same commit on all nodes, or releases",
             handshake->name, handshake->commit);
+
     if (strcmp(handshake->cluster, o->cluster) != 0)
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
             "%s belongs to cluster \"%s\", the other node does not; check addresses and configuration", handshake->name,
             handshake->cluster);
+
     if (handshake->member_id == replication->identity.member_id)
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
             "%s has the member id of the other node: its directory is a copy; give each node its own", handshake->name);
+
     if (strcmp(handshake->machine, o->plugin->name) != 0) /* U1: the versions may differ, because the log names one */
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s runs machine %s %s, the other node does not; give all nodes the same plugin",
                                      handshake->name, handshake->machine, handshake->machine_version);
+
     if (handshake->level != (uint32_t)o->level)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s has durability level %u, the other node has not; give all nodes the same",
                                      handshake->name, handshake->level);
+
     /* A leader's lease relies on the promises of the other nodes, so all need the same settings. */
     uint64_t promise_ns = node_promise_ns(replication);
     if (handshake->promise_ns != promise_ns && (handshake->promise_ns == 0 || promise_ns == 0))
@@ -129,7 +146,8 @@ int node_handshake_compare(struct replication *replication, const struct transpo
             "%s has an election timeout of %llu ms, the other node has not; with raft.lease_reads give all "
             "nodes the same and restart them all",
             handshake->name, (unsigned long long)(handshake->promise_ns / NODE_MS));
-    /* one side has no cluster yet: bootstrap decides */
+
+    /* If either side has no cluster yet, bootstrap.c decides. */
     if (replication->identity.state != IDENTITY_COMPLETE || handshake->cluster_id == 0) return 0;
     if (handshake->cluster_id != replication_cluster_id(replication))
         return node_handshake_refuse(
@@ -137,6 +155,7 @@ int node_handshake_compare(struct replication *replication, const struct transpo
             "%s belongs to cluster %016llx, the other node does not; one of them has a foreign directory, "
             "or one from before a restore or recover: empty it, and member add",
             handshake->name, (unsigned long long)handshake->cluster_id);
+
     return 0;
 }
 
@@ -145,16 +164,22 @@ int node_self_known(struct replication *replication, unsigned peer, const struct
 {
     node_peer_names_leader(replication, peer, known->leader);
     if (!node_is_operational(replication)) return 0; /* this node promises nothing yet */
+
+    /* The peer tells us our newest start, and the last entry that we acknowledged. If this directory lacks either,
+     * it was restored from a copy, and has forgotten votes and acks that the cluster relies on (I1). */
     bool knows_start = known->boot == 0 || storage_knows_start(replication->storage, known->boot);
     raft_term term = raft_term_at(replication->raft, known->index); /* 0 on either side: compacted, so committed */
     bool has_entry =
         known->index <= raft_last_index(replication->raft) && (term == known->term || term == 0 || known->term == 0);
     if (knows_start && has_entry) return 0;
+
+    /* An outsider must not be able to shut this node down with such a claim (I4). */
     bool is_member = node_peer_at(replication, peer)->kind == NODE_PEER_MEMBER;
-    if (!is_member && !node_peer_may_lead(replication, peer)) /* I4 */
+    if (!is_member && !node_peer_may_lead(replication, peer))
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s is no member, but claims to know a newer directory of the other node",
                                      replication->options.members[peer].name);
+
     if (!knows_start)
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
                  "this directory is an older copy: this member was started with another one since (start %llu)",
@@ -164,8 +189,9 @@ int node_self_known(struct replication *replication, unsigned peer, const struct
                  "this directory is an older copy: it lacks log entry %llu of term %llu, which this member held",
                  (unsigned long long)known->index, (unsigned long long)known->term);
     if (replication->failed == 0) node_log(replication, NODE_LOG_WARN, "%s", reason);
-    /* An old copy may not know a newer member. So this process also ends at the report of a provisional peer, but the
-     * directory is given up for good only if a known member reports it. */
+
+    /* An old copy may not know a newer member, so the word of a provisional peer is enough to stop this process. But
+     * only a known member can make the directory permanently unusable. */
     storage_disown(replication->storage, is_member && known->from == node_peer_at(replication, peer)->id);
     return LOCKSTEP_ECORRUPT;
 }

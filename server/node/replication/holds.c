@@ -10,10 +10,12 @@ struct node_holds {
     } of[NODE_HOLDERS];
 };
 
-/* Note for each reader of the ring since when its oldest byte has been the same. This is checked once per iteration. */
+/* Frees ring space, and records since when each reader has held its oldest byte. The status shows this, so that an
+ * operator can see why the ring is full. */
 void node_holds_step(struct replication *replication)
 {
     storage_reclaim(replication->storage);
+
     ring_pos lowest[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = ring_pinned(replication->ring, RING_PIN_JOURNAL),
                                      [NODE_HOLDER_LOG] = ring_pinned(replication->ring, RING_PIN_LOG),
                                      [NODE_HOLDER_PEERS] = UINT64_MAX};
@@ -21,6 +23,7 @@ void node_holds_step(struct replication *replication)
         ring_pos pos = ring_pinned(replication->ring, RING_PIN_PEER + peer);
         if (pos < lowest[NODE_HOLDER_PEERS]) lowest[NODE_HOLDER_PEERS] = pos;
     }
+
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
         if (lowest[i] == replication->holds->of[i].pos) continue;
         replication->holds->of[i].pos = lowest[i];
@@ -31,6 +34,7 @@ void node_holds_step(struct replication *replication)
 static void holds_status(const struct replication *replication, struct node_status *ret)
 {
     if (!node_is_operational(replication)) return;
+
     ring_status_read(replication->ring, &ret->ring);
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
         if (replication->holds->of[i].pos >= ret->ring.tail) continue; /* this reader needs no byte of the ring */

@@ -17,7 +17,7 @@ struct node_leadership {
     /* The newest term with a known leader, since when that leader is known, and the count of such terms before. */
     raft_term led_term;
     uint64_t led_since_ns, changes;
-    uint64_t connections;           /* that were opened with a leader */
+    uint64_t connections;           /* the events besides new terms that have ended an era; see node_era() */
     char ended[NODE_WHY_BYTES_MAX]; /* ": NAME REASON" of the leader that was lost last */
 };
 
@@ -37,6 +37,8 @@ static const char *leader_end(const struct replication *replication, const struc
         return higher_term ? "stepped down for a higher term"
                            : "lost contact with a majority of the voters for an election timeout";
     }
+
+    /* Only TimeoutNow turns a follower into a candidate without a pre-vote. */
     if (effects->role == RAFT_CANDIDATE) return "handed leadership over";
     if (replication->leadership->leader_hung_up) return "ended its connection";
     return higher_term ? "stepped down for a higher term" : "was silent for an election timeout";
@@ -52,20 +54,22 @@ uint64_t node_leader_changes(const struct replication *replication)
     return replication->leadership->changes;
 }
 
-/* A leader that is heard again in the same term is no new leader. */
+/* Logs an event for a new leader. A leader that is heard again in the same term is not new. */
 static void leader_note(struct replication *replication, raft_term term)
 {
     struct node_leadership *l = replication->leadership;
     unsigned peer = replication_leader(replication);
     if (peer == RAFT_MEMBERS_MAX) return;
+
     if (term != l->led_term) {
         const char *name = replication->options.members[peer].name;
         node_event_log_add(&replication->common, LEVEL_INFO, name, "%s leads in term %llu%s.", name,
                            (unsigned long long)term, l->ended);
-        l->changes += l->led_term != 0;
+        if (l->led_term != 0) l->changes++;
         l->led_term = term;
         l->led_since_ns = replication->now_ns;
     }
+
     l->ended[0] = 0;
 }
 
@@ -73,20 +77,24 @@ void node_leader_changed(struct replication *replication, const struct raft_effe
 {
     const struct node_options *o = &replication->options;
     if (effects->role == RAFT_CANDIDATE) replication->counters.elections++;
-    bool other = effects->leader != replication->leader;
-    if (other) {
-        unsigned peer = node_peer_of(replication, effects->leader), before = replication_leader(replication);
+
+    bool is_new = effects->leader != replication->leader;
+    if (is_new) {
+        unsigned peer = node_peer_of(replication, effects->leader);
+        unsigned before = replication_leader(replication);
         char why[NODE_WHY_BYTES_MAX] = "";
         if (before < RAFT_MEMBERS_MAX)
             snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(replication, effects));
         node_log(replication, NODE_LOG_INFO, "leader: term=%llu leader=%s%s", (unsigned long long)effects->term,
                  peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
+
         replication->leadership->leader_hung_up = false;
         if (why[0] != 0) memcpy(replication->leadership->ended, why, sizeof why);
     }
+
     replication->leader = effects->leader;
     replication->leadership->leader_term = effects->term;
-    if (other) replication->on_leader_changed(replication->listener);
+    if (is_new) replication->on_leader_changed(replication->listener);
     leader_note(replication, effects->term);
     replication->changed = true;
 }
@@ -119,6 +127,7 @@ void node_era_connected(struct replication *replication, unsigned peer)
 static void transfer_settle(struct replication *replication, int error)
 {
     if (!replication->leadership->transfer_waits) return;
+
     replication->leadership->transfer_waits = false;
     replication->owner.transferred(replication->owner.context, replication->leadership->transfer_tag, error);
 }
@@ -127,6 +136,7 @@ void node_transfer_follow(struct replication *replication, const struct raft_eff
 {
     if (fx->transfer_done < 0) transfer_settle(replication, LOCKSTEP_ETIMEDOUT);
     if (fx->transfer_done > 0) replication->leadership->transfer_left = true;
+
     /* The transfer ended our leadership. The new leader's first message tells who won; answer the caller then. */
     if (replication->leadership->transfer_left && replication->leader != 0) {
         replication->leadership->transfer_left = false;
@@ -141,10 +151,12 @@ int replication_transfer(struct replication *replication, const char *target, ui
 {
     lk_assert(!replication->in_iteration);
     node_wake(replication, NODE_LOOP);
+
     if (!node_is_operational(replication)) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(replication->raft))
         return replication->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (replication->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;
+
     struct raft_event event = {.type = RAFT_EVENT_TRANSFER};
     if (target[0] != 0) {
         event.as.transfer.target = node_member_named(replication, target);
@@ -153,8 +165,10 @@ int replication_transfer(struct replication *replication, const char *target, ui
         if (!replication->member_is_caught_up(replication->listener, event.as.transfer.target))
             return LOCKSTEP_EUNAVAILABLE;
     }
+
     int rc = node_step(replication, event).error;
     if (rc != 0) return rc;
+
     replication->leadership->transfer_waits = true;
     replication->leadership->transfer_target = event.as.transfer.target;
     replication->leadership->transfer_tag = tag;

@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* loads.c - reads old entries from the disk, for peers that lag behind the ring.
- * Thread: loop, except loads_control_work(), which checks the entries and so brings them into memory. Owns: a range for each such peer.
- * J9: the transport sends the entries from LMDB's map. Only a peer that is too slow gets them from a copy.
+ * Thread: loop, except loads_control_work(). Owns: a range of entries for each such peer.
  *
- *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the previous load] -> DONE [control] -> IDLE [the core is told] */
+ * The transport sends the entries directly from LMDB's map (J9). The control thread verifies them first, which also
+ * pages them in, so the loop does not wait for the disk. Only a peer that is too slow is served from a copy.
+ *
+ *   IDLE -> WANTED     the core asks for entries
+ *   WANTED -> READING  the transport has sent the previous load
+ *   READING -> DONE    the control thread has read the entries
+ *   DONE -> IDLE       the core is told */
 #include <string.h>
 #include <sys/param.h>
 
@@ -35,6 +40,7 @@ void node_loads_want(struct replication *replication, const struct raft_effects 
     for (uint32_t i = 0; i < effects->load_count; i++) {
         unsigned peer = node_peer_of(replication, effects->loads[i].peer);
         if (peer == RAFT_MEMBERS_MAX) continue;
+
         struct node_load *load = &replication->loads->of[peer];
         /* acquire: pairs with the release store in loads_control_work() */
         if (atomic_load_explicit(&load->state, memory_order_acquire) == NODE_LOAD_READING) {
@@ -42,9 +48,11 @@ void node_loads_want(struct replication *replication, const struct raft_effects 
             load->dropped = true;
             continue;
         }
+
         load->wanted = effects->loads[i];
         atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
     }
+
     /* node_loads_step() begins to read in the next iteration. Without this wake, that iteration might only come with
      * the next heartbeat. */
     if (effects->load_count > 0) node_wake(replication, NODE_LOOP);
@@ -54,6 +62,7 @@ void node_load_lend(struct replication *replication, const struct raft_send *s, 
 {
     struct node_load *load = &replication->loads->of[send->peer];
     lk_assert(s->first == load->wanted.first && s->last - s->first < load->memory->range.count);
+
     send->entries = load->memory->range.entries;
     send->entries_bytes = load->memory->range.bytes;
     load->on_its_way = true;
@@ -63,13 +72,21 @@ void node_load_lend(struct replication *replication, const struct raft_send *s, 
 static void load_release(struct replication *replication, unsigned peer)
 {
     struct node_load *load = &replication->loads->of[peer];
-    if (!load->on_its_way || !replication->transport->ops->entries_idle(replication->transport, peer)) {
+    bool is_sent = load->on_its_way && replication->transport->ops->entries_idle(replication->transport, peer);
+    if (!is_sent) {
         if (replication->now_ns < load->copy_due_ns) return;
+
+        /* An open read transaction keeps LMDB from reusing pages. Move the entries to a copy, in place, so that the
+         * transport continues from there. */
         struct storage_range *range = &load->memory->range;
         uint8_t *to = load->memory->copy;
-        for (struct iovec *entry = range->entries; entry < range->entries + range->count; to += entry++->iov_len)
-            entry->iov_base = memcpy(to, entry->iov_base, entry->iov_len);
+        for (struct iovec *entry = range->entries; entry < range->entries + range->count; entry++) {
+            memcpy(to, entry->iov_base, entry->iov_len);
+            entry->iov_base = to;
+            to += entry->iov_len;
+        }
     }
+
     storage_read_end(replication->peer_readers[peer]);
     load->copy_due_ns = 0;
 }
@@ -77,10 +94,14 @@ static void load_release(struct replication *replication, unsigned peer)
 static void load_begin(struct replication *replication, unsigned peer)
 {
     struct node_load *load = &replication->loads->of[peer];
+
+    /* The read overwrites the range, so the transport must be done with the previous load. */
     if (load->on_its_way && !replication->transport->ops->entries_idle(replication->transport, peer)) return;
     load->on_its_way = false;
+
     if (load->memory == NULL) load->memory = node_reserve(&replication->common, sizeof *load->memory);
     if (load->memory == NULL) return; /* every iteration tries again */
+
     load->copy_due_ns = replication->now_ns + STORAGE_RANGE_NS;
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
@@ -103,9 +124,12 @@ void node_loads_step(struct replication *replication)
         if (load->copy_due_ns != 0 && state != NODE_LOAD_READING) load_release(replication, peer);
         if (state == NODE_LOAD_WANTED) load_begin(replication, peer);
         if (state != NODE_LOAD_DONE) continue;
+
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
         const struct storage_range *range = &load->memory->range;
         load_entries_ready(replication, peer, load->wanted.first, load->wanted.first + range->count - 1, range->bytes);
+
+        /* Answer the request that arrived during the read with an empty range, so that the core repeats it. */
         if (load->dropped) load_entries_ready(replication, peer, 1, 0, 0);
         load->dropped = false;
     }
@@ -117,10 +141,12 @@ static void loads_control_work(struct replication *replication)
         struct node_load *load = &replication->loads->of[peer];
         /* acquire: pairs with load_begin()'s release */
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
+
         /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
          * corrupt entry will be removed, and the peer then needs a snapshot (J7). */
         (void)storage_read_range(replication->peer_readers[peer], load->wanted.first, load->wanted.last,
                                  MIN(load->wanted.bytes_max, sizeof load->memory->copy), &load->memory->range);
+
         /* release: pairs with the acquire loads on the loop; the entries must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
         node_wake(replication, NODE_LOOP);

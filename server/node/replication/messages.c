@@ -34,52 +34,66 @@ static void safety_lost(struct replication *replication, const struct transport_
               replication->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
+/* Finds the entry that the first entry of an AppendEntries must chain to. False if the ring does not have it. */
+static bool entries_find_previous(const struct replication *replication, const struct raft_append_entries *append,
+                                  struct entry_base *ret)
+{
+    /* The common case: the message continues our log. */
+    *ret = ring_last(replication->ring);
+    if (ret->index == append->prev_log_index && ret->term == append->prev_log_term) return true;
+
+    struct ring_slot slot;
+    struct entry_header header;
+    if (ring_find(replication->ring, append->prev_log_index, &slot) != 0 || slot.term != append->prev_log_term)
+        return false;
+    if (entry_header_read(ring_at(replication->ring, slot.pos), slot.bytes, &header) != 0) return false;
+
+    *ret = entry_base_after(&header);
+    return true;
+}
+
 /* Check the entries of an AppendEntries and list them in replication->messages->entries. Returns their count, or -1: an
  * entry is invalid, or this node has failed. */
 static int entries_read(struct replication *replication, const struct transport_message *message)
 {
     const struct raft_append_entries *append = &message->raft.as.append;
+    if (append->last_index < append->prev_log_index) return -1;
+
+    struct entry_base previous;
+    bool chained = entries_find_previous(replication, append, &previous);
+
     const uint8_t *at = message->body;
     size_t left = message->body_bytes;
     int count = 0;
-    struct entry_base previous;
-    struct ring_slot slot;
-    struct entry_header header;
-    struct configuration configuration;
     uint32_t configurations = 0;
-    bool chained = false;
-    if (append->last_index < append->prev_log_index) return -1;
-    /* If this node holds the entry before the first one, the first one must chain to it. */
-    struct entry_base last = ring_last(replication->ring);
-    if (last.index == append->prev_log_index && last.term == append->prev_log_term) {
-        previous = last;
-        chained = true;
-    } else if (ring_find(replication->ring, append->prev_log_index, &slot) == 0 && slot.term == append->prev_log_term &&
-               entry_header_read(ring_at(replication->ring, slot.pos), slot.bytes, &header) == 0) {
-        previous = entry_base_after(&header);
-        chained = true;
-    }
     while (left > 0) {
+        struct entry_header header;
         if (count == NODE_ENTRIES_MAX || entry_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
         if (header.index != append->prev_log_index + 1 + (uint64_t)count) return -1;
         if (chained && entry_chain_check(&previous, &header) != 0) return -1;
         if (header.term > message->raft.term || entry_body_check(at, &header) != 0) return -1;
+
         /* The core identifies an entry by index and term, because only one leader can have made it. Two different
          * entries with the same index and term prove that safety is lost. */
+        struct ring_slot slot;
         if (ring_find(replication->ring, header.index, &slot) == 0 && slot.term == header.term &&
             slot.header_crc != header.header_crc) {
             safety_lost(replication, message);
             return -1;
         }
+
         const struct raft_configuration *carried = NULL;
         if (header.type == ENTRY_CONFIGURATION) {
+            struct configuration configuration;
             int rc = configuration_read(at + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration);
             if (rc == LOCKSTEP_EVERSION) /* U9: this node was rolled back while the level was being raised */
                 node_format_level_refuse(replication, configuration_unread_version(at + ENTRY_HEADER_BYTES));
             if (rc != 0 || configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
+
             node_configuration_core(&configuration, &replication->messages->configurations[configurations]);
             carried = &replication->messages->configurations[configurations++];
         }
+
         replication->messages->entries[count++] = (struct raft_entry){
             .index = header.index, .term = header.term, .bytes = header.bytes, .configuration = carried};
         previous = entry_base_after(&header);
@@ -87,6 +101,7 @@ static int entries_read(struct replication *replication, const struct transport_
         at += header.bytes;
         left -= header.bytes;
     }
+
     return append->last_index == append->prev_log_index + (uint64_t)count ? count : -1;
 }
 
@@ -97,6 +112,7 @@ static void configuration_appended(struct replication *replication, const uint8_
     struct configuration configuration;
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
+
     if (node_configuration_push(replication, header->index, &configuration) != 0)
         node_fail(replication, LOCKSTEP_ENOMEM, "not enough memory for the configuration of entry %llu",
                   (unsigned long long)header->index);
@@ -117,10 +133,15 @@ static void entries_copy(struct replication *replication, const struct transport
             lk_assert(rc == 0);
             memcpy(to, at, header.bytes);
             ring_publish(replication->ring, &header);
+
             if (header.type == ENTRY_CONFIGURATION) configuration_appended(replication, at, &header);
-            if (header.type == ENTRY_SILENCE &&
-                memcmp(at + ENTRY_HEADER_BYTES, &replication->identity.member_id, sizeof(raft_member)) == 0)
-                node_era_end(replication);
+
+            /* The leader no longer waits for this member's skip promise, so older reads must not see later entries
+             * (X5). */
+            bool silences_us =
+                header.type == ENTRY_SILENCE &&
+                memcmp(at + ENTRY_HEADER_BYTES, &replication->identity.member_id, sizeof(raft_member)) == 0;
+            if (silences_us) node_era_end(replication);
         }
         at += header.bytes;
     }
@@ -132,8 +153,10 @@ static uint64_t space_for(struct replication *replication, uint64_t bytes)
 {
     if (bytes == 0) return 0;
     if (!storage_persist_fits(replication->storage, bytes)) return 0;
+
     uint64_t capacity = ring_space(replication->ring, bytes);
     if (capacity >= bytes || raft_is_leader(replication->raft)) return capacity;
+
     struct ring_status status;
     ring_status_read(replication->ring, &status);
     if (status.dead_bytes > 0) {
@@ -142,6 +165,7 @@ static uint64_t space_for(struct replication *replication, uint64_t bytes)
         ring_epoch_end(replication->ring, replication->ring_term, replication->ring_leads);
         capacity = ring_space(replication->ring, bytes);
     }
+
     return capacity;
 }
 
@@ -154,25 +178,32 @@ static uint64_t space_for_append(struct replication *replication, const struct r
     uint64_t capacity = space_for(replication, bytes);
     if (append->prev_log_index >= raft_last_index(replication->raft)) return capacity;
     if (capacity < bytes) return 0; /* a part of the entries may replace others, too */
+
     struct ring_status status;
     ring_status_read(replication->ring, &status);
-    uint64_t need =
-        2 * bytes + status.live_bytes; /* entries that are published again keep their places in the index map */
+
+    /* Only bytes matter here: entries that are published again keep their slots in the index map. */
+    uint64_t need = 2 * bytes + status.live_bytes;
     return ring_space_bytes(replication->ring, need) >= need ? capacity : 0;
 }
 
 bool node_raft_message(struct replication *replication, const struct transport_message *received)
 {
     const struct raft_message *message = &received->raft;
+
+    /* A peer may only speak for the member id in its handshake. */
     if (message->from != received->member_id || message->to != replication->identity.member_id) {
         replication->counters.frames_refused++;
         return false;
     }
+
+    /* A large AppendEntries is still arriving. Heartbeats are queued behind it, so its bytes must count as contact. */
     if (received->partial) {
         node_step(replication, (struct raft_event){.type = RAFT_EVENT_CONTACT,
                                                    .as.contact = {.from = message->from, .term = message->term}});
         return false;
     }
+
     int count = 0;
     if (message->type == RAFT_APPEND_ENTRIES) {
         count = entries_read(replication, received);
@@ -185,20 +216,26 @@ bool node_raft_message(struct replication *replication, const struct transport_m
             return false;
         }
     }
+
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,
         .as.message = {.message = message, .entries = replication->messages->entries, .entry_count = (uint32_t)count}};
     if (count > 0)
         event.as.message.space_bytes = space_for_append(replication, &message->as.append, received->body_bytes);
     const struct raft_result result = node_step(replication, event);
+
     if (message->from == replication->leader && node_peer_at(replication, received->peer)->kind == NODE_PEER_MEMBER) {
         node_peers_led(replication);
         if (message->type == RAFT_APPEND_ENTRIES || message->type == RAFT_HEARTBEAT)
             node_peer_leads(replication, received->peer);
     }
+
     if (result.error == LOCKSTEP_EINVAL) replication->counters.frames_refused++;
     if (result.far_term) node_peer_term_refused(replication, received);
     if (result.error == LOCKSTEP_EPROTO) safety_lost(replication, received);
+
+    /* The core has already counted the accepted entries into its log, so the ring must have them before the next
+     * take. */
     if (result.accept_first != 0) entries_copy(replication, received, result.accept_first, result.accept_last);
     return result.install;
 }
@@ -212,7 +249,10 @@ void node_messages_send(struct replication *replication, const struct raft_effec
         struct transport_send send = {.type = MESSAGE_RAFT, .raft = &s->message};
         send.peer = node_peer_of(replication, s->message.to);
         if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
+
+        /* A member that was declared silent gives no skip promise, so it must not receive commands either (X5). */
         if (s->first != 0 && node_member_is_silent(replication, send.peer)) continue;
+
         if (s->first != 0) replication->counters.append_entries_sent++;
         if (s->loaded) {
             node_load_lend(replication, s, &send);
@@ -221,10 +261,12 @@ void node_messages_send(struct replication *replication, const struct raft_effec
             raft_index last;
             int rc = ring_find(replication->ring, s->first, &slot);
             lk_assert(rc == 0); /* the core batched it in this iteration, so the ring has it */
+
             send.ring_from = slot.pos;
             send.ring_bytes = ring_batch(replication->ring, s->first, s->last, UINT64_MAX, &last);
             lk_assert(last == s->last);
         }
+
         /* If the peer is not connected or the transport has no space, the message is lost. Raft repeats what
          * matters. */
         (void)replication->transport->ops->send(replication->transport, &send);

@@ -4,8 +4,8 @@
  * Thread: loop. Owns: the table of peers, and their names and addresses in replication->options.members.
  *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before
  *     bootstrap, and which may be provisional peers; `status` later warns where the file differs from the log.
- *   - A peer's number means something in this process alone. A number is given to another peer only between iterations,
- *     when no message and no send of the iteration refers to it.
+ *   - Peer numbers are local to this process. A number is reassigned only between iterations, when no received or
+ *     queued message refers to it.
  *
  *   FREE -> LISTED       in the file; before bootstrap        -> MEMBER  when a configuration names the peer
  *   FREE -> PROVISIONAL  I4: may lead a node with an old log  -> MEMBER, or FREE when we have one that does not name it
@@ -23,14 +23,14 @@
 #define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
 #define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
 #define NODE_DIAL_TURN_NS    (1000 * NODE_MS) /* then the member's other address is tried */
-#define NODE_CLAIM_NS        (5000 * NODE_MS) /* a refused claim is shown so long; a member repeats it every second */
-#define NODE_CONFIRM_NS      (3000 * NODE_MS) /* in this time a node without a cluster has dialled all listed nodes again */
+#define NODE_CLAIM_NS        (5000 * NODE_MS) /* how long a rejected claim is shown; members retry every second */
+#define NODE_CONFIRM_NS      (3000 * NODE_MS) /* enough for a fresh node to dial all listed nodes again */
 
 /* I4: election timeouts without a leader, after which provisional peers are heard. An ordinary election is over by
  * then. */
 enum { NODE_PROVISIONAL_TIMEOUTS = 4 };
 
-/* I4: a peer that was refused although it claims a newer configuration. */
+/* I4: a peer that was rejected although it claims a newer configuration. */
 struct peer_claim {
     char name[CONFIGURATION_NAME_BYTES_MAX];
     bool was_removed;
@@ -43,13 +43,13 @@ struct node_peers {
     uint64_t handshake_count;
     uint64_t led_ns; /* when a member last led this node; at first, the start */
     struct peer_claim claims[RAFT_MEMBERS_MAX];
-    /* A committed configuration from outside the log: the newest that a member has sent while this node had no leader, or
-     * the last one that this node stored before its host went down. Incarnation 0 = none. */
+    /* A committed configuration from outside the log: the newest that a member has sent while this node had no
+     * leader, or the last one that this node stored before its host went down. Incarnation 0 = none. */
     struct storage_configuration vouched;
     raft_member voucher; /* the member that has sent it; 0 = none */
-    bool update_due,
-        handshake_due; /* update the transport's peers, or this node's handshake, at the end of this iteration */
-    uint64_t look_ns;  /* when to look at the connections again */
+    bool update_due;     /* update the transport's peers at the end of this iteration */
+    bool handshake_due;  /* likewise for this node's handshake */
+    uint64_t look_ns;    /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
     char moved[NODE_WHY_BYTES_MAX];
 };
@@ -104,7 +104,9 @@ void node_peers_handshake_update(struct replication *replication)
 
 static void vouched_forget(struct node_peers *peers)
 {
-    peers->voucher = peers->vouched.index = peers->vouched.configuration.incarnation = 0;
+    peers->voucher = 0;
+    peers->vouched.index = 0;
+    peers->vouched.configuration.incarnation = 0;
 }
 
 void node_peers_led(struct replication *replication)
@@ -138,15 +140,16 @@ void node_peers_vouch(struct replication *replication, const struct transport_me
                       const struct storage_configuration *committed)
 {
     const struct node_peer *from = &replication->peers->table[message->peer];
-    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id ||
-        !node_peer_is_proven(replication, message->peer))
-        return;
-    const struct configuration *own = &node_configuration_known(replication)->configuration,
-                               *sent = &committed->configuration;
-    if (!node_claims_are_open(replication) || sent->incarnation != own->incarnation ||
-        sent->cluster_id != own->cluster_id)
-        return;
+    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id) return;
+    if (!node_peer_is_proven(replication, message->peer)) return;
+    if (!node_claims_are_open(replication)) return; /* this node has not asked */
+
+    /* Configurations are only comparable within one history of the cluster. */
+    const struct configuration *own = &node_configuration_known(replication)->configuration;
+    const struct configuration *sent = &committed->configuration;
+    if (sent->incarnation != own->incarnation || sent->cluster_id != own->cluster_id) return;
     if (!configuration_is_newer(committed, &replication->peers->vouched)) return;
+
     replication->peers->vouched = *committed;
     replication->peers->voucher = from->id;
 }
@@ -160,10 +163,12 @@ void node_peer_names_leader(struct replication *replication, unsigned number, co
 /* Whether this node has no cluster, and a node of its file has named this leader. */
 static bool name_is_of_leader(const struct replication *replication, const char *name)
 {
-    for (unsigned i = 0; replication->identity.state != IDENTITY_COMPLETE && i < RAFT_MEMBERS_MAX; i++)
-        if (replication->peers->table[i].kind == NODE_PEER_LISTED &&
-            strcmp(replication->peers->table[i].named_leader, name) == 0)
-            return true;
+    if (replication->identity.state == IDENTITY_COMPLETE) return false;
+
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+        const struct node_peer *peer = &replication->peers->table[i];
+        if (peer->kind == NODE_PEER_LISTED && strcmp(peer->named_leader, name) == 0) return true;
+    }
     return false;
 }
 
@@ -183,11 +188,18 @@ static const struct node_member_options *listed_find(const struct replication *r
     return NULL;
 }
 
+/* Whether the name is in raft.trusted_peers, a list separated by commas or spaces. */
 static bool name_is_trusted(const struct replication *replication, const char *name)
 {
-    for (const char *at = replication->options.trusted_peers; *(at += strspn(at, ", ")) != 0; at += strcspn(at, ", "))
-        if (strcspn(at, ", ") == strlen(name) && strncmp(at, name, strlen(name)) == 0) return true;
-    return false;
+    const char *at = replication->options.trusted_peers;
+    for (;;) {
+        at += strspn(at, ", ");
+        if (*at == 0) return false;
+
+        size_t length = strcspn(at, ", ");
+        if (length == strlen(name) && strncmp(at, name, length) == 0) return true;
+        at += length;
+    }
 }
 
 bool node_name_is_listed(const struct replication *replication, const char *name)
@@ -195,12 +207,14 @@ bool node_name_is_listed(const struct replication *replication, const char *name
     return listed_find(replication, name) != NULL || name_is_trusted(replication, name);
 }
 
-/* Returns for how long the claim has been repeated. */
+/* Records a rejected claim of membership. Returns for how long the peer has been repeating it. */
 static uint64_t claim_note(struct replication *replication, const char *name, bool was_removed)
 {
+    /* Use the slot with this name, or else the one that expires first. */
     struct peer_claim *claims = replication->peers->claims, *claim = claims;
     for (unsigned i = 1; i < RAFT_MEMBERS_MAX && strcmp(claim->name, name) != 0; i++)
         if (strcmp(claims[i].name, name) == 0 || claims[i].ends_ns < claim->ends_ns) claim = &claims[i];
+
     if (strcmp(claim->name, name) != 0 || claim->ends_ns <= replication->now_ns) claim->began_ns = replication->now_ns;
     claim->ends_ns = replication->now_ns + NODE_CLAIM_NS;
     claim->was_removed = was_removed;
@@ -208,21 +222,25 @@ static uint64_t claim_note(struct replication *replication, const char *name, bo
     return replication->now_ns - claim->began_ns;
 }
 
-/* Judge the name of a peer whose member id is not in the log. Only the name is proven (P1): anybody with a node's key can
- * invent an id and a configuration index. A replaced member keeps its name and has a new id.
+/* Decides whether a peer that is not in the log may become provisional. Only the name can be trusted (P1): anybody
+ * with a node's key can invent an id and a configuration index. A replaced member keeps its name, and has a new id.
  * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
 static int provisional_name_check(struct replication *replication, const char *name, char *reason)
 {
     const struct storage_configuration *known = node_configuration_known(replication);
-    const struct storage_configuration *own = node_configuration_settled(replication),
-                                       *vouched = &replication->peers->vouched;
+    const struct storage_configuration *own = node_configuration_settled(replication);
+    const struct storage_configuration *vouched = &replication->peers->vouched;
     const struct configuration *settled = &(configuration_is_newer(vouched, own) ? vouched : own)->configuration;
+
     if (name_is_trusted(replication, name) || configuration_has_name(settled, name) ||
         name_is_of_leader(replication, name))
         return 0;
     if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
+
+    /* The file may be outdated, so it cannot overrule a removal in the log. */
     bool was_removed = configuration_has_removed(settled, name);
     if (!was_removed && listed_find(replication, name) != NULL) return 0;
+
     /* A denial ends a `member add`, so the listed nodes first get the time to name their leader. */
     bool is_early = claim_note(replication, name, was_removed) < NODE_CONFIRM_NS &&
                     replication->identity.state != IDENTITY_COMPLETE;
@@ -242,27 +260,32 @@ static int provisional_name_check(struct replication *replication, const char *n
 
 static void warn_of_claims(const struct replication *replication, struct node_status *ret)
 {
-    char names[2][NODE_WARNING_BYTES / 4] = {"", ""};
     if (!node_claims_are_open(replication)) return;
+
     unsigned leader = node_peer_of(replication, replication->leader);
     if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(replication, leader)) return;
+
+    char unknown[NODE_WARNING_BYTES / 4] = "", removed[sizeof unknown] = "";
     const struct storage_configuration *known = node_configuration_known(replication);
-    for (const struct peer_claim *c = replication->peers->claims; c < replication->peers->claims + RAFT_MEMBERS_MAX;
-         c++)
-        if (replication->now_ns < c->ends_ns &&
-            (known == NULL || !configuration_has_name(&known->configuration, c->name)))
-            text_append(names[c->was_removed], sizeof names[0], "%s%s", names[c->was_removed][0] != 0 ? "," : "",
-                        c->name);
-    if (names[0][0] != 0)
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+        const struct peer_claim *claim = &replication->peers->claims[i];
+        if (replication->now_ns >= claim->ends_ns) continue;
+        if (known != NULL && configuration_has_name(&known->configuration, claim->name)) continue;
+
+        char *names = claim->was_removed ? removed : unknown;
+        text_append(names, sizeof unknown, "%s%s", names[0] != 0 ? "," : "", claim->name);
+    }
+
+    if (unknown[0] != 0)
         node_warn(ret, PROBLEM_PEER_UNKNOWN,
                   "this node refuses %s, which its log and file lack; add each one that is a member to the file, and "
                   "restart the node",
-                  names[0]);
-    if (names[1][0] != 0)
+                  unknown);
+    if (removed[0] != 0)
         node_warn(ret, PROBLEM_PEER_UNKNOWN,
                   "this node refuses %s, which its log shows as removed; restart the node with --raft.trusted_peers "
                   "and each one that is a member again",
-                  names[1]);
+                  removed);
 }
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
@@ -278,12 +301,16 @@ static unsigned peers_first_free(const struct replication *replication)
 static void peers_assign(struct replication *replication, unsigned number, enum node_peer_kind kind, raft_member id,
                          const char *name, const char *client, const char *address)
 {
+    lk_assert(number < RAFT_MEMBERS_MAX);
+
     struct node_member_options *options = &replication->options.members[number];
     struct node_peer *s = &replication->peers->table[number];
+
     if (s->kind != kind || s->id != id) replication->changed = true;
     if (s->id != id) s->boot_seen = s->acked = s->handshake_number = s->far_term = 0;
     if (strcmp(options->peer, address) != 0) s->dials_second = false;
     if (replication->peers_used <= number) replication->peers_used = number + 1;
+
     s->kind = (uint8_t)kind;
     s->id = id;
     snprintf(options->name, sizeof options->name, "%s", name);
@@ -293,8 +320,12 @@ static void peers_assign(struct replication *replication, unsigned number, enum 
 
 static void peers_free(struct replication *replication, unsigned peer)
 {
+    lk_assert(peer != replication->options.self);
+
+    /* A removed member no longer vouches for anybody. */
     if (replication->peers->voucher != 0 && replication->peers->voucher == replication->peers->table[peer].id)
         vouched_forget(replication->peers);
+
     peers_assign(replication, peer, NODE_PEER_FREE, 0, "", "", "");
     replication->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
     node_peers_update(replication); /* the transport is told at the end of the iteration */
@@ -305,15 +336,17 @@ static void peers_free(struct replication *replication, unsigned peer)
  * address. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
 static unsigned provisional_evict(struct replication *replication, bool for_provisional)
 {
-    unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX && (replication->peers->table[peer].kind != NODE_PEER_PROVISIONAL ||
-                                       (for_provisional && node_peer_link(replication, peer).connected_out)))
-        peer++;
-    if (peer == RAFT_MEMBERS_MAX) return peer;
-    peers_free(replication, peer);
-    int rc = replication->transport->ops->peer_set(replication->transport, peer, "", "");
-    lk_assert(rc == 0); /* an empty address only closes connections, which cannot fail */
-    return peer;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (replication->peers->table[peer].kind != NODE_PEER_PROVISIONAL) continue;
+        if (for_provisional && node_peer_link(replication, peer).connected_out) continue;
+
+        peers_free(replication, peer);
+        int rc = replication->transport->ops->peer_set(replication->transport, peer, "", "");
+        lk_assert(rc == 0); /* an empty address only closes connections, which cannot fail */
+        return peer;
+    }
+
+    return RAFT_MEMBERS_MAX;
 }
 
 unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
@@ -322,6 +355,7 @@ unsigned node_peer_take(struct replication *replication, enum node_peer_kind kin
     unsigned number = peers_first_free(replication);
     if (number == RAFT_MEMBERS_MAX) number = provisional_evict(replication, kind == NODE_PEER_PROVISIONAL);
     if (number == RAFT_MEMBERS_MAX) return number;
+
     peers_assign(replication, number, kind, 0, name, client, address);
     if (replication->transport != NULL &&
         replication->transport->ops->peer_set(replication->transport, number, name, address) != 0) {
@@ -337,31 +371,35 @@ void node_peer_release(struct replication *replication, unsigned peer)
         peers_free(replication, peer);
 }
 
-/* The number for a configured member: the number with the member's id, else a number that waits for a node of this name,
- * else a free one. RAFT_MEMBERS_MAX: no number is left. */
+/* Chooses a member's peer number: the one that has its id, else one reserved for its name, else a free one. Returns
+ * RAFT_MEMBERS_MAX if none is left. */
 static unsigned peers_number_for(const struct replication *replication, const struct configuration_member *member)
 {
     const struct node_member_options *options = replication->options.members;
     unsigned self = replication->options.self;
     if (member->id == replication->identity.member_id) return self;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != self && replication->peers->table[peer].id == member->id) return peer;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         enum node_peer_kind kind = replication->peers->table[peer].kind;
-        if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER ||
-            replication->peers->table[peer].id != 0)
-            continue;
+        if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER) continue;
+        if (replication->peers->table[peer].id != 0) continue;
         if (strcmp(options[peer].name, member->name) == 0) return peer;
     }
+
     return peers_first_free(replication);
 }
 
+/* Whether the peer keeps its number under the configuration `known`. */
 static bool peer_stays(const struct replication *replication, unsigned peer, const struct storage_configuration *known)
 {
     const struct node_peer *s = &replication->peers->table[peer];
     switch (s->kind) {
     case NODE_PEER_MEMBER: return node_configurations_name(replication, s->id);
-    case NODE_PEER_PROVISIONAL: /* a provisional peer that became a member keeps its connection and what its handshake said */
+    case NODE_PEER_PROVISIONAL:
+        /* The peer still knows more than we do, or has become a member and keeps its connection. */
         return s->provisional_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
     case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
     case NODE_PEER_LISTED:
@@ -376,14 +414,16 @@ void node_peers_fill(struct replication *replication)
     const struct storage_configuration *known = node_configuration_known(replication);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != replication->options.self && !peer_stays(replication, peer, known)) peers_free(replication, peer);
+
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *member = &known->configuration.members[i];
         unsigned peer = peers_number_for(replication, member);
         if (peer == RAFT_MEMBERS_MAX) peer = provisional_evict(replication, false);
-        /* only while this node is no member itself: the members then need one number more than there are */
+        /* This can only happen if the cluster is full and this node, which also needs a number, is not a member. */
         if (peer == RAFT_MEMBERS_MAX) continue;
         peers_assign(replication, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
     }
+
     /* Free the numbers that still wait for a listed node: its member has another number. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != replication->options.self && replication->peers->table[peer].kind == NODE_PEER_LISTED)
@@ -418,23 +458,29 @@ static const char *second_address(const struct replication *replication, unsigne
     return listed_peer(replication, peer);
 }
 
-/* Choose which address of a member to dial. If the member does not answer at the address in the configuration and has a
- * second address, both are tried in turns; the file's only until the member itself says which is right. Without this,
- * a cluster that moved as a whole, with all its files changed, could never elect a leader to commit the new addresses. */
+/* Chooses which address of a member to dial. If the member does not answer at its configured address and has a
+ * second one, both are tried alternately, until the member's handshake says which is right. Otherwise a cluster that
+ * has moved as a whole could never elect a leader to commit the new addresses. */
 static void dial_in_turns(struct replication *replication, unsigned number, const struct transport_peer_status *peer)
 {
     struct node_peer *s = &replication->peers->table[number];
     const char *second = second_address(replication, number);
-    bool differs = second[0] != 0 && strcmp(second, replication->options.members[number].peer) != 0, next = false;
+    bool differs = second[0] != 0 && strcmp(second, replication->options.members[number].peer) != 0;
     if (peer->connected_out) s->dial_ns = replication->now_ns;
     if (differs && peer->connected_out) return;
+
     bool has_said = s->said_peer[0] != 0;
-    if (differs && has_said && strcmp(s->said_peer, listed_peer(replication, number)) == 0)
-        next = true;
-    else if (differs && (!has_said || leads_from_elsewhere(replication, number)))
-        next = replication->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_second : !s->dials_second;
-    if (next == s->dials_second) return;
-    s->dials_second = next;
+    bool dials_second = false;
+    if (differs && has_said && strcmp(s->said_peer, listed_peer(replication, number)) == 0) {
+        dials_second = true;
+    } else if (differs && (!has_said || leads_from_elsewhere(replication, number))) {
+        bool turn_is_over = replication->now_ns - s->dial_ns >= NODE_DIAL_TURN_NS;
+        dials_second = turn_is_over ? !s->dials_second : s->dials_second;
+    }
+    if (dials_second == s->dials_second) return;
+
+    s->dials_second = dials_second;
+
     s->dial_ns = replication->now_ns;
     node_peers_update(replication);
 }
@@ -446,17 +492,20 @@ static bool peer_yields_address(const struct replication *replication, unsigned 
 {
     const struct node_peer *table = replication->peers->table;
     unsigned other = node_peer_of(replication, rival->id);
+
     /* The member that sent a handshake last runs there, also if the old directory came back before the change was
      * over. */
     uint64_t rival_handshake = other < RAFT_MEMBERS_MAX ? table[other].handshake_number : 0;
     if (rival_handshake != table[number].handshake_number) return rival_handshake > table[number].handshake_number;
+
     /* Neither has sent a handshake. A node that knows only the joint configuration must be able to answer the
      * replacement. So prefer the member that stays, and then the newer member. */
     const struct configuration_member *own =
         configuration_find(&node_configuration_known(replication)->configuration, table[number].id);
     if (own == NULL) return true;
+
     bool leaves = own->role == CONFIGURATION_LEAVING, rival_leaves = rival->role == CONFIGURATION_LEAVING;
-    return leaves != rival_leaves ? leaves : rival > own;
+    return leaves != rival_leaves ? leaves : rival > own; /* later in the array means newer */
 }
 
 /* The address at which to dial this peer; "" = do not dial, because another node is expected at that address. */
@@ -466,16 +515,21 @@ static const char *address_to_dial(const struct replication *replication, unsign
     const struct node_peer *table = replication->peers->table;
     const char *address = replication->options.members[number].peer;
     if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
+
     if (table[number].dials_second) address = second_address(replication, number);
+
+    /* The address may have been taken over by this node, or by a node that is being added. */
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++) {
         bool comes_first = other == replication->options.self || table[other].kind == NODE_PEER_JOINING;
         if (comes_first && strcmp(replication->options.members[other].peer, address) == 0) return "";
     }
+
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *rival = &known->configuration.members[i];
         if (rival->id == table[number].id || strcmp(rival->peer, address) != 0) continue;
         if (peer_yields_address(replication, number, rival)) return "";
     }
+
     return address;
 }
 
@@ -483,6 +537,7 @@ static const char *address_to_dial(const struct replication *replication, unsign
 static void acks_note(struct replication *replication)
 {
     if (!node_is_operational(replication) || !raft_is_leader(replication->raft)) return;
+
     for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         struct node_peer *s = &replication->peers->table[peer];
         raft_index index = s->id != 0 ? raft_acked_index(replication->raft, s->id) : 0;
@@ -492,13 +547,14 @@ static void acks_note(struct replication *replication)
     }
 }
 
-/* R12: count a refused term. The log reports it once per peer, and again only after this node has reached the refused
- * term: a flood of forged messages gives one line. */
+/* Counts a message that was rejected for its term (R12). Logs once per peer, and again only after this node has
+ * reached that term, so that a flood of forged messages produces one line. */
 void node_peer_term_refused(struct replication *replication, const struct transport_message *message)
 {
     struct node_peer *peer = &replication->peers->table[message->peer];
     raft_term term = message->raft.term, ours = raft_current_term(replication->raft);
     replication->counters.terms_refused++;
+
     if (peer->far_term <= ours)
         node_log(
             replication, NODE_LOG_WARN,
@@ -514,13 +570,16 @@ static void presence_look(struct replication *replication)
     struct raft_status status;
     if (!node_is_operational(replication)) return;
     raft_status_read(replication->raft, &status);
+
     for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
         replication->peers->table[at].silent_since_ns = 0;
         replication->peers->table[at].lost = false;
     }
+
     for (uint32_t i = 0; i < status.peer_count; i++) {
         unsigned at = node_peer_of(replication, status.peers[i].id);
         if (at == RAFT_MEMBERS_MAX || at == replication->options.self) continue;
+
         struct node_peer *member = &replication->peers->table[at];
         const char *name = replication->options.members[at].name;
         if (status.peers[i].recently_active) {
@@ -548,8 +607,10 @@ static bool advise_move(const struct replication *replication, unsigned peer, ch
     const struct storage_configuration *known = node_configuration_known(replication);
     const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, s->id) : NULL;
     if (m == NULL || s->said_peer[0] == 0) return false;
+
     bool same_peer = strcmp(m->peer, s->said_peer) == 0;
     if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
+
     snprintf(ret, ret_capacity, "%s is at %s, the cluster knows %s: lockstep member move %s --client %s --peer %s",
              m->name, same_peer ? s->said_client : s->said_peer, same_peer ? m->client : m->peer, m->name,
              s->said_client, s->said_peer);
@@ -563,6 +624,7 @@ static void moves_look(struct replication *replication)
     char text[sizeof replication->peers->moved];
     bool leads = node_is_operational(replication) && raft_is_leader(replication->raft);
     replication->peers->moved[0] = 0;
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *s = &replication->peers->table[peer];
         bool is_self = peer == replication->options.self;
@@ -583,8 +645,10 @@ int node_peer_look(struct replication *replication, unsigned number)
 {
     struct node_peers *m = replication->peers;
     if (number == replication->options.self || m->table[number].kind == NODE_PEER_FREE) return 0;
+
     const struct transport_peer_status peer = node_peer_link(replication, number);
     if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(replication, number, &peer);
+
     bool is_needed = peers_need_provisional(replication) && (peer.connected_in || peer.connected_out);
     if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(replication, number);
     return peer.refused;
@@ -594,8 +658,10 @@ bool node_peers_step(struct replication *replication)
 {
     struct node_peers *m = replication->peers;
     const struct storage_configuration *known = node_configuration_known(replication);
+
     acks_note(replication);
     if (node_is_operational(replication) && raft_is_leader(replication->raft)) node_peers_led(replication);
+
     if (m->update_due) {
         if (replication->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(replication);
         m->update_due = false;
@@ -610,12 +676,14 @@ bool node_peers_step(struct replication *replication)
                          lockstep_error_text(rc));
         }
     }
+
     if (m->handshake_due) {
         struct transport_handshake handshake;
         m->handshake_due = false;
         replication_transport_handshake(replication, &handshake);
         replication->transport->ops->handshake_set(replication->transport, &handshake);
     }
+
     if (replication->now_ns < m->look_ns) return false;
     m->look_ns = replication->now_ns + NODE_MEMBERS_LOOK_NS;
     return true;
@@ -629,6 +697,7 @@ static void sent_handshake(struct replication *replication, unsigned peer)
     struct node_peers *m = replication->peers;
     uint64_t before = m->table[peer].handshake_number;
     m->table[peer].handshake_number = ++m->handshake_count;
+
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
         if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].handshake_number >= before &&
             strcmp(replication->options.members[other].peer, replication->options.members[peer].peer) == 0)
@@ -637,12 +706,12 @@ static void sent_handshake(struct replication *replication, unsigned peer)
 
 static unsigned peer_named(const struct replication *replication, enum node_peer_kind kind, const char *name)
 {
-    unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX &&
-           (peer == replication->options.self || replication->peers->table[peer].kind != kind ||
-            strcmp(replication->options.members[peer].name, name) != 0))
-        peer++;
-    return peer;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == replication->options.self || replication->peers->table[peer].kind != kind) continue;
+        if (strcmp(replication->options.members[peer].name, name) == 0) return peer;
+    }
+
+    return RAFT_MEMBERS_MAX;
 }
 
 /* The number of the node that sent a handshake on an accepted connection. Before bootstrap no ids are known, so the
@@ -654,7 +723,7 @@ static unsigned peer_of_handshake(const struct replication *replication, const s
     return peer_named(replication, NODE_PEER_LISTED, handshake->name);
 }
 
-/* Refuse a node that has no cluster yet and whose id was never admitted. The reason tells its operator what to do. */
+/* Rejects a fresh node that was never admitted. The error code tells that node which advice to show. */
 static int refuse_fresh(struct replication *replication, const struct transport_handshake *handshake, char *reason)
 {
     const char *name = handshake->name;
@@ -684,6 +753,9 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s is not in the other node's configuration file; give all nodes the same file",
                                      handshake->name);
+
+    /* The peer knows nothing newer than we do, so our own configurations decide. EGONE makes the peer shut down, and
+     * therefore needs a committed configuration that is newer than the peer's. */
     if (complete && handshake->configuration_index <= node_configuration_known(replication)->index) {
         if (node_configurations_name(replication, handshake->member_id))
             return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted",
@@ -696,19 +768,23 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
         return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
                                      "%s is not known to the other node yet", handshake->name);
     }
+
     int rc = provisional_name_check(replication, handshake->name, reason);
     if (rc != 0) return rc;
     if (!peers_need_provisional(replication))
         return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
                                      "%s is not known to the other node yet", handshake->name);
+
     *peer = node_peer_take(replication, NODE_PEER_PROVISIONAL, handshake->name, "", handshake->address);
     if (*peer == RAFT_MEMBERS_MAX)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFULL,
                                      "there is no space for %s: the other node knows %d others", handshake->name,
                                      RAFT_MEMBERS_MAX - 1);
+
     replication->peers->table[*peer].id = handshake->member_id;
     replication->peers->table[*peer].provisional_index = handshake->configuration_index;
     replication->peers->table[*peer].said_cluster_id = handshake->cluster_id;
+
     node_log(replication, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx",
              handshake->name, (unsigned long long)handshake->member_id);
     return 0;
@@ -721,7 +797,7 @@ bool node_peer_is_proven(const struct replication *replication, unsigned peer)
 }
 
 /* Check a member's start number against the newest known one. Only a handshake from the member's own address changes
- * the known number; otherwise any node could use the member's name to make the others refuse the member. A member that
+ * the known number; otherwise any node could use the member's name to make the others reject the member. A member that
  * runs in an older copy of its directory finds that out itself, from the answers to its handshake (node_self_known). */
 static int start_check(struct replication *replication, unsigned number, const struct transport_handshake *handshake,
                        bool dialled, char *reason)
@@ -733,10 +809,14 @@ static int start_check(struct replication *replication, unsigned number, const s
             replication, reason, LOCKSTEP_EFOREIGN,
             "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
             handshake->name, (unsigned long long)boot_counter(handshake->boot), (unsigned long long)boot_counter(seen));
+
     if (dialled) {
         replication->peers->table[number].boot_seen = handshake->boot;
         return 0;
     }
+
+    /* An incoming connection claims a newer start while the older process is still connected. Wait for that
+     * connection to close. */
     const struct transport_peer_status peer = node_peer_link(replication, number);
     if (!peer.connected_out || seen == 0) return 0;
     return node_handshake_refuse(
@@ -746,6 +826,33 @@ static int start_check(struct replication *replication, unsigned number, const s
         handshake->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(handshake->boot));
 }
 
+/* Checks that an incoming connection may speak for the known peer with this number. */
+static int incoming_check(struct replication *replication, unsigned number, const struct transport_handshake *handshake,
+                          char *reason)
+{
+    /* A certificate proves the name, so the member id must belong to that name (P1). */
+    if (strcmp(handshake->name, replication->options.members[number].name) != 0)
+        return node_handshake_refuse(
+            replication, reason, LOCKSTEP_EFOREIGN,
+            "%s has the member id of a node with another name; give each node its own directory", handshake->name);
+
+    /* The file may still list a node although we stored its removal before our host went down (I4). */
+    if (replication->peers->table[number].kind == NODE_PEER_LISTED) {
+        int rc = provisional_name_check(replication, handshake->name, reason);
+        if (rc != 0) return rc;
+    }
+
+    if (handshake->cluster_id == 0 && node_peer_is_proven(replication, number))
+        return node_handshake_refuse(
+            replication, reason, LOCKSTEP_EFOREIGN,
+            "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
+            handshake->name);
+
+    return 0;
+}
+
+/* Outgoing connections are trusted more than incoming ones: anybody can connect to us, but only the node at the
+ * configured address can answer when we dial. */
 int node_handshake_check(struct replication *replication, unsigned *peer, const struct transport_handshake *handshake,
                          char reason[TRANSPORT_REASON_BYTES_MAX])
 {
@@ -753,6 +860,7 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
     bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
     int rc = node_handshake_compare(replication, handshake, reason);
     if (rc != 0) return rc;
+
     if (!dialled) *peer = peer_of_handshake(replication, handshake);
     if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
         if (strcmp(handshake->name, o->members[o->self].name) == 0 && handshake->cluster_id == 0 &&
@@ -763,21 +871,13 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
         *peer = RAFT_MEMBERS_MAX;
         return welcome_provisional(replication, peer, handshake, reason);
     }
+
+    if (!dialled) rc = incoming_check(replication, *peer, handshake, reason);
+    if (rc != 0) return rc;
+
+    /* Record who answers at the address even if the handshake is rejected below: that decides whom to dial next. */
     struct node_peer *s = &replication->peers->table[*peer];
-    /* P1: a certificate proves the name, so the member id must belong to that name. */
-    if (!dialled && strcmp(handshake->name, o->members[*peer].name) != 0)
-        return node_handshake_refuse(
-            replication, reason, LOCKSTEP_EFOREIGN,
-            "%s has the member id of a node with another name; give each node its own directory", handshake->name);
-    /* I4: the file may still list a name whose removal this node has stored before its host went down. */
-    if (!dialled && s->kind == NODE_PEER_LISTED &&
-        (rc = provisional_name_check(replication, handshake->name, reason)) != 0)
-        return rc;
-    if (!dialled && handshake->cluster_id == 0 && node_peer_is_proven(replication, *peer))
-        return node_handshake_refuse(
-            replication, reason, LOCKSTEP_EFOREIGN,
-            "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
-            handshake->name);
+
     if (dialled && s->kind == NODE_PEER_JOINING) replication->peers->table[*peer].id = handshake->member_id;
     raft_member known = replication->peers->table[*peer].id;
     unsigned there = node_peer_of(replication, handshake->member_id);
@@ -787,6 +887,8 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
         if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, handshake->name) == 0)
             sent_handshake(replication, there);
     }
+
+    /* Ids and start numbers can only be compared once both sides belong to the cluster. */
     bool is_judged = known != 0 && handshake->cluster_id != 0 && replication->identity.state == IDENTITY_COMPLETE;
     if (is_judged && handshake->member_id != known)
         return node_handshake_refuse(
@@ -794,6 +896,7 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
             "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
             "own directory, or with an empty one and run member replace",
             handshake->name, (unsigned long long)handshake->member_id, (unsigned long long)known);
+
     if (is_judged) rc = start_check(replication, *peer, handshake, dialled, reason);
     if (rc == 0 && is_judged) {
         if (strcmp(s->said_peer, handshake->address) != 0) s->has_led = false; /* it may be a copy of the leader */
@@ -801,13 +904,16 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
         memcpy(s->said_peer, handshake->address, sizeof s->said_peer);
     }
     if (rc != 0 || dialled) return rc;
-    /* A refused handshake changes nothing above: an earlier connection may still be the real member's. */
+
+    /* Only now replace the cluster id. After a rejected handshake, an earlier connection may still be the real
+     * member's. */
     s->said_cluster_id = handshake->cluster_id;
     if (there != RAFT_MEMBERS_MAX) sent_handshake(replication, there);
     return 0;
 }
 
-/* Without a certificate, a dialler must know a member's name and address, with which it could already call on an empty node. */
+/* Whether to tell a fresh node the leader's name. Without a certificate, the node must know a member's name and
+ * address, which would already let it contact an empty node. */
 static bool peer_may_know_leader(const struct replication *replication, const struct transport_handshake *handshake)
 {
     if (handshake->cluster_id != 0 || strcmp(handshake->cluster, replication->options.cluster) != 0) return false;
@@ -820,13 +926,16 @@ static bool peer_may_know_leader(const struct replication *replication, const st
 void node_peer_known(struct replication *replication, const struct transport_handshake *handshake,
                      struct transport_known *ret)
 {
-    unsigned peer = node_peer_of(replication, handshake->member_id),
-             leader = node_peer_of(replication, replication->leader);
+    unsigned peer = node_peer_of(replication, handshake->member_id);
+    unsigned leader = node_peer_of(replication, replication->leader);
+
     /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told
      * nothing. */
     if (leader != RAFT_MEMBERS_MAX && replication->peers->table[leader].kind == NODE_PEER_MEMBER &&
         peer_may_know_leader(replication, handshake))
         snprintf(ret->leader, sizeof ret->leader, "%s", replication->options.members[leader].name);
+
+    /* Tell a member of this cluster our record of it, so that it can detect an outdated directory. */
     if (peer == RAFT_MEMBERS_MAX || replication->identity.state != IDENTITY_COMPLETE ||
         handshake->cluster_id != replication_cluster_id(replication) ||
         strcmp(handshake->name, replication->options.members[peer].name) != 0)
@@ -839,7 +948,7 @@ void node_peer_known(struct replication *replication, const struct transport_han
 
 /* --- status -------------------------------------------------------------------------------------------------- */
 
-/* Warn where the configuration file, or a member itself, contradicts the log. The log counts. */
+/* Warn where the configuration file, or a member itself, contradicts the log. The log takes precedence. */
 static void warn_of_differences(const struct replication *replication, struct node_status *ret)
 {
     const struct configuration *known = &node_configuration_known(replication)->configuration;
@@ -852,6 +961,7 @@ static void warn_of_differences(const struct replication *replication, struct no
                             "%s", move);
             continue;
         }
+
         const struct node_member_options *listed = listed_find(replication, m->name);
         if (listed == NULL)
             node_warn(ret, PROBLEM_SETTINGS_CHANGING, "member %.63s is not in the configuration file", m->name);
@@ -864,6 +974,7 @@ static void warn_of_differences(const struct replication *replication, struct no
                       "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
                       listed->client, m->client);
     }
+
     for (uint32_t k = 0; k < replication->listed_count; k++) {
         const char *name = replication->peers->listed[k].name;
         if (!configuration_has_name(known, name))
@@ -894,6 +1005,7 @@ static void peers_status(const struct replication *replication, struct node_stat
         if (o->members[number].name[0] == 0) continue;
         ret->members[number].id = replication->peers->table[number].id;
         ret->members[number].joining = replication->peers->table[number].kind == NODE_PEER_JOINING;
+
         const struct configuration_member *member =
             newest != NULL ? configuration_find(&newest->configuration, ret->members[number].id) : NULL;
         if (member != NULL) {
@@ -901,11 +1013,13 @@ static void peers_status(const struct replication *replication, struct node_stat
             ret->members[number].priority = member->priority;
             ret->members[number].voter = member->role != CONFIGURATION_LEARNER;
         }
+
         if (number == o->self) {
             ret->members[number].connected = true;
             ret->members[number].match = ret->raft.durable_index;
             continue;
         }
+
         const struct transport_peer_status peer = node_peer_link(replication, number);
         ret->members[number].connected = peer.connected_in && peer.connected_out;
         ret->members[number].shared_memory = peer.shared_memory;
@@ -913,16 +1027,20 @@ static void peers_status(const struct replication *replication, struct node_stat
         ret->members[number].lapped = peer.lapped;
         ret->members[number].doorbells = peer.doorbells;
         ret->members[number].doorbells_spared = peer.doorbells_spared;
-        if (replication->peers->table[number].far_term > ret->raft.term) /* R12 */
+
+        /* Show a rejected term until our own term has reached it (R12). */
+        if (replication->peers->table[number].far_term > ret->raft.term)
             snprintf(ret->members[number].note, sizeof ret->members[number].note,
                      "a message in its name was refused: its term %llu is too far above this node's",
                      (unsigned long long)replication->peers->table[number].far_term);
         else
             snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
+
         for (uint32_t i = 0; i < ret->raft.peer_count; i++)
             if (ret->raft.peers[i].id == replication->peers->table[number].id)
                 peer_progress_status(replication, ret, number, i);
     }
+
     if (replication->transport->ops->observers != NULL)
         replication->transport->ops->observers(replication->transport, &ret->observers);
     warn_of_claims(replication, ret);
@@ -949,7 +1067,10 @@ static int peers_open(struct replication *replication)
     memcpy(replication->peers->listed, o->members, sizeof replication->peers->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
     memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);
+
     for (unsigned peer = 0; peer < o->member_count; peer++) replication->peers->table[peer].kind = NODE_PEER_LISTED;
+
+    /* From now on, options.members is indexed by peer number, and may have gaps. */
     replication->options.member_count = RAFT_MEMBERS_MAX;
     node_peers_update(replication);
     return 0;

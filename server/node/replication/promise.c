@@ -17,6 +17,8 @@ uint64_t node_promise_ns(const struct replication *replication)
 uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns)
 {
     if (previous_ns <= node_promise_ns(replication)) return 0;
+
+    /* Twice the promise, as the core does for the current setting at startup. */
     replication->promise->over_ns = replication->now_ns + 2 * previous_ns;
     return 2 * previous_ns;
 }
@@ -25,6 +27,7 @@ uint64_t node_promise_inherit(struct replication *replication, uint64_t previous
 void node_promise_step(struct replication *replication)
 {
     if (replication->promise->over_ns == 0 || replication->now_ns < replication->promise->over_ns) return;
+
     replication->promise->over_ns = 0;
     /* release: pairs with the exchange in promise_control_work() */
     atomic_store_explicit(&replication->promise->is_over, true, memory_order_release);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replication.h - the layer of the Raft core, the log and the peers. It knows nothing of the machine or of clients.
+/* replication.h - the layer of the Raft core, the log and the peers. It knows no state machine and no clients.
  * Thread: loop, unless a comment names another thread. */
 #ifndef LOCKSTEP_SERVER_NODE_REPLICATION_REPLICATION_H
 #define LOCKSTEP_SERVER_NODE_REPLICATION_REPLICATION_H
@@ -13,7 +13,7 @@ enum {
     /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in
      * the transport. */
     NODE_PERSIST_CAPACITY_TO_READ = 8,
-    /* A leader needs more space to seal an entry than to read messages. So it still reads them when its disk hangs. */
+    /* Sealing an entry needs more capacity than reading messages, so a leader with a stalled disk still reads them. */
     NODE_PERSIST_CAPACITY_TO_SEAL = 2 * NODE_PERSIST_CAPACITY_TO_READ,
 };
 
@@ -30,8 +30,9 @@ struct replication {
     struct storage_reader *snapshot_reader; /* used by the thread "snapshots" alone */
     struct storage_reader *machine_reader;  /* used by the thread NODE_MACHINE alone */
     struct storage_reader *loop_reader;
-    struct storage_reader *peer_readers[RAFT_MEMBERS_MAX],
-        *child_readers[NODE_CHILDREN_MAX]; /* J9: each may hold a range */
+    /* One each, because a reader may hold a range of entries in LMDB's map (J9). */
+    struct storage_reader *peer_readers[RAFT_MEMBERS_MAX];
+    struct storage_reader *child_readers[NODE_CHILDREN_MAX];
     struct ring *ring;
     struct raft *raft;
     void *raft_memory;
@@ -41,7 +42,7 @@ struct replication {
     raft_term ring_term;         /* the term and the role in the ring's header */
     bool ring_leads;
     raft_member leader;  /* leadership.c; 0 = no leader is known */
-    unsigned peers_used; /* peers.c: no later peer number was ever given out, so a loop iteration looks no further */
+    unsigned peers_used; /* peers.c: all peer numbers ever assigned are below this, which shortens loops */
 
     /* The layers above set these fields. */
     bool declines_leadership; /* handover.c: the core was told not to lead, because of the machine (M5, X4, X10) */
@@ -55,7 +56,7 @@ struct replication {
     /* The read rounds up to ready_ticket are confirmed with this index, and those up to failed_ticket are given up. */
     void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
     void (*on_snapshot_wanted)(void *listener, raft_index needed); /* a member needs a newer snapshot */
-    bool (*member_is_caught_up)(void *listener, raft_member id);   /* O12 */
+    bool (*member_is_caught_up)(void *listener, raft_member id);   /* a query rather than an event (O12) */
 
     /* Each of these structs is defined in the file of its name. */
     struct node_clocks *clocks;
@@ -90,7 +91,7 @@ uint64_t replication_cluster_id(const struct replication *replication);
 uint32_t replication_command_bytes_max(const struct replication *replication);
 bool replication_removed(const struct replication *replication);
 
-/* --- core.c: the way to the Raft core. */
+/* --- core.c: the interface to the Raft core. */
 
 /* Give an event to the core, and tell the modules if leadership began or ended or the log was truncated. An event
  * without a time happens at replication->now_ns. */
@@ -113,21 +114,24 @@ struct clock_report {
 
 /* The two times are equal unless a clock that is missing would decide between them. */
 struct majority_time {
-    bool is_known;       /* a majority has reported lately; otherwise the times say nothing */
+    bool is_known;       /* a majority has reported recently; otherwise the times say nothing */
     uint64_t reached_ns; /* the latest time that a majority's clocks have reached; 0 if not known */
     uint64_t limit_ns;   /* the earliest time that a majority's clocks have not passed; UINT64_MAX if not known */
 };
 
 struct clock_report node_clock_report(const struct replication *replication, unsigned peer);
-/* Returns whether the peer needs a report soon: for a recent echo after a silence, or for the next round trip of a burst. */
+
+/* Records a peer's clock report. Returns whether the peer needs our report soon: for a fresh echo after a silence,
+ * or for the next round trip of a burst. */
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
                      const struct clock_report *report, bool is_new_process);
-/* Whether the peer has lately answered a report of this node. Then messages pass in both directions. */
+/* Whether the peer has recently answered a report of this node. Then messages pass in both directions. */
 bool node_clock_is_echoed(const struct replication *replication, unsigned peer);
 /* How long a message to this peer and its answer take, including the queues of the link and of both loops. */
 uint64_t node_round_trip_ns(const struct replication *replication, unsigned peer);
 /* The round trip to the nearest voters that make a majority with this node. The node must be operational. */
 uint64_t node_majority_round_trip_ns(const struct replication *replication);
+
 /* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be
  * operational. */
 struct majority_time node_majority_time(const struct replication *replication);
@@ -142,6 +146,7 @@ const struct storage_configuration *node_configuration_known(const struct replic
 const struct storage_configuration *node_configuration_committed(const struct replication *replication);
 /* The newest configuration that is known to be committed, also if it only admitted this node. Never NULL. */
 const struct storage_configuration *node_configuration_settled(const struct replication *replication);
+
 /* Whether the committed configuration or any newer one names this id. A removed member counts until its removal is
  * committed, so that a leader that removes itself is heard until then (T35). */
 bool node_configurations_name(const struct replication *replication, raft_member id);
@@ -150,6 +155,7 @@ void node_configuration_core(const struct configuration *from, struct raft_confi
 
 /* Take the configurations of the log that was just opened. Returns 0 or ENOMEM. */
 int node_configurations_recover(struct replication *replication, const struct storage_recovered *recovered);
+
 /* The node cannot be operational yet. Take the members that it can ask for help from `known`, or from the bootstrap
  * record if known->index is 0. Returns 0 or ENOMEM. */
 int node_configurations_assume(struct replication *replication, const struct storage_configuration *known);
@@ -169,12 +175,13 @@ bool node_removal_is_known(const struct replication *replication);
 
 /* U9: the format level in force, by the newest committed configuration that this node knows; 0 = it has no cluster. */
 uint32_t node_format_level(const struct replication *replication);
-/* The cluster has reached a level at which this build cannot run. End the process, and name the release to use. */
+/* The cluster has reached a level at which this build cannot run. Fail the node, and name the release to use. */
 void node_format_level_refuse(struct replication *replication, uint32_t level);
 /* R10: how many bytes may be uncommitted, by the newest configuration; UINT64_MAX = this node has no cluster yet. */
 uint64_t node_agreed_bytes(const struct replication *replication);
 /* The size of the largest entry that this node seals as a leader. */
 uint32_t node_entry_bytes_max(const struct replication *replication);
+
 /* Find a member by its name, or by its id in sixteen hexadecimal digits. While a node is being replaced, the old and
  * the new member may share a name; the voter is returned then. NULL: no such member. */
 const struct configuration_member *configuration_member_named(const struct configuration *c, const char *name);
@@ -192,7 +199,7 @@ struct install_progress {
 void node_disk_step(struct replication *replication, struct install_progress install);
 /* Ask the journal to make the hard state and the entries of these effects durable. The core is told when they are. */
 void node_disk_persist(struct replication *replication, const struct raft_effects *effects);
-/* Whether commands must be refused because the journal has no space. */
+/* Whether commands must be rejected because the journal has no space. */
 bool node_disk_refuses(const struct replication *replication);
 /* Whether this node neither leads nor votes because its journal is stalled. */
 bool node_disk_abstains(const struct replication *replication);
@@ -254,6 +261,7 @@ struct fetch_chunk {
  * Returns false if nothing new has arrived. */
 bool node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from,
                 struct fetch_chunk *ret);
+
 /* The same for the chunks after `held`. Chunks that were stored before a restart are not fetched again (T40). */
 bool node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
                          raft_member from, struct fetch_chunk *ret);
@@ -266,6 +274,7 @@ struct fetch_progress {
     uint64_t offset, bytes;
 };
 const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer);
+
 /* Copy the first `bytes` of a request or reply, and its range (all zero = none). Returns the size of both; 0 = the message
  * is malformed. */
 size_t node_fetch_head_read(const struct transport_message *message, size_t bytes, struct fetch_reply *ret,
@@ -275,14 +284,15 @@ void node_donor_request_message(struct replication *replication, const struct tr
 void node_donor_step(struct replication *replication, bool state_differs);
 
 /* --- handshake.c: checks of the peer handshake with which every connection between nodes begins (I1). */
-/* Refuse a handshake, and log why. The peer receives the reason and may be an outsider, so the text reveals nothing
- * about this node or its cluster that the handshake did not contain. A reason that was logged lately is not logged
- * again: a node that waits to be admitted repeats its handshake all the time. Returns `code`. */
+/* Reject a handshake, and log the reason. Returns `code`.
+ * The peer receives the reason and may be an outsider, so the text must reveal nothing that the handshake did not
+ * contain. Recently logged reasons are not logged again, because a node that waits for admission retries constantly. */
 int node_handshake_refuse(struct replication *replication, char *reason, int code, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
+
 /* Check the settings that must be the same on all nodes of a cluster. Returns 0, or an error with its reason. */
 int node_handshake_compare(struct replication *replication, const struct transport_handshake *handshake, char *reason);
-/* self_known of struct transport_owner: ends this node if a peer shows that the directory is an older copy. */
+/* self_known of struct transport_owner: stops this node if a peer shows that the directory is an older copy. */
 int node_self_known(struct replication *replication, unsigned peer, const struct transport_known *known,
                     char reason[TRANSPORT_REASON_BYTES_MAX]);
 
@@ -330,23 +340,28 @@ struct node_peer {
     uint8_t kind;       /* enum node_peer_kind */
     raft_member id;     /* 0 = not known */
     uint64_t boot_seen; /* the member's newest start, by a handshake from its own address */
+
     /* The last entry that the member acknowledged to this node as leader, and the term of that entry. */
     raft_index acked;
     raft_term acked_term;
+
     /* The cluster id in the last handshake from the member's own address; 0 = the node there has no complete bootstrap
      * record. */
     uint64_t handshake_cluster_id;
     uint64_t said_cluster_id;     /* the cluster id in the handshake of the connection that was accepted last */
     raft_index provisional_index; /* PROVISIONAL: index of the newer configuration that this peer knows */
     uint64_t ring_bytes;          /* size of the member's ring, by the last handshake from its own address */
+
     /* The number of the last handshake with this member's id, counted over the handshakes of all members; 0 = none
      * came. */
     uint64_t handshake_number;
-    raft_term far_term; /* R12: the highest term for which a message of this peer was refused; 0 = none */
+    raft_term far_term; /* R12: the highest term for which a message of this peer was rejected; 0 = none */
+
     /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
     uint64_t silent_since_ns;
     bool was_refused; /* I4: a log line has said that this peer sent a message that only members may send */
     bool lost;        /* a log line has said that this member is lost */
+
     /* The addresses in the member's own configuration file; "" = not known. */
     char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
     char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* I4, LISTED: the leader by this peer's last answer; "" = none */
@@ -359,6 +374,7 @@ struct node_peer {
 const struct node_peer *node_peer_at(const struct replication *replication, unsigned number);
 /* The number of this member; RAFT_MEMBERS_MAX = the member has none. */
 unsigned node_peer_of(const struct replication *replication, raft_member id);
+
 /* Take a free number for a node that is not a member. Returns RAFT_MEMBERS_MAX if there is none, or if `address` is not
  * HOST:PORT. */
 unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
@@ -366,6 +382,7 @@ unsigned node_peer_take(struct replication *replication, enum node_peer_kind kin
 void node_peer_release(struct replication *replication, unsigned number); /* does nothing unless the peer is JOINING */
 /* What the transport knows of the connections with this peer now. */
 struct transport_peer_status node_peer_link(const struct replication *replication, unsigned peer);
+
 /* Queue a message of two parts for a peer. Returns 0, or an error of the transport's `send`: the message is lost. */
 int node_send(struct replication *replication, unsigned peer, enum transport_message_type type, const void *body,
               size_t body_bytes, const uint8_t *more, size_t more_bytes);
@@ -373,12 +390,14 @@ int node_send(struct replication *replication, unsigned peer, enum transport_mes
 bool node_member_is_silent(const struct replication *replication, unsigned peer);
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct replication *replication, unsigned number);
+
 /* I4: whether this peer is provisional, and no member has led this node for a while. */
 bool node_peer_may_lead(const struct replication *replication, unsigned number);
 /* I4: a member has sent a message as the leader of this node. */
 void node_peers_led(struct replication *replication);
 /* I1: this peer has sent entries or a heartbeat, and is the leader of this node. */
 void node_peer_leads(struct replication *replication, unsigned peer);
+
 /* I4: a peer has sent its committed configuration. If the peer is a member that was asked, the names in it may be
  * provisional peers until a member leads this node, or the peer is removed. */
 void node_peers_vouch(struct replication *replication, const struct transport_message *message,
@@ -387,7 +406,7 @@ void node_peers_vouch(struct replication *replication, const struct transport_me
 void node_peer_names_leader(struct replication *replication, unsigned number, const char *leader);
 /* I4: a peer that is no member has sent a request that only members may send. */
 void node_peer_request_refused(struct replication *replication, unsigned number);
-/* R12: the core has refused this message because its term is too far ahead. */
+/* R12: the core has rejected this message because its term is too far ahead. */
 void node_peer_term_refused(struct replication *replication, const struct transport_message *message);
 
 /* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
@@ -395,15 +414,17 @@ void node_peers_fill(struct replication *replication);
 /* The members, or this node's handshake, have changed. The transport is told at the end of the iteration. */
 void node_peers_update(struct replication *replication);
 void node_peers_handshake_update(struct replication *replication);
-/* Update the transport's connections, also before the node is operational. Returns true four times a second: the
- * regular look at the peers is due. */
+
+/* Update the transport's connections, even before the node is operational. Returns true four times per second, when
+ * the periodic checks (the *_look functions) are due. */
 bool node_peers_step(struct replication *replication);
 /* Log the members that are lost, are back, or have moved. */
 void node_peers_look(struct replication *replication);
+
 /* Choose the address of a member, or free a provisional peer that is not needed. Returns the error with which the peer
- * refuses this node; 0 = none. */
+ * rejects this node; 0 = none. */
 int node_peer_look(struct replication *replication, unsigned number);
-/* I4: whether the members should be asked about a peer that was refused. */
+/* I4: whether the members should be asked about a peer that was rejected. */
 bool node_claims_are_open(const struct replication *replication);
 /* Whether this node's file lists or trusts the name. */
 bool node_name_is_listed(const struct replication *replication, const char *name);
@@ -419,6 +440,7 @@ void node_peer_known(struct replication *replication, const struct transport_han
 /* --- promise.c: a voter's promise, on which the leader's lease relies (R5). */
 /* How long after hearing from a leader this node votes for nobody else; 0 = leases are off. */
 uint64_t node_promise_ns(const struct replication *replication);
+
 /* Take over the promise of the previous process, which had node_promise_ns() = previous_ns. Returns for how many ns
  * from now the core must grant no vote; 0 = the present setting covers that promise. */
 uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns);
@@ -426,11 +448,11 @@ uint64_t node_promise_inherit(struct replication *replication, uint64_t previous
 /* --- retention.c: J10: what this node keeps for members and backups that read from it. */
 /* Tell the storage which entries the readers need. interval_bytes: the log between two snapshots (N1). */
 void node_retention_step(struct replication *replication, uint64_t interval_bytes);
-/* Whether the disk has lacked space lately. */
+/* Whether the disk has lacked space recently. */
 bool node_retention_is_frugal(const struct replication *replication);
 
-/* Thread: control, for all functions below. A pin is valid until the next node_pin_newest(), a failed read, or the end of
- * the module's control_work. */
+/* Thread: control, for all functions below. A pin is valid until the next node_pin_newest(), a failed read, or the
+ * end of the module's control_work. */
 enum { PIN_READER_BACKUP = RAFT_MEMBERS_MAX }; /* any other `reader` is a peer number */
 /* Pin the newest snapshot for a new reader. Errors as for storage_pin_open(). */
 int node_pin_newest(struct replication *replication, unsigned reader, const struct storage_pin **ret);

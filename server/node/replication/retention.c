@@ -16,7 +16,7 @@ enum {
     BUDGET_INTERVALS = 4, /* a snapshot interval grows with the state (N1), and so does the budget */
 };
 #define STALLED_NS (30000 * NODE_MS)   /* without progress */
-#define FRUGAL_NS  (3600000 * NODE_MS) /* for so long a lack of space lowers the budget */
+#define FRUGAL_NS  (3600000 * NODE_MS) /* a lack of space lowers the budget for this long */
 
 struct retention_pin {
     struct storage_pin pin; /* file NULL = the slot is free */
@@ -91,6 +91,8 @@ const struct storage_pin *node_pin_find(struct replication *replication, unsigne
 
 int node_pin_newest(struct replication *replication, unsigned reader, const struct storage_pin **ret)
 {
+    lk_assert(reader <= PIN_READER_BACKUP);
+
     struct node_retention *retention = replication->retention;
     struct storage_status status;
     struct storage_pin pin;
@@ -113,7 +115,8 @@ int node_pin_newest(struct replication *replication, unsigned reader, const stru
     if (slot->pin.file != NULL && snapshot_same(&slot->pin.is, &pin.is)) readers |= slot->readers;
 
     storage_pin_close(&slot->pin);
-    *slot = (struct retention_pin){pin, node_clock_ns(replication), readers, status.installs};
+    *slot = (struct retention_pin){
+        .pin = pin, .progress_ns = node_clock_ns(replication), .readers = readers, .installs = status.installs};
     if (pin.is.base.index < retention->pinned) retention->pinned = pin.is.base.index;
     *ret = &slot->pin;
     return 0;
@@ -137,7 +140,7 @@ void node_pin_renew(struct replication *replication, raft_index index)
     struct retention_pin *nearest = NULL;
     for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++) {
         if (at->pin.file == NULL || at->pin.is.base.index >= index) continue;
-        if ((at->readers & 1u << PIN_READER_BACKUP) == 0) continue;
+        if ((at->readers & (1u << PIN_READER_BACKUP)) == 0) continue;
         if (nearest == NULL || at->pin.is.base.index > nearest->pin.is.base.index) nearest = at;
     }
 
@@ -173,7 +176,8 @@ static raft_index retention_followers_match(struct replication *replication, raf
     return lowest;
 }
 
-/* J8: readers get nothing while space is lacking, and afterwards half of the log that has filled the disk. */
+/* How much log may be kept for readers. Nothing while the disk is full, and for a while afterwards at most half of
+ * the log that filled the disk (J8). */
 static uint64_t retention_budget_bytes(struct replication *replication, const struct storage_status *status,
                                        uint64_t interval_bytes)
 {
