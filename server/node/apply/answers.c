@@ -2,7 +2,8 @@
 /* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again.
- * SV21: one query at a time may leave that order. Its bytes are gone then, so it fails if the process ends. */
+ * One "large" query at a time may leave that order (SV21). Its bytes are then released, so it fails if the process
+ * exits. */
 #include <string.h>
 
 #include "server/node/apply/apply.h"
@@ -45,7 +46,8 @@ static bool quarantine_is_empty(const struct apply *apply, const struct quaranti
     return apply->now_ns >= quarantine->until_ns[quarantine->newest];
 }
 
-/* A repetition of the skipped command itself is not quarantined: its session knows the answer. */
+/* Whether the request has the same bytes as one that broke the state machine. A retry of the skipped command itself
+ * is let through, because its session knows the answer. */
 static bool quarantine_has(const struct apply *apply, const struct quarantine *quarantine, struct command_mark request)
 {
     bool found = false;
@@ -55,6 +57,7 @@ static bool quarantine_has(const struct apply *apply, const struct quarantine *q
         if (request.session != 0 && mark->session == request.session && mark->seq == request.seq) return false;
         found |= apply->now_ns < quarantine->until_ns[i];
     }
+
     return found;
 }
 
@@ -72,6 +75,7 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 {
     const struct quarantine *quarantine = &apply->answers->commands;
     if (!command_is_for_machine(command->kind) || quarantine_is_empty(apply, quarantine)) return false;
+
     uint64_t hash = channel_request_hash(command->kind, command->client != NULL ? command->client : "",
                                          command->payload, command->payload_bytes);
     return quarantine_has(apply, quarantine,
@@ -80,12 +84,14 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 
 /* --- queries ---------------------------------------------------------------------------------------------------- */
 
-/* X8: the age of a stream and the node's status differ in each repetition of a step, so they do not count. */
+/* Identifies a query for the quarantine (X8). A stream's age and the node's status differ in each repetition of a
+ * step, so they are not hashed. */
 static struct command_mark query_mark(const struct query_record *record, const uint8_t *bytes, size_t count)
 {
     struct step step;
     if (record->kind != COMMAND_CALL || !step_read(bytes, count, &step))
         return (struct command_mark){.hash = channel_request_hash(record->kind, record->client, bytes, count)};
+
     uint64_t hash = channel_request_hash(step.has_request, record->client, step.path.at, step.path.count);
     hash = channel_request_hash(hash, "", step.cursor.at, step.cursor.count);
     return (struct command_mark){.hash = channel_request_hash(hash, "", step.request.at, step.request.count)};
@@ -97,20 +103,24 @@ void node_queries_give(struct apply *apply)
     struct child *child = apply->machine->child;
     struct mailbox_record record;
     uint64_t before = a->given.position;
+
     while (child_runs(child) && !apply_machine_refuses(apply) && mailbox_peek(&a->given, &record)) {
         struct query_record query;
         uint8_t *place = mailbox_claim(&child->channel.queries, record.count);
         if (place == NULL) break;
-        /* A machine that has started again must not show an older state than its predecessor did. */
+
+        /* A restarted state machine must not show an older state than its predecessor did. */
         memcpy(&query, record.bytes, sizeof query);
         if (query.min_index < apply->machine->reached.index) query.min_index = apply->machine->reached.index;
         query.tag = record.type;
         child->channel.board->abandoned[record.type] = a->abandoned[record.type];
+
         memcpy(place, record.bytes, record.count);
         memcpy(place, &query, sizeof query);
         mailbox_publish(&child->channel.queries, RECORD_QUERY, record.count);
         mailbox_pass(&a->given);
     }
+
     if (a->given.position != before) child->process->wake(child->process, RUNNER_MACHINE);
 }
 
@@ -130,9 +140,11 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
         quarantine_has(apply, &a->queries, query_mark(record, bytes, count)))
         return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
+
     if (a->open.position == a->added.position) queries_reset(a); /* so that few pages of the mailbox are used */
     uint8_t *place = mailbox_claim(&a->added, sizeof *record + count);
     if (place == NULL) return LOCKSTEP_EFULL;
+
     memcpy(place, record, sizeof *record);
     if (count > 0) memcpy(place + sizeof *record, bytes, count);
     lk_assert(tag < CHANNEL_TAGS_MAX);
@@ -144,6 +156,8 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 void node_queries_abandon(struct apply *apply, uint32_t tag)
 {
     struct child *child = apply->machine->child;
+    lk_assert(tag < CHANNEL_TAGS_MAX);
+
     apply->answers->abandoned[tag] = true;
     if (child_runs(child)) child->channel.board->abandoned[tag] = true;
 }
@@ -159,6 +173,7 @@ static void queries_answer_large(struct apply *apply, const struct reply *reply)
         mailbox_pass(&a->open);
         (void)mailbox_release(&a->open);
     }
+
     a->has_large = reply->is_partial;
     apply->on_query_answered(apply->listener, a->large_tag, reply);
 }
@@ -188,8 +203,10 @@ bool node_queries_blame(struct apply *apply, struct machine_fault fault)
     struct mailbox_record record;
     struct query_record query;
     if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
+
     memcpy(&query, record.bytes, sizeof query);
     quarantine_add(apply, &a->queries, query_mark(&query, record.bytes + sizeof query, record.count - sizeof query));
+
     struct fault_text why = fault_text(fault);
     return queries_answer(
         apply,
@@ -198,12 +215,15 @@ bool node_queries_blame(struct apply *apply, struct machine_fault fault)
 
 /* --- answers ---------------------------------------------------------------------------------------------------- */
 
+/* Looks at the next answer. Answers from before a crash are still valid, but not those of a child that has diverged,
+ * has corrupted its channel, or has applied an outdated history. */
 static bool answers_peek(struct apply *apply, struct runner_answer *ret)
 {
     struct child *child = apply->machine->child;
     if (child == NULL || child->process == NULL || node_state_differs(apply)) return false;
-    return child->fault.cause != CAUSE_OUTDATED && child->fault.cause != CAUSE_GARBAGE &&
-           channel_peek_answer(&child->channel, ret);
+    if (child->fault.cause == CAUSE_OUTDATED || child->fault.cause == CAUSE_GARBAGE) return false;
+
+    return channel_peek_answer(&child->channel, ret);
 }
 
 bool node_answers_wait(struct apply *apply)
@@ -216,6 +236,7 @@ void node_reply_explain_skip(struct reply *reply, struct fault_text *why)
 {
     struct machine_fault fault;
     if (reply->error != LOCKSTEP_ESKIPPED || reply->body_bytes != sizeof fault) return;
+
     memcpy(&fault, reply->body, sizeof fault);
     *why = fault_text(fault);
     reply->body = (const uint8_t *)why->text;
@@ -228,6 +249,7 @@ static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
     struct fault_text why;
     if (reply.error != 0) node_reply_explain_skip(&reply, &why);
     if (answer->query_ns != 0) histogram_add(&apply->durations.query, answer->query_ns, 1);
+
     if (answer->position != 0)
         apply->on_command_applied(apply->listener, answer->position, &reply);
     else if (answer->is_large)
@@ -243,17 +265,22 @@ void node_answers_step(struct apply *apply)
     struct child *child = apply->machine->child;
     struct runner_answer answer;
     size_t bytes = 0;
+
     while (bytes < ANSWERS_BYTES_MAX && answers_peek(apply, &answer)) {
         bytes += ANSWER_BYTES_MIN + answer.reply.body_bytes;
         answer_hand_out(apply, &answer);
         mailbox_pass(&child->channel.answers);
     }
+
     if (bytes > 0) child_answers_release(child);
     if (bytes >= ANSWERS_BYTES_MAX) node_wake(apply, NODE_LOOP);
-    if (apply_machine_refuses(apply)) { /* the process that has these queries never answers again */
+
+    /* A halted or diverged replica will not answer, so fail its queries. Clients can then try another node. */
+    if (apply_machine_refuses(apply)) {
         while (queries_answer(apply, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE})) continue;
         node_queries_rewind(apply);
     }
+
     node_queries_give(apply);
 }
 

@@ -1,13 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* apply.h - the layer that runs the machine on the committed log, takes and installs snapshots, and compares the
- * replicas. It appends nothing to the log.
- * Thread: loop, unless a comment names another thread. */
+/* apply.h - the layer that runs the state machine on the committed log, takes and installs snapshots, and compares
+ * the replicas. This layer never appends to the log.
+ * Thread: loop, unless a comment names another thread.
+ *
+ * Two kinds of number locate a command: the index of a log entry, and the position of a command in the sequence of
+ * all commands. A struct log_point has both. The "board" is the status area in the memory that the node shares with
+ * a child process (statemachine/runner/channel.h). The child can overwrite the board, so the board is untrusted. */
 #ifndef LOCKSTEP_SERVER_NODE_APPLY_APPLY_H
 #define LOCKSTEP_SERVER_NODE_APPLY_APPLY_H
 
 #include "server/node/replication/replication.h"
 
-/* A member does not apply the log from `at` on. The leader's own promise asks all members for the same promise. */
+/* A member's promise not to apply the log from `at` on (X5). The leader's own promise also asks all members for the
+ * same promise. */
 struct skip_promise {
     raft_term term;
     uint64_t round;      /* rises whenever the leader asks or takes its request back */
@@ -16,20 +21,21 @@ struct skip_promise {
 
 struct apply {
     NODE_LAYER_BELOW(replication);
-    uint64_t lag_ns;        /* lag.c; O7, as of the last iteration */
-    raft_index diverged_at; /* divergence.c: the entry at which this replica differs; 0 = it does not differ */
+    uint64_t lag_ns;        /* lag.c: the apply lag as of the last iteration (O7) */
+    raft_index diverged_at; /* divergence.c: the entry at which this replica has diverged; 0 = none */
     uint64_t disputed_ns;   /* reports.c, D7: since when states differ without a majority; 0 = they do not */
     bool has_member_news;   /* a report or a configuration has come since handover.c last compared the members */
     bool holds_commands;    /* handover.c: this leader takes no commands, because it is about to hand over */
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
-    bool was_watched;                 /* events.c, and the reports of other members: W10 */
+    bool was_watched;                 /* events.c, reports.c: some member has had a watcher (W10) */
 
     /* Events for the layers above. node.c sets these functions. */
     void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
     void (*on_query_answered)(void *listener, uint32_t tag, const struct reply *reply);
-    /* The machine goes on at the command `next`, from another member's snapshot. with_log: so does the log. */
+    /* The state was replaced by another member's snapshot, and continues at command `next`. If with_log, the log was
+     * replaced too. */
     void (*on_state_replaced)(void *listener, log_position next, bool with_log);
 
     /* Each of these structs is defined in the file of its name. */
@@ -85,6 +91,7 @@ static inline bool node_machine_is_late(const struct apply *apply)
  * Errors  EFULL: retry later; ETOOBIG; EMACHINE: a query with these bytes broke the machine within the last minute. */
 int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
                      uint32_t count);
+
 /* Pass the added queries to the machine, with a single wake-up. node_answers_step() does that too. */
 void node_queries_give(struct apply *apply);
 /* H8: nobody waits for this open query. If it has not begun, its answer is EUNAVAILABLE. */
@@ -93,14 +100,15 @@ void node_queries_abandon(struct apply *apply, uint32_t tag);
 void node_queries_rewind(struct apply *apply);
 /* X8: the machine failed in query(), so the oldest open query fails. false = the machine had no query. */
 bool node_queries_blame(struct apply *apply, struct machine_fault fault);
+
 /* Whether the machine has published answers that the next iteration will hand out. */
 bool node_answers_wait(struct apply *apply);
-/* U12: if the runner's reply is that of a skipped command, replace its body by the reason as a text, which `why` holds. */
+/* If this is the reply to a skipped command, replace its binary body with readable text, stored in `why` (U12). */
 void node_reply_explain_skip(struct reply *reply, struct fault_text *why);
 
-/* X7: refuse other commands with the bytes of this skipped command, for a minute. */
+/* X7: reject other commands with the bytes of this skipped command, for a minute. */
 void node_quarantine_command(struct apply *apply, const struct command_mark *mark);
-/* Another version may have repaired the fault, so refuse nothing any more. */
+/* Empty the quarantine, because a new version may have fixed the fault. */
 void node_quarantine_lift(struct apply *apply);
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command);
 
@@ -119,16 +127,18 @@ struct child_plan {
     struct child *parent; /* FROM_PARENT. Unless this is a dry run, the parent must have reached its end. */
     bool applies;         /* false: the child only starts, and gets no entries */
     bool is_dry_run;
+
     bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
     struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
-    log_position suspects_first, suspects_last;
+
+    log_position suspects_first, suspects_last; /* the commands among which the previous process failed */
     raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */
     bool lacked_memory;       /* X3: take that snapshot even if the replay is short */
     raft_index leaky_index; /* X14: the child may end within this entry, and hand its state to a successor; 0 = none */
-    /* X3: the child gets a quarter more memory. A replay repeats a leak, so without that reserve the machine could never
-     * take the snapshot that leaves the leak behind. */
+    /* The child gets 25 % more memory (X3). A replay repeats a leak, so without that reserve the state machine could
+     * never reach the snapshot that leaves the leak behind. */
     bool follows_fault;
 };
 
@@ -148,21 +158,24 @@ struct child {
     struct runner_configuration configuration; /* of a snapshot from the disk */
     uint64_t state_bytes;                      /* the size of a parent's snapshot */
     struct log_point start, end;               /* the part of the log that this child applies; end.index 0 = open */
-    raft_index granted;                        /* the child has got no later entry */
-    struct node_process *process;              /* NULL: the snapshot or the version's file is not here yet */
-    struct channel channel;                    /* valid with `process` */
-    struct runner_status status;               /* as of this iteration */
-    uint64_t stuck_ns;                         /* X9: for how long the runner has had work and made no progress */
-    uint64_t start_ns;                         /* how long the child needed to start */
+
+    raft_index granted;           /* the child has received no later entry */
+    struct node_process *process; /* NULL: the snapshot or the version's file is not here yet */
+    struct channel channel;       /* valid with `process` */
+    struct runner_status status;  /* as of this iteration */
+
+    uint64_t stuck_ns;            /* X9: for how long the runner has had work and made no progress */
+    uint64_t start_ns;            /* how long the child needed to start */
     uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
     bool has_shown_service;       /* SV1: machine.c has read this machine's table */
     bool writes_history;          /* W4: events.c has begun to take this machine's records */
+
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
     enum memory_fault memory_fault;
     struct backtrace backtrace;
-    bool has_unreadable_log; /* the node has found that itself, whereas `fault` may be a claim of the machine */
+    bool has_unreadable_log;          /* established by the node, whereas `fault` may be a claim of the child */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
 };
 
@@ -176,7 +189,7 @@ static inline bool child_runs(const struct child *child)
     return child != NULL && child->status.started && !child_has_ended(child);
 }
 
-/* Whether the child has ended, and not for a reason outside of the machine, such as the memory killer. */
+/* Whether the child has failed through the state machine's fault, rather than, for example, the OOM killer's. */
 bool child_is_blamed(const struct child *child);
 
 /* Whether restore() has succeeded, but not with the state that the snapshot describes. */
@@ -185,7 +198,7 @@ static inline bool child_found_state_wrong(const struct child *child)
     return child->fault.cause == CAUSE_STATE && child->fault.detail == LOCKSTEP_ECORRUPT;
 }
 
-/* The fault for people. To the rules, a tick is a command like any other, but no client has sent it. */
+/* The fault as shown to users. Internally a tick is a command like any other, but no client has sent it. */
 static inline struct machine_fault child_shown_fault(const struct child *child)
 {
     struct machine_fault fault = child->fault;
@@ -193,7 +206,7 @@ static inline struct machine_fault child_shown_fault(const struct child *child)
     return fault;
 }
 
-/* Begin to start a child. NULL: closed children still occupy all places; try again in a later iteration. */
+/* Begin to start a child. NULL: closed children still occupy all slots; try again in a later iteration. */
 struct child *node_child_open(struct apply *apply, const struct child_plan *plan);
 /* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */
 void node_child_close(struct apply *apply, struct child **child);
@@ -225,7 +238,7 @@ void node_divergence_end(struct apply *apply);
 /* Whether the evidence is kept, and a member's state may replace the differing state. */
 bool node_divergence_wants_state(const struct apply *apply);
 
-/* Create the folder of the evidence, and the file for the state at entry `index`. The caller closes *ret, and calls
+/* Create the evidence directory, and the file for the state at entry `index`. The caller closes *ret, and calls
  * node_evidence_done() in any case. Returns an error of the disk. Thread: snapshots. */
 int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret);
 void node_evidence_done(struct apply *apply);
@@ -269,7 +282,7 @@ struct install_progress node_install_progress(const struct apply *apply);
 /* X10: about how long a command would take if this node led. That is the longest recent wait for its disk or its
  * machine, plus its round trip to a majority. */
 uint64_t node_delay_ns(const struct apply *apply);
-/* X15: for so long, this node reports at least its present delay. node_delay_remembered_ns() is 0 afterwards. */
+/* X15: for this long, this node reports at least its present delay. node_delay_remembered_ns() is 0 afterwards. */
 void node_delay_remember(struct apply *apply, uint64_t for_ns);
 uint64_t node_delay_remembered_ns(const struct apply *apply);
 
@@ -289,7 +302,7 @@ struct progress_report {
     bool is_starting;   /* the member has not caught up since its start, so that clock has missed most of the wait */
 };
 
-/* The progress of a member, which may be this node. All zero if the member has not reported lately. The node must be
+/* The progress of a member, which may be this node. All zero if the member has not reported recently. The node must be
  * operational. */
 struct member_progress node_member_progress(const struct apply *apply, raft_member id);
 /* Call this for each report that node_report_take() has accepted. */
@@ -302,8 +315,8 @@ bool node_can_serve(const struct apply *apply);
 /* --- watchdog.c: X9: whether apply() has not returned for seconds. */
 bool node_machine_hangs_in_apply(const struct apply *apply);
 
-/* --- replica.c: the condition of this node's replica of the machine, for all modules that need to know it. machine.c
- * is above most of those modules, and changes the condition. */
+/* --- replica.c: queries about the condition of this node's replica. They are separate from machine.c, which changes
+ * the condition, to avoid cycles between modules. */
 /* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
 #define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
@@ -353,18 +366,20 @@ static inline const struct runner_status *node_machine_status(const struct apply
 }
 
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
+
 /* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
 bool node_machine_lacks_memory(const struct apply *apply);
 /* How many commands were skipped. Until the machine has caught up, a machine change counts as one command. */
 uint64_t node_machine_skipped(const struct apply *apply);
-/* Whether the machine has failed at a command that it has not passed since, or refuses requests. */
+/* Whether the machine has failed at a command that it has not passed since, or rejects requests. */
 bool node_machine_fails(const struct apply *apply);
 /* Whether the machine is starting, applying old entries again, or changing its version. */
 bool node_machine_is_starting(const struct apply *apply);
+
 /* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes
  * first. */
 raft_index node_machine_limit(const struct apply *apply);
-/* A halted machine tries again at once, because the reason of its fault may be gone. */
+/* Let a halted state machine retry immediately, because the cause of its fault may be gone. */
 void node_machine_retry(struct apply *apply);
 /* The last entry of the newest snapshot; 0 = there is none. */
 raft_index node_snapshot_index(const struct apply *apply);
@@ -373,7 +388,8 @@ raft_index node_snapshot_index(const struct apply *apply);
 /* The node is about to be operational, with entries up to `commit` to apply. */
 void node_machine_start(struct apply *apply, raft_index commit);
 
-/* End the machine's process. Unless the machine is halted or differs, the next iteration starts the machine again. */
+/* Terminate the state machine's process. The next iteration restarts it, unless the replica is halted or has
+ * diverged. */
 void node_machine_end(struct apply *apply);
 /* The snapshot from which this child has started is the newest snapshot now: the child replaces the machine. */
 void node_machine_adopt(struct apply *apply, struct child **child);
@@ -401,11 +417,14 @@ void node_version_at(const struct apply *apply, raft_index base, struct log_poin
                      struct machine_version *version);
 /* The first place after `start` at which another version than `id` takes over; index 0 = none. */
 struct log_point node_version_end(const struct apply *apply, struct log_point start, const struct version_id *id);
-/* Whether one of those machine changes is about an entry up to `index`, and not just about its own entry. */
+
+/* Whether one of those changes is retroactive, and affects an entry up to `index`. A skip always comes after its
+ * command, for example. */
 bool node_machine_changes_reach_back(const struct apply *apply, raft_index base, raft_index index);
 /* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
 int node_machine_changes_skips(const struct apply *apply, raft_index base, struct skipped_command **ret,
                                size_t *ret_count);
+
 /* The last entry that may be applied before the pending machine changes are committed or truncated; UINT64_MAX =
  * any. */
 raft_index node_machine_changes_limit(const struct apply *apply);
@@ -419,19 +438,22 @@ bool node_machine_changes_commit(struct apply *apply, const struct storage_confi
 void node_machine_changes_forget(struct apply *apply, raft_index index);
 
 /* --- replays.c: D5: compares a machine that applies the log again with the hashes that this node had before. */
-/* The entry at which the machine has yet to be compared; 0 = the machine repeats nothing that this node has hashes of. */
+/* The entry at which a replay is still to be compared with the first run; 0 = none. */
 raft_index node_replay_goal(const struct apply *apply);
 /* The entry at which a replay has differed; 0 = none has, or no member has another state any more. */
 raft_index node_replay_differs(const struct apply *apply);
+
 /* The same entry, until all members agree: a state that was copied from a member is no second opinion. */
 raft_index node_replay_abstains(const struct apply *apply);
 /* D7: this replica has copied a disputed state at this entry, so it abstains in the same way. */
 void node_replay_abstain(struct apply *apply, raft_index index);
 /* This replica has the state of another member, or of all members. The alert stays for PROBLEM_INCIDENT_NS. */
 void node_replay_settle(struct apply *apply, bool all_agree);
-/* D8: the entry at which an earlier process was outvoted; 0 = none in this incarnation of the cluster. Call it once, at the start. */
+
+/* The entry at which an earlier process was outvoted (D8); 0 = none in this incarnation of the cluster. Call once,
+ * at startup. */
 raft_index node_replays_recover_outvoted(struct apply *apply);
-/* U14: whether the directory was last run by another build, and this build's replica has not agreed with a member yet. */
+/* Whether another build last ran in this directory, and this build's replica has not agreed with a member yet (U14). */
 bool node_build_is_new(const struct apply *apply);
 /* The end of a sentence about a difference, which the user's machine may not have caused; "" unless the build is new. */
 const char *node_build_suspicion(const struct apply *apply);
@@ -450,16 +472,24 @@ struct snapshot_report {
 };
 
 const struct snapshot_report *node_verification_report(const struct apply *apply);
+
 /* The machine has ended a snapshot for the disk.
  * failure     why the snapshot is incomplete; NULL = it is whole
  * was_paused  the machine applied no command until the node had the whole snapshot */
 void node_verification_expect(struct apply *apply, const struct child *writer, const char *failure, bool was_paused);
+
 /* Whether that snapshot is about to come into force, so that a machine should rather start from it a moment later. */
 bool node_verification_is_awaited(const struct apply *apply);
 /* Whether the machine must apply no command while it writes its next snapshot. */
 bool node_verification_needs_pause(const struct apply *apply);
-/* What has turned out wrong: the snapshots that the active version writes beside commands, or even those with a pause. */
-enum snapshot_flaw { FLAW_NONE, FLAW_NOT_FROZEN, FLAW_LOSES_STATE } node_snapshot_flaw(const struct apply *apply);
+
+/* A defect that verification has found in the snapshots of the active version. */
+enum snapshot_flaw {
+    FLAW_NONE,
+    FLAW_NOT_FROZEN,  /* snapshots are wrong if commands are applied while they are written */
+    FLAW_LOSES_STATE, /* snapshots are wrong even if commands are paused */
+};
+enum snapshot_flaw node_snapshot_flaw(const struct apply *apply);
 
 /* --- reports.c: the members tell each other about their machines, at least once a second. */
 enum { REPORT_HASHES = 9 };
@@ -467,23 +497,25 @@ enum { REPORT_HASHES = 9 };
 enum report_flag {
     REPORT_HEALTHY = 1,        /* the machine runs, is not halted, and does not differ */
     REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
-    REPORT_REPLAY_DIFFERS = 4, /* D5 */
+    REPORT_REPLAY_DIFFERS = 4, /* a replay has contradicted the member's first run (D5) */
     REPORT_ALARM = 8,          /* the hashes differ from those of another member */
     REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
     REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
     REPORT_ALLOWS_SHARDS = 64,
-    REPORT_WAS_WATCHED = 128, /* W10 */
+    REPORT_WAS_WATCHED = 128, /* some member has had a watcher (W10) */
     REPORT_NEW_BUILD = 256,   /* U14: node_build_is_new() */
-    REPORT_LED_SLOWLY = 512,  /* X15: the member has lately handed leadership to a faster voter */
+    REPORT_LED_SLOWLY = 512,  /* X15: the member has recently handed leadership to a faster voter */
 
     REPORT_DIVERGED = 1 << 19,          /* D8: node_state_differs() */
     REPORT_REPLIES_COPIED = 1 << 20,    /* D7: the reply hash came with a snapshot, so it counts for no majority */
     REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* D7: the newest snapshot may hold a state that another member contradicts */
 };
+
 /* D2: two fields of the flags, one for the state and one for state and replies. A value n says that a majority of the
  * voters has hashes[n - 1], too. 0 = the member knows of no majority, or runs release 0.3. */
 enum { REPORT_CONFIRMED_SHIFT = 22, REPORT_CONFIRMED_BITS = 4 };
 static_assert(REPORT_HASHES < 1 << REPORT_CONFIRMED_BITS, "a field can name each of the hashes");
+
 enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
 
@@ -521,6 +553,7 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
 /* Make this node's report, if one is due. Returns whether it was. */
 bool node_report_make(struct apply *apply, const struct snapshot_report *snapshot,
                       const struct dry_run_report *dry_run);
+
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
@@ -530,6 +563,7 @@ bool node_reports_plan_reply_reset(struct apply *apply);
 bool node_member_is_outvoted(const struct apply *apply, raft_member id);
 /* U14: whether this node's build is new, and it has heard of a member with which it can be compared. */
 bool node_reports_await_agreement(const struct apply *apply);
+
 /* Send a report in this iteration or the next, because other members wait for the news. */
 void node_reports_soon(struct apply *apply);
 bool node_report_is_due(const struct apply *apply);
@@ -545,6 +579,7 @@ const struct report *node_report_of(const struct apply *apply, raft_member id);
 bool node_report_is_awaited(const struct apply *apply, raft_member id);
 /* The last entry of this node's log when the first report of this peer's present process came. */
 raft_index node_report_known_since(const struct apply *apply, unsigned peer);
+
 /* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
 bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *context, const struct report *report),
                            const void *context);
@@ -560,30 +595,35 @@ void node_snapshots_start(struct apply *apply, const struct storage_recovered *r
 void node_snapshots_installed(struct apply *apply, raft_index base);
 /* J7: whether a new snapshot is about to replace corrupt data. */
 bool node_snapshots_healing(const struct apply *apply);
+
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct apply *apply);
 /* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
 bool node_snapshot_want(struct apply *apply);
 /* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
- * kept_bytes  BK6: backups need so many more bytes of the log */
+ * kept_bytes  BK6: backups need this many more bytes of the log */
 bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes);
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct apply *apply);
+
 /* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
  * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later iteration. */
 bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct apply *apply);
+
 /* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none. */
 const struct storage_snapshot *node_snapshot_written(const struct apply *apply);
 /* X1: whether that written snapshot names another last entry or another configuration than the log has there. */
 bool node_snapshot_contradicts_log(const struct apply *apply);
 /* Put that snapshot into force, or delete it. */
 void node_snapshot_conclude(struct apply *apply, bool keep);
+
 /* About how long it takes to write and verify a snapshot. */
 uint64_t node_snapshot_cost_ns(const struct apply *apply);
-/* N1: from how much time of applying on a snapshot is cheaper than a replay; UINT64_MAX = never. */
+/* The apply time above which a snapshot is cheaper than a replay (N1); UINT64_MAX = never. */
 uint64_t node_snapshot_worth_ns(const struct apply *apply);
+
 /* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the bootstrap record. */
 void node_snapshot_configuration(const struct apply *apply, const struct runner_configuration *from,
                                  struct configuration *ret);
@@ -596,14 +636,17 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity);
 
 const struct version_list *node_versions_stored(const struct apply *apply);
 bool node_version_is_stored(const struct apply *apply, const struct version_id *id);
+
 /* The file that runs for this version. U7: the configured file substitutes for the version that the operator has named,
  * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version);
+
 /* U5: get a file from the other members. Call this in every iteration from since_ns on, while the result is
  * EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns,
                       char why[NODE_WHY_BYTES_MAX]);
+
 /* The file that runs for this version is corrupt or gone. */
 void node_version_lost(struct apply *apply, const struct machine_version *version);
 

@@ -2,7 +2,8 @@
 /* children.c - the node's child processes, each with one machine in it (X1).
  * Owns: the children, their processes, and the node's end of their channels, except queries and answers.
  *
- *   read the snapshot's head ─> choose the version ─> get its file ─> start the process ─> send the snapshot ─> send entries
+ *   read the snapshot's head ─> choose the version ─> get the plugin ─> start the process
+ *   ─> send the snapshot ─> send entries
  *
  * - The loop copies entries from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
  * - The machine reads older entries in LMDB's map, one range at a time. Only a machine that is too slow gets copies (J9).
@@ -23,11 +24,11 @@ enum {
     ITERATION_BYTES_MAX = 1 << 20, /* copied for a child in one iteration or JOB_STATE, but at least one entry */
     ITERATION_LINES_MAX = 64,
     LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
-    FAULTS_TO_GIVE_UP = 2, /* X8 */
+    FAULTS_TO_GIVE_UP = 2, /* after this many faults, an optional callback is no longer called (X8) */
 };
 
-/* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers or events, the
- * child is woken for new entries only this often. */
+/* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers
+ * or events, the child is woken for new entries only this often. */
 #define CHILD_WAKE_NS (10 * NODE_MS)
 /* A call that has timed out gets this long to record its backtrace. */
 #define CHILD_BACKTRACE_NS (2000 * NODE_MS)
@@ -45,7 +46,7 @@ struct child_private {
     struct skipped_command *skips;
     size_t skip_count;
     uint64_t woken_ns;       /* when the child was last woken for new entries */
-    bool wake_due;           /* the inbox has got entries since */
+    bool wake_due;           /* the inbox has received entries since */
     bool has_written;        /* the child has written a whole snapshot */
     bool has_leaked;         /* X14: the runner has chosen child.end */
     uint64_t range_ns;       /* J9: for how long the reader has held its range */
@@ -90,6 +91,7 @@ static struct child_private *child_private(struct child *child)
 
 /* --- jobs: thread NODE_MACHINE --------------------------------------------------------------------------------- */
 
+/* Opens the snapshot and reads its head, which determines the version to start. */
 static int job_head(struct apply *apply, struct child_private *c)
 {
     static const enum storage_which files[] = {[CHILD_FROM_NEWEST] = STORAGE_SNAPSHOT_NEWEST,
@@ -97,31 +99,41 @@ static int job_head(struct apply *apply, struct child_private *c)
                                                [CHILD_FROM_WRITTEN] = STORAGE_SNAPSHOT_WRITTEN};
     int rc = storage_content_open(apply->machine_reader, files[c->child.plan.source], &c->content);
     if (rc == 0) rc = storage_content_read(c->content, c->head, sizeof c->head, &c->head_bytes);
-    return rc != 0 ? rc
-                   : runner_snapshot_peek(c->head, c->head_bytes, apply->options.plugin->name, &c->child.base,
-                                          &c->child.configuration);
+    if (rc != 0) return rc;
+
+    return runner_snapshot_peek(c->head, c->head_bytes, apply->options.plugin->name, &c->child.base,
+                                &c->child.configuration);
 }
 
+/* Copies the next part of the snapshot into the inbox. */
 static int job_state(struct child_private *c)
 {
     struct mailbox *inbox = &c->child.channel.inbox;
-    for (size_t sent = 0, count = 0; sent < ITERATION_BYTES_MAX && c->content != NULL; sent += count) {
+    size_t sent = 0;
+    while (sent < ITERATION_BYTES_MAX && c->content != NULL) {
         uint8_t *place = mailbox_claim(inbox, CHANNEL_STATE_BYTES_MAX);
         if (place == NULL) break;
+
+        size_t count = 0;
         int rc = storage_content_read(c->content, place, CHANNEL_STATE_BYTES_MAX, &count);
         if (rc != 0) return rc;
         mailbox_publish(inbox, count > 0 ? RECORD_STATE : RECORD_STATE_END, count);
+        sent += count;
         if (count > 0) continue;
+
         storage_content_close(c->content);
         c->content = NULL;
     }
+
     return 0;
 }
 
+/* Sends entries that have left the ring, by reference into LMDB's map where possible. */
 static int job_entries(struct child_private *c)
 {
     int rc = storage_read_range(c->reader, c->given + 1, c->child.granted, ENTRY_BYTES_MAX, &c->range);
     if (rc != 0) return rc;
+
     const uint32_t count = c->range.count;
     for (uint32_t i = 0; i < count; i++) {
         const uint8_t *entry = c->range.entries[i].iov_base;
@@ -129,10 +141,12 @@ static int job_entries(struct child_private *c)
         if (!channel_put_mapped_entry(&c->child.channel, entry, offset, c->skips, c->skip_count, &c->spaces[i])) break;
         c->given++;
         if (c->spaces[i] == NULL) continue;
+
         /* The range ends with its last mapped entry, because the runner wakes the node only after such an entry. */
         c->range.count = i + 1;
         c->mapped_index = c->given;
     }
+
     if (c->mapped_index == 0) storage_read_end(c->reader);
     return 0;
 }
@@ -143,8 +157,15 @@ void node_children_work(struct apply *apply)
         /* acquire and release: pair with those in node_children_step() */
         int job = atomic_load_explicit(&apply->children->jobs[i], memory_order_acquire);
         if (job == JOB_NONE) continue;
+
         struct child_private *c = apply->children->of[i];
-        c->error = job == JOB_HEAD ? job_head(apply, c) : job == JOB_STATE ? job_state(c) : job_entries(c);
+        if (job == JOB_HEAD)
+            c->error = job_head(apply, c);
+        else if (job == JOB_STATE)
+            c->error = job_state(c);
+        else
+            c->error = job_entries(c);
+
         c->job_ran = true;
         atomic_store_explicit(&apply->children->jobs[i], JOB_NONE, memory_order_release);
         node_wake(apply, NODE_LOOP);
@@ -153,18 +174,26 @@ void node_children_work(struct apply *apply)
 
 /* --- the end of a child ---------------------------------------------------------------------------------------- */
 
+/* Marks the child as failed; only the first fault counts. The process lives on until the owner closes the child. */
 static void child_end(struct apply *apply, struct child *child, struct machine_fault fault, const char *details)
 {
+    lk_assert(fault.cause != CAUSE_NONE);
     if (child_has_ended(child)) return;
     child->fault = fault;
+
     bool is_quote = fault.cause == CAUSE_FATAL || fault.cause == CAUSE_POISON || fault.cause == CAUSE_RETURNED;
     snprintf(child->why, sizeof child->why, "%s", fault_text(child_shown_fault(child)).text);
     if (fault.cause == CAUSE_STATE && fault.detail == LOCKSTEP_ENOTFOUND && details[0] != 0)
         snprintf(child->why, sizeof child->why, "%s", details); /* there was no snapshot to restore */
     else if (details[0] != 0)
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
+
     /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
-    for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';
+    if (is_quote) {
+        for (char *at = child->why; *at != 0; at++)
+            if (*at == ';') *at = ',';
+    }
+
     node_wake(apply, NODE_LOOP);
 }
 
@@ -183,17 +212,17 @@ static void child_entry_unreadable(struct apply *apply, struct child *child, raf
     child_give_up(apply, child, CAUSE_LOG, error, entry);
 }
 
-/* J9: the machine reads its range in data.mdb, where an entry can go bad after it was checked. End the child if that has
- * happened, and return false. No job may run. */
+/* Verifies the mapped entries again. The child reads them in data.mdb, where an entry can become corrupt after the
+ * first check (J9). If so, ends the child and returns false. No job may be running. */
 static bool child_range_check(struct apply *apply, struct child_private *c)
 {
     for (uint32_t i = 0; c->mapped_index != 0 && i < c->range.count; i++) {
         const struct iovec *entry = &c->range.entries[i];
         raft_index index = c->mapped_index - c->range.count + 1 + i;
         struct entry_header header;
-        if (entry_header_read(entry->iov_base, entry->iov_len, &header) == 0 && header.index == index &&
-            header.bytes == entry->iov_len && entry_body_check(entry->iov_base, &header) == 0)
-            continue;
+        bool has_header = entry_header_read(entry->iov_base, entry->iov_len, &header) == 0;
+        bool is_expected = has_header && header.index == index && header.bytes == entry->iov_len;
+        if (is_expected && entry_body_check(entry->iov_base, &header) == 0) continue;
 
         child_entry_unreadable(apply, &c->child, index, LOCKSTEP_ECORRUPT);
         return false;
@@ -203,6 +232,7 @@ static bool child_range_check(struct apply *apply, struct child_private *c)
 
 static void child_job_failed(struct apply *apply, struct child_private *c)
 {
+    /* Missing data was replaced by a newer snapshot. That is no fault: the next child starts from there. */
     if (c->error == LOCKSTEP_EGONE || c->error == LOCKSTEP_ENOTFOUND)
         child_give_up(apply, &c->child, CAUSE_OUTDATED, 0, "");
     else if (c->step == STEP_ENTRIES)
@@ -217,46 +247,65 @@ static enum memory_fault child_memory_fault(const struct child *child, struct ma
     const struct channel_board *board = child->channel.board;
     bool is_killed = fault.cause == CAUSE_SIGNAL && fault.detail == SIGKILL;
     if (!is_killed && (!board->out_of_memory || fault.cause == CAUSE_GARBAGE)) return MEMORY_FAULT_NONE;
+
+    /* A command is to blame only if it has failed before, and memory was plentiful when it began (X11). */
     bool is_suspect = fault.call == CALL_APPLY && child->status.call.at.position == child->plan.suspects_last;
     if (is_suspect && board->had_memory) return MEMORY_FAULT_COMMAND;
     return is_killed ? MEMORY_FAULT_KILLED : MEMORY_FAULT_FULL;
 }
 
-/* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the
- * child was killed while only that thread was in the machine. */
-static void child_blame(struct apply *apply, struct child *child, struct machine_fault fault, const char *details)
+/* Counts the faults of one version in the callbacks that the node can do without (X8). */
+static void child_count_optional_fault(struct apply *apply, struct child *child, struct machine_fault fault)
 {
     struct node_children *all = apply->children;
-    bool writes_alone = child->status.writer_steps % 2 == 1 && fault.call == CALL_NONE;
-    if ((fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT) &&
-        (child->channel.board->writer_failed || writes_alone))
-        fault.call = CALL_SNAPSHOT;
-    /* X1: only the node knows that a child is outdated. And a skip would write the command's place into the log. */
+    if (!version_same(&all->faulty, &child->version.id))
+        all->hash_faults = all->snapshot_faults = all->report_faults = 0;
+    all->faulty = child->version.id;
+
+    /* A successful snapshot forgives earlier faults, unless snapshot_end() then fails. The board does not distinguish
+ * that call from snapshot_begin(), but only the latter needs memory. */
+    bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT &&
+                             !child->status.spools && child->memory_fault != MEMORY_FAULT_FULL;
+    if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
+
+    if (fault.call == CALL_HASH) all->hash_faults++;
+    if (fault.call == CALL_REPORT) all->report_faults++;
+    if (fault.call == CALL_SNAPSHOT) all->snapshot_faults++;
+    if (fault.call == CALL_SNAPSHOT && child->memory_fault != MEMORY_FAULT_NONE) all->snapshot_lacked_memory = true;
+}
+
+/* Whether the child's writer thread is inside the state machine. The counter is odd during a call. */
+static bool child_writer_is_in_call(const struct runner_status *status)
+{
+    return status->writer_steps % 2 == 1;
+}
+
+/* Ends a child for a fault of its state machine. `fault` may come from the child's memory. */
+static void child_blame(struct apply *apply, struct child *child, struct machine_fault fault, const char *details)
+{
+    /* The writer thread is to blame if the child says so, or if no other thread was in the state machine (X8). */
+    bool has_died = fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT;
+    bool writes_alone = child_writer_is_in_call(&child->status) && fault.call == CALL_NONE;
+    if (has_died && (child->channel.board->writer_failed || writes_alone)) fault.call = CALL_SNAPSHOT;
+
+    /* Validate the claim (X1). Only the node can know that a child is outdated, and a skip would write the command's
+ * place into the log. */
     const struct log_point at = child->status.call.at;
-    if (fault.cause == CAUSE_NONE || fault.cause >= CAUSE_OUTDATED ||
-        (fault.call == CALL_APPLY &&
-         (at.index == 0 || at.position == 0 || at.position >= ring_last(apply->ring).next_position)))
+    bool has_bad_cause = fault.cause == CAUSE_NONE || fault.cause >= CAUSE_OUTDATED;
+    bool has_bad_place = at.index == 0 || at.position == 0 || at.position >= ring_last(apply->ring).next_position;
+    if (has_bad_cause || (fault.call == CALL_APPLY && has_bad_place))
         fault = (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0};
+
     if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
         node_version_lost(apply, &child->version);
+
     child->memory_fault = child_memory_fault(child, fault);
     child->backtrace = channel_backtrace(child->channel.board, &child->version.id, fault.cause);
     if (child->backtrace.offsets[0] != 0 && apply->env.backtrace_log != NULL)
         apply->env.backtrace_log(apply->env.context, apply->options.data_directory, &child->backtrace);
+
     child_end(apply, child, fault, details);
-    if (child->plan.is_dry_run) return;
-    if (!version_same(&all->faulty, &child->version.id))
-        all->hash_faults = all->snapshot_faults = all->report_faults = 0;
-    all->faulty = child->version.id;
-    /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole.
-     * The board does not tell that call from snapshot_begin(), but only the latter needs memory. */
-    bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT &&
-                             !child->status.spools && child->memory_fault != MEMORY_FAULT_FULL;
-    if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
-    all->hash_faults += fault.call == CALL_HASH;
-    all->report_faults += fault.call == CALL_REPORT;
-    all->snapshot_faults += fault.call == CALL_SNAPSHOT;
-    all->snapshot_lacked_memory |= fault.call == CALL_SNAPSHOT && child->memory_fault != MEMORY_FAULT_NONE;
+    if (!child->plan.is_dry_run) child_count_optional_fault(apply, child, fault);
 }
 
 bool node_snapshot_lacked_memory(const struct apply *apply)
@@ -271,7 +320,7 @@ bool child_is_blamed(const struct child *child)
     return cause != CAUSE_NONE && cause != CAUSE_PROCESS && cause != CAUSE_FILE && cause != CAUSE_OUTDATED;
 }
 
-/* X8: whether the child goes on without the call that has had so many faults. */
+/* Whether a callback with this many faults is disabled for the child (X8). */
 static bool child_does_without(const struct apply *apply, const struct child *child, unsigned faults)
 {
     return faults >= FAULTS_TO_GIVE_UP && version_same(&apply->children->faulty, &child->version.id);
@@ -299,9 +348,12 @@ static bool child_resume(struct child *child, raft_index index)
 static void child_look(const struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
-    const struct runner_status before = child->status, *now = &child->status;
+    const struct runner_status before = child->status;
+    const struct runner_status *now = &child->status;
     channel_status_read(&child->channel, &child->status);
     const struct channel_board *board = child->channel.board;
+
+    /* The log does not name a candidate yet, so its version text comes from the child. */
     if (now->started && !before.started && child->plan.runs_candidate) {
         text_printable(child->version.text, sizeof child->version.text, board->version,
                        strnlen(board->version, sizeof board->version));
@@ -309,8 +361,11 @@ static void child_look(const struct apply *apply, struct child_private *c)
         runtime_version_clean(&child->version.runtime);
     }
     if (now->started && !before.started) child->start_ns = apply->now_ns - c->opened_ns;
+
+    /* Commands must not wait forever for a snapshot that makes no progress. */
     raft_index paused_index = board->paused_index;
-    c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + apply->passed_ns : 0;
+    bool pause_stalls = paused_index != 0 && now->writer_steps == before.writer_steps;
+    c->paused_ns = pause_stalls ? c->paused_ns + apply->passed_ns : 0;
     if (c->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
 
     /* A query may wait for committed entries, so it counts as input only once those are applied. */
@@ -319,17 +374,23 @@ static void child_look(const struct apply *apply, struct child_private *c)
     bool has_work = board->inbox.head != board->inbox.tail || (has_queries && c->had_queries);
     c->had_queries = has_queries;
 
-    bool has_input =
-        has_work && now->started && !now->parked && !now->at_end && board->answers.wanted == 0 && paused_index == 0;
+    /* A runner that is legitimately waiting, for example for space for its answers, is not stuck. */
+    bool may_run = now->started && !now->parked && !now->at_end && board->answers.wanted == 0 && paused_index == 0;
+    bool has_input = has_work && may_run;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
-    child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + apply->passed_ns : 0;
-    c->hung_ns = child->stuck_ns > 0 && now->call.progress == before.call.progress ? c->hung_ns + apply->passed_ns : 0;
-    bool writer_stalls = now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps;
+    bool is_stuck = !moved && (has_input || now->call.kind != CALL_NONE);
+    child->stuck_ns = is_stuck ? child->stuck_ns + apply->passed_ns : 0;
+
+    /* A long call that reports progress makes the node unready, but does not time out (MS11). */
+    bool is_hung = child->stuck_ns > 0 && now->call.progress == before.call.progress;
+    c->hung_ns = is_hung ? c->hung_ns + apply->passed_ns : 0;
+
+    bool writer_stalls = child_writer_is_in_call(now) && now->writer_steps == before.writer_steps;
     child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + apply->passed_ns : 0;
 }
 
-/* X1: whether the words that only the node writes are unchanged. Otherwise answers could be missing for ever. */
+/* X1: whether the fields that only the node writes are unchanged. Otherwise answers could be missing for ever. */
 static bool child_orders_are_intact(const struct child_private *c)
 {
     const struct child *child = &c->child;
@@ -348,18 +409,20 @@ static bool child_shows_garbage(const struct apply *apply, const struct child *c
     return (had_started && !status->started) || (status->at_end && child->end.index == 0);
 }
 
-/* X9: whether the call has timed out, and has had its chance to say where. */
+/* Whether the call has timed out, and has had time to record a backtrace (X9). */
 static bool child_has_timed_out(const struct apply *apply, const struct child_private *c)
 {
     struct node_process *process = c->child.process;
     if (c->hung_ns < apply->options.call_timeout_ns) return false;
     if (process->ask_backtrace == NULL || channel_shows_hang(c->child.channel.board)) return true;
+
     const uint64_t overdue_ns = c->hung_ns - apply->options.call_timeout_ns;
-    if (overdue_ns < apply->passed_ns) process->ask_backtrace(process);
+    if (overdue_ns < apply->passed_ns) process->ask_backtrace(process); /* once, when the timeout passes */
     return overdue_ns >= CHILD_BACKTRACE_NS;
 }
 
-/* Whether the machine has failed, but its input may be the cause. While a job reads entries, that is not known yet. */
+/* Whether a fault may be due to a corrupt mapped entry rather than the state machine. That cannot be checked while a
+ * job is running, so the decision then waits. */
 static bool child_fault_is_excused(struct apply *apply, struct child_private *c, bool is_idle)
 {
     const struct child *child = &c->child;
@@ -368,11 +431,13 @@ static bool child_fault_is_excused(struct apply *apply, struct child_private *c,
     return has_fault && c->step == STEP_ENTRIES && (!is_idle || !child_range_check(apply, c));
 }
 
+/* Ends the child if it has failed. Garbage is checked first, because the other checks trust the status. */
 static void child_judge(struct apply *apply, struct child_private *c, bool had_started, bool is_idle)
 {
     struct child *child = &c->child;
     const struct channel *channel = &child->channel;
     uint16_t call = (uint16_t)child->status.call.kind;
+
     if (child_shows_garbage(apply, child, had_started)) {
         child->status = (struct runner_status){.started = false};
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
@@ -400,21 +465,28 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
     }
 }
 
+/* Forwards the child's log lines, a limited number per iteration. A failed child's last lines may explain the fault,
+ * so all of them are forwarded. */
 static void child_log_lines(struct apply *apply, struct child *child)
 {
     struct mailbox_record record;
     bool is_last_look = child->status.failed || child->process->ended != CAUSE_NONE;
-    for (unsigned count = 0; count < (is_last_look ? LAST_LINES_MAX : ITERATION_LINES_MAX); count++) {
+    unsigned lines_max = is_last_look ? LAST_LINES_MAX : ITERATION_LINES_MAX;
+
+    for (unsigned count = 0; count < lines_max; count++) {
         char line[CHANNEL_TEXT_BYTES_MAX];
         if (!mailbox_peek(&child->channel.lines, &record)) return;
+
         size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
         memcpy(line, record.bytes, bytes);
         line[bytes] = 0;
         apply->env.log(apply->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
                        child->plan.is_dry_run ? NODE_MODULE_DRY_RUN : NODE_MODULE_MACHINE, line);
+
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }
+
     node_wake(apply, NODE_LOOP);
 }
 
@@ -424,6 +496,7 @@ void child_want_state(struct child *child, enum state_purpose purpose)
 {
     struct child_private *c = child_private(child);
     if (purpose <= c->wanted || purpose == c->streaming) return;
+
     child->channel.board->snapshot_wanted = c->wanted = purpose;
     child->process->wake(child->process, RUNNER_MACHINE);
 }
@@ -455,21 +528,25 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
     if (record->count == sizeof begin) memcpy(&begin, record->bytes, sizeof begin);
     c->child.channel.state.broken = begin.purpose == STATE_UNWANTED || begin.purpose > STATE_FOR_SUCCESSOR ||
                                     begin.base_crc != channel_base_crc(&begin.base);
-    /* X1: a child cannot be ahead of the entries that it has got, and a dry run stores nothing. */
+
+    /* X1: a child cannot be ahead of the entries that it has received, and a dry run stores nothing. */
     c->child.channel.state.broken |=
         begin.base.index > c->child.granted || (c->child.plan.is_dry_run && begin.purpose < STATE_FOR_DRY_RUN);
     if (c->child.channel.state.broken) return false;
+
+    /* The receiver is either the disk, or a child that is waiting for this child's state. */
     if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(apply, &begin, &c->sink)) return false;
     for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         struct child_private *successor = apply->children->of[i];
-        if (successor == NULL || successor->child.plan.parent != &c->child || successor->step != STEP_STATE ||
-            successor_purpose(successor) != begin.purpose)
-            continue;
+        if (successor == NULL || successor->child.plan.parent != &c->child) continue;
+        if (successor->step != STEP_STATE || successor_purpose(successor) != begin.purpose) continue;
+
         c->successor = successor;
         c->sink = &successor->child.channel.inbox;
         successor->child.base = begin.base;
         successor->child.granted = successor->given = begin.base.index;
     }
+
     c->streaming = (enum state_purpose)begin.purpose;
     c->streaming_index = begin.base.index;
     if (c->streaming == STATE_FOR_STORAGE) c->child.saved_ns = c->child.status.apply_ns;
@@ -484,26 +561,33 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     c->child.channel.state.broken =
         record->count > CHANNEL_STATE_BYTES_MAX || record->type < RECORD_STATE || record->type > RECORD_STATE_ABORT;
     if (c->child.channel.state.broken) return false;
+
     bool fits = c->sink == NULL || mailbox_put(c->sink, record->type, record->bytes, record->count);
     if (successor == NULL && c->sink != NULL) node_wake(apply, NODE_SNAPSHOTS);
+
+    /* Let the successor start restoring when the snapshot is complete, or when its inbox is full. */
     if (successor != NULL && (!fits || record->type == RECORD_STATE_END || successor->channel.board->state_ready))
         child_state_ready(successor);
     if (successor != NULL && fits) successor->state_bytes += record->count;
     if (!fits || record->type == RECORD_STATE) return fits;
 
+    /* This was the last record, which either completes or aborts the snapshot. */
     char reason[CHANNEL_TEXT_BYTES_MAX / 2], details[CHANNEL_TEXT_BYTES_MAX];
     text_printable(reason, sizeof reason, (const char *)record->bytes, record->count);
     snprintf(details, sizeof details, "the running version could not take a snapshot: %s", reason);
     if (successor != NULL && record->type == RECORD_STATE_ABORT)
         child_give_up(apply, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND, details);
     if (successor != NULL) successor->plan.parent = NULL;
+
     if (record->type == RECORD_STATE_END) {
         c->has_written = true;
         apply->children->snapshot_lacked_memory = false;
     }
+
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
         node_verification_expect(apply, &c->child, record->type == RECORD_STATE_END ? NULL : reason, was_paused);
+
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->successor = NULL;
@@ -511,26 +595,32 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     return true;
 }
 
+/* Moves the records of a snapshot from the child to their receiver. */
 static void child_stream(struct apply *apply, struct child_private *c)
 {
     struct mailbox *state = &c->child.channel.state;
     struct mailbox_record record;
     size_t bytes = 0;
+
     /* Commands wait for the successor, so a snapshot for the disk must give way. */
     if (c->wanted == STATE_FOR_SUCCESSOR && c->streaming == STATE_FOR_STORAGE) stream_drop(apply, c);
-    for (; bytes < ITERATION_BYTES_MAX && mailbox_peek(state, &record);
-         bytes += MAILBOX_RECORD_HEADER_BYTES + record.count) {
-        if (c->streaming == STATE_UNWANTED ? !stream_begin(apply, c, &record) : !stream_forward(apply, c, &record))
-            break;
+
+    while (bytes < ITERATION_BYTES_MAX && mailbox_peek(state, &record)) {
+        bool is_first = c->streaming == STATE_UNWANTED;
+        bool is_taken = is_first ? stream_begin(apply, c, &record) : stream_forward(apply, c, &record);
+        if (!is_taken) break;
+
         mailbox_pass(state);
+        bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
     }
+
     if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
     if (bytes >= ITERATION_BYTES_MAX) node_wake(apply, NODE_LOOP);
 }
 
 /* --- starting and feeding ------------------------------------------------------------------------------------- */
 
-/* U1: the log names the version, whichever file is configured. */
+/* Determines where the child starts, and with which version. The log decides, not the configured plugin (U1). */
 static void child_choose_version(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
@@ -548,10 +638,13 @@ static void child_choose_version(struct apply *apply, struct child_private *c)
             child_give_up(apply, child, CAUSE_STATE, LOCKSTEP_EINVAL,
                           "a later skip or upgrade affects a command in it");
     }
+
+    /* Verification uses the version that wrote the snapshot. Other children follow any upgrade since. */
     child->version = c->writer;
     if (child->plan.source != CHILD_FROM_WRITTEN)
         node_version_at(apply, child->base.index, child->start, &child->version);
     if (child->plan.runs_candidate) child->version = (struct machine_version){.id = child->plan.candidate};
+
     if (node_machine_changes_skips(apply, child->base.index, &c->skips, &c->skip_count) != 0)
         child_give_up(apply, child, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "");
     c->step = STEP_FILE;
@@ -564,21 +657,24 @@ static void child_end_at(struct child *child, struct log_point end)
     child->channel.board->end_index = end.index;
 }
 
+/* Tells the child where another version takes over. */
 static void child_set_end(struct apply *apply, struct child *child)
 {
     if (child_private(child)->has_leaked) return;
+
     const struct log_point end =
         child->plan.runs_candidate ? child->plan.end : node_version_end(apply, child->start, &child->version.id);
     child_end_at(child, end.index != 0 ? end : child->plan.end);
 }
 
-/* X14: if the runner has ended by itself, its successor goes on at that command. */
+/* If the runner has stopped within an entry because of a leak, its successor continues at that command (X14). */
 static void child_note_leak(struct child_private *c)
 {
     struct child *child = &c->child;
     const struct log_point at = {child->status.applied_index + 1, child->status.applied_position + 1};
     if (!child->status.at_end || at.index != child->plan.leaky_index) return;
     if (child->end.index != 0 && log_point_compare(child->end, at) <= 0) return;
+
     c->has_leaked = true;
     child_end_at(child, at);
 }
@@ -587,11 +683,17 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
 {
     const struct node_options *o = &apply->options;
     struct child *child = &c->child;
+    lk_assert(c->step == STEP_FILE);
+    lk_assert(child->process == NULL);
+
     bool verifies = child->plan.source == CHILD_FROM_WRITTEN;
     const struct version_id *writer = child->plan.parent != NULL ? node_version_file(apply, &c->writer) : &c->writer.id;
+
+    /* If the child fails again at the suspect entry, a snapshot just before that entry spares the next replay (N1). */
     raft_index before = child->plan.suspect_index - 1;
     bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(apply, child) &&
                         !node_machine_changes_reach_back(apply, before, before);
+
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
@@ -626,16 +728,24 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
     memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);
+
     int rc = apply->env.process_start(apply->env.context, o->data_directory, &setup, &child->process);
     if (rc != 0) {
         child_give_up(apply, child, CAUSE_PROCESS, rc, "");
         return;
     }
-    ++*(verifies ? &apply->counters.snapshots_restored : &apply->counters.machine_starts);
+
+    if (verifies)
+        apply->counters.snapshots_restored++;
+    else
+        apply->counters.machine_starts++;
+
     c->maps_log = setup.map_bytes != 0;
     child->channel = channel_at(child->process->memory, &setup);
     child_answer_from(child, child->plan.answer_from);
     child_set_end(apply, child);
+
+    /* JOB_HEAD has already consumed the first bytes of the snapshot. */
     if (c->content != NULL) (void)mailbox_put(&child->channel.inbox, RECORD_STATE, c->head, c->head_bytes);
     c->step = STEP_STATE;
 }
@@ -663,6 +773,7 @@ static enum child_job child_send_state(struct child_private *c)
         child_want_state(child->plan.parent, successor_purpose(c));
         return JOB_NONE;
     }
+
     if (c->content != NULL && child_has_space_for_job(child)) return JOB_STATE;
     child_state_ready(child);
     if (c->content == NULL) c->step = STEP_ENTRIES;
@@ -673,18 +784,20 @@ static enum child_job child_send_state(struct child_private *c)
  * dry run. */
 static raft_index child_limit(const struct apply *apply, const struct child *child)
 {
-    return child->plan.is_dry_run && !node_machine_change_is_pending(apply) ? apply->effects.commit
-                                                                            : node_machine_limit(apply);
+    if (child->plan.is_dry_run && !node_machine_change_is_pending(apply)) return apply->effects.commit;
+    return node_machine_limit(apply);
 }
 
-/* J9: end the read transaction when the machine has left the range. If that takes too long, give the machine copies.
- * A call that reports progress may keep its pointers for ever, so in the end the machine starts again without a mapping. */
+/* Ends the read transaction when the child has finished with the mapped entries (J9). An open transaction keeps LMDB
+ * from reusing pages, so a slow child is given copies instead. A call that reports progress may keep its pointers
+ * forever; as a last resort, the child is restarted without a mapping. */
 static void child_release_range(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
     c->range_ns += apply->passed_ns;
-    if (child->status.applied_index >= c->mapped_index ||
-        (c->copied_index == c->mapped_index && child->channel.board->unmapped_index == c->mapped_index)) {
+
+    bool uses_copies = c->copied_index == c->mapped_index && child->channel.board->unmapped_index == c->mapped_index;
+    if (child->status.applied_index >= c->mapped_index || uses_copies) {
         if (!child_range_check(apply, c)) return;
         storage_read_end(c->reader);
         c->mapped_index = 0;
@@ -709,16 +822,22 @@ static void child_release_range(struct apply *apply, struct child_private *c)
 static enum child_job child_send_entries(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
-    raft_index limit = child_limit(apply, child), in_ring = ring_first_index(apply->ring);
+    raft_index limit = child_limit(apply, child);
+    raft_index in_ring = ring_first_index(apply->ring);
     if (child->end.index != 0 && limit > child->end.index) limit = child->end.index;
+
     if (c->mapped_index != 0) child_release_range(apply, c);
     if (c->given >= limit || c->mapped_index != 0) return JOB_NONE;
+
+    /* Older entries come from the disk. Wait until restore() is done, or the read transaction would stay open that
+     * long. */
     if (c->given + 1 < in_ring) {
         if (!child->status.started) return JOB_NONE;
         c->range_ns = 0;
         child->granted = limit < in_ring ? limit : in_ring - 1;
         return child_has_space_for_job(child) ? JOB_ENTRIES : JOB_NONE;
     }
+
     size_t bytes = 0;
     struct ring_slot slot;
     while (bytes < ITERATION_BYTES_MAX && c->given < limit && ring_find(apply->ring, c->given + 1, &slot) == 0) {
@@ -729,6 +848,7 @@ static enum child_job child_send_entries(struct apply *apply, struct child_priva
         bytes += header.bytes;
         child->granted = ++c->given;
     }
+
     c->wake_due |= bytes > 0;
     if (bytes >= ITERATION_BYTES_MAX) node_wake(apply, NODE_LOOP);
     return JOB_NONE;
@@ -739,21 +859,24 @@ static enum child_job child_advance(struct apply *apply, struct child_private *c
 {
     struct child *child = &c->child;
     if (c->error != 0) child_job_failed(apply, c);
+
     if (c->job_ran && child->process != NULL) child->process->wake(child->process, RUNNER_MACHINE);
     c->job_ran = false;
+
     if (c->step == STEP_HEAD && !child_has_ended(child)) {
-        bool is_stored =
-            child->plan.source == CHILD_FROM_NEWEST ? child->start.index > 1 : child->plan.source != CHILD_FROM_PARENT;
+        bool is_stored = child->plan.source != CHILD_FROM_PARENT;
+        if (child->plan.source == CHILD_FROM_NEWEST) is_stored = child->start.index > 1; /* there may be none yet */
         if (is_stored && c->content == NULL) return JOB_HEAD;
         child_choose_version(apply, c);
     }
     if (c->step == STEP_FILE && !child_has_ended(child)) child_find_file(apply, c);
     if (child_has_ended(child)) return JOB_NONE;
+
     enum child_job job = c->step == STEP_STATE ? child_send_state(c) : JOB_NONE;
     return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(apply, c) : job;
 }
 
-/* X6: a child must not go on with a history that a machine change has rewritten, or is about to rewrite. */
+/* X6: a child must not continue with a history that a machine change has rewritten, or is about to rewrite. */
 static void child_follow_machine_changes(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
@@ -763,12 +886,14 @@ static void child_follow_machine_changes(struct apply *apply, struct child_priva
         bool has_news = c->change_index != node_machine_change_index(apply);
         struct machine_version version = child->version;
         if (has_news && !child->plan.runs_candidate) node_version_at(apply, known, child->start, &version);
-        if (is_ahead || (has_news && node_machine_changes_reach_back(apply, known, UINT64_MAX)) ||
-            !version_same(&version.id, &child->version.id))
+
+        bool is_rewritten = has_news && node_machine_changes_reach_back(apply, known, UINT64_MAX);
+        if (is_ahead || is_rewritten || !version_same(&version.id, &child->version.id))
             child_give_up(apply, child, CAUSE_OUTDATED, 0, "");
         else if (has_news && child->process != NULL)
             child_set_end(apply, child);
     }
+
     c->change_index = node_machine_change_index(apply);
 }
 
@@ -778,6 +903,7 @@ static void child_free(struct child_private **place)
 {
     struct child_private *c = *place;
     if (c == NULL) return;
+
     if (c->child.process != NULL) c->child.process->close(c->child.process);
     storage_content_close(c->content);
     storage_read_end(c->reader);
@@ -789,10 +915,13 @@ static void child_free(struct child_private **place)
 static void child_wake_for_entries(struct apply *apply, struct child_private *c)
 {
     if (!c->wake_due) return;
+
+    /* Commands, watchers (W8) and queries wait for the child. Otherwise wake-ups are batched. */
     const struct channel_board *board = c->child.channel.board;
-    bool is_awaited = c->child.plan.answer_from != UINT64_MAX || board->watched || /* W8 */
-                      board->queries.head != board->queries.tail;
+    bool is_awaited =
+        c->child.plan.answer_from != UINT64_MAX || board->watched || board->queries.head != board->queries.tail;
     if (!is_awaited && apply->now_ns < c->woken_ns + CHILD_WAKE_NS) return;
+
     c->wake_due = false;
     c->woken_ns = apply->now_ns;
     c->child.process->wake(c->child.process, RUNNER_MACHINE);
@@ -803,9 +932,8 @@ static uint64_t children_deadline_ns(const struct apply *apply)
     uint64_t first_ns = UINT64_MAX;
     for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         const struct child_private *c = apply->children->of[i];
-        if (c != NULL && c->wake_due && !c->closed && !child_has_ended(&c->child) &&
-            c->woken_ns + CHILD_WAKE_NS < first_ns)
-            first_ns = c->woken_ns + CHILD_WAKE_NS;
+        if (c == NULL || !c->wake_due || c->closed || child_has_ended(&c->child)) continue;
+        first_ns = MIN(first_ns, c->woken_ns + CHILD_WAKE_NS);
     }
     return first_ns;
 }
@@ -816,9 +944,11 @@ void node_children_step(struct apply *apply)
     for (unsigned i = 0; i < NODE_CHILDREN_MAX && apply->failed == 0; i++) {
         struct child_private *c = all->of[i];
         if (c == NULL) continue;
+
         bool is_idle = atomic_load_explicit(&all->jobs[i], memory_order_acquire) == JOB_NONE;
         if (c->closed && is_idle) child_free(&all->of[i]);
         if (all->of[i] == NULL || c->closed || child_has_ended(&c->child)) continue;
+
         child_follow_machine_changes(apply, c);
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
@@ -830,9 +960,11 @@ void node_children_step(struct apply *apply)
             child_stream(apply, c);
             child_judge(apply, c, had_started, is_idle);
         }
+
         enum child_job job = is_idle ? child_advance(apply, c) : JOB_NONE;
         child_wake_for_entries(apply, c);
         if (job == JOB_NONE) continue;
+
         atomic_store_explicit(&all->jobs[i], job, memory_order_release);
         node_wake(apply, NODE_MACHINE);
     }
@@ -840,10 +972,13 @@ void node_children_step(struct apply *apply)
 
 struct child *node_child_open(struct apply *apply, const struct child_plan *plan)
 {
+    lk_assert((plan->source == CHILD_FROM_PARENT) == (plan->parent != NULL));
+
     unsigned i = 0;
     while (i < NODE_CHILDREN_MAX && apply->children->of[i] != NULL) i++;
     struct child_private *c = i < NODE_CHILDREN_MAX ? calloc(1, sizeof *c) : NULL;
     if (c == NULL) return NULL;
+
     c->child.plan = *plan;
     c->reader = apply->child_readers[i];
     c->child.start.index = node_snapshot_index(apply) + 1; /* until the snapshot's head is read */
@@ -857,6 +992,9 @@ void node_child_close(struct apply *apply, struct child **child)
 {
     if (*child == NULL) return;
     struct child_private *c = child_private(*child);
+    lk_assert(!c->closed);
+
+    /* Unlink the child in both directions. A successor that still needs this child's snapshot cannot start. */
     stream_drop(apply, c);
     for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         struct child_private *other = apply->children->of[i];
@@ -865,6 +1003,7 @@ void node_child_close(struct apply *apply, struct child **child)
         other->child.plan.parent = NULL;
         child_give_up(apply, &other->child, CAUSE_OUTDATED, 0, "");
     }
+
     c->child.plan.parent = NULL;
     c->closed = true; /* the next iteration without a job frees the child */
     *child = NULL;
@@ -886,19 +1025,23 @@ static void children_status(const struct apply *apply, struct node_status *ret)
 {
     const struct child *child = apply->machine->child;
     if (child == NULL) return;
+
     if (child_does_without(apply, child, apply->children->report_faults))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "the machine has failed twice in report(), so the figures of its state are missing; upgrade to a "
                   "fixed machine");
+
     if (child_does_without(apply, child, apply->children->hash_faults))
         node_warn(
             ret, PROBLEM_MACHINE_DEGRADED,
             "the machine has failed twice in hash(), so only its replies are compared; upgrade to a fixed machine");
+
     if (node_child_writes_slowly(apply, child))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
                   "hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
                   text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
+
     if (node_child_fails_snapshots(apply, child))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "

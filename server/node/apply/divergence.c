@@ -3,7 +3,8 @@
  *
  *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
  *
- * The folder has `hashes.txt`, and `state`, an uncompressed snapshot of the differing state. A full disk costs only the evidence. */
+ * That directory holds `hashes.txt`, and `state`, an uncompressed snapshot of the diverged state. On a full disk only
+ * the evidence is lost. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,15 +12,15 @@
 
 #include "server/node/apply/apply.h"
 
-#define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* D4 */
-#define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* D5 */
+#define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* a second divergence within this time is not repaired (D4) */
+#define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* how long to wait for a member with the original state (D5) */
 enum { EVIDENCE_FOLDERS_MAX = 3 };
 
 struct node_divergence {
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
     uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
     raft_index version;   /* the machine-change entry of the version that has diverged last */
-    bool stays;           /* D4 */
+    bool stays;           /* the replica has diverged twice, and stays stopped (D4) */
     bool is_inherited;    /* D8: an earlier process has found the present divergence */
     _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
     /* For the thread "snapshots". These two change only when a repair begins. */
@@ -80,16 +81,20 @@ void node_divergence_check(struct apply *apply)
     struct difference found;
     divergence_follow_upgrade(apply);
     if (node_state_differs(apply) || !node_reports_judge(apply, &found)) return;
+
     struct node_divergence *d = apply->divergence;
     apply->diverged_at = found.index;
     node_build_compared(apply, false);
     d->donor_ns = apply->now_ns;
+
+    /* A second divergence so soon means nondeterminism, which another state transfer would not cure (D4). */
     d->stays = d->repaired_ns != 0 && apply->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
     if (!d->stays) {
         d->kept = false;
         d->evidence_index = found.index;
         snprintf(d->hashes, sizeof d->hashes, "%s", found.hashes);
     }
+
     snprintf(d->why, sizeof d->why,
              "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/%s",
              apply->identity.name, found.names, found.index,
@@ -105,6 +110,7 @@ void node_divergence_end(struct apply *apply)
 {
     struct node_divergence *d = apply->divergence;
     if (d->stays) return;
+
     if (apply->diverged_at != 0 && !d->is_inherited) d->repaired_ns = apply->now_ns;
     d->is_inherited = false;
     apply->diverged_at = 0;
@@ -113,29 +119,39 @@ void node_divergence_end(struct apply *apply)
 }
 
 struct evidence_search {
-    raft_index after, oldest; /* only folders after this index count; the oldest of them */
+    raft_index after, oldest; /* only directories after this index count; the oldest of them */
     unsigned count;
 };
 
 static void evidence_found(void *context, const char *name)
 {
     struct evidence_search *search = context;
-    raft_index index = strncmp(name, "divergence-", 11) == 0 ? strtoull(name + 11, NULL, 10) : 0;
-    if (index > search->after && (search->count++ == 0 || index < search->oldest)) search->oldest = index;
+    static const char prefix[] = "divergence-";
+    if (strncmp(name, prefix, strlen(prefix)) != 0) return;
+
+    raft_index index = strtoull(name + strlen(prefix), NULL, 10);
+    if (index <= search->after) return;
+
+    if (search->count == 0 || index < search->oldest) search->oldest = index;
+    search->count++;
 }
 
-/* Make space for another folder. Files that the operator has added stay. */
+/* Deletes the oldest evidence, to make space for more. Files that the operator has added are kept. */
 static void evidence_delete_old(const struct disk *disk, const char *directory)
 {
     static const char *const names[] = {"/hashes.txt", "/state", ""};
     char path[4096 + 64];
-    for (struct evidence_search search = {0};
-         disk->list(disk->context, directory, evidence_found, &search) == 0 && search.count >= EVIDENCE_FOLDERS_MAX;
-         search = (struct evidence_search){.after = search.oldest})
+    struct evidence_search search = {0};
+
+    while (disk->list(disk->context, directory, evidence_found, &search) == 0 && search.count >= EVIDENCE_FOLDERS_MAX) {
         for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
             snprintf(path, sizeof path, "%s/divergence-%" PRIu64 "%s", directory, search.oldest, names[i]);
             (void)disk->unlink(disk->context, path);
         }
+
+        /* Continue after this directory, even if it could not be removed. */
+        search = (struct evidence_search){.after = search.oldest};
+    }
 }
 
 static int evidence_create(const struct disk *disk, const char *folder, const char *name, struct disk_file **ret)
@@ -154,6 +170,7 @@ int node_evidence_open(struct apply *apply, raft_index index, struct disk_file *
     char folder[4096 + 64], line[48];
     snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, apply->options.data_directory, d->evidence_index);
     snprintf(line, sizeof line, "state: index=%" PRIu64 "\n", index);
+
     evidence_delete_old(disk, apply->options.data_directory);
     const struct iovec parts[] = {{d->hashes, strlen(d->hashes)}, {line, strlen(line)}};
     int rc = disk->make_directory(disk->context, folder);
@@ -174,8 +191,10 @@ void node_divergence_step(struct apply *apply)
     struct child *child = apply->machine->child;
     struct runner_answer answer;
     if (apply->diverged_at == 0) return;
-    if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays &&
-        !node_child_writes_slowly(apply, child)) {
+
+    /* Keep the process alive until it has written its state as evidence. */
+    bool can_write = child_runs(child) && !child->status.at_end && !node_child_writes_slowly(apply, child);
+    if (can_write && !d->kept && !d->stays) {
         /* The runner takes a snapshot only at the end of an entry, and needs space for its answers to get there. */
         child->plan.applies = false;
         while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);
@@ -183,17 +202,21 @@ void node_divergence_step(struct apply *apply)
         if (!node_snapshots_busy(apply)) child_want_state(child, STATE_FOR_EVIDENCE);
         return;
     }
+
     if (child != NULL) node_machine_end(apply);
+
+    /* If a replay has diverged and no member has the original state any more, waiting cannot bring it back (D5). */
     if (node_replay_differs(apply) == 0 || apply->leader == 0 ||
         node_member_past(apply, (struct log_point){apply->diverged_at, 0}) != 0)
         d->donor_ns = apply->now_ns;
-    bool is_lost =
-        apply->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
+    bool is_lost = apply->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS;
+
     if (d->is_inherited && divergence_is_everywhere(apply)) {
         node_log(apply, NODE_LOG_WARN,
                  "all members have diverged, so this node continues from its own snapshot and log");
         is_lost = true;
     }
+
     if (is_lost) d->stays = false;
     /* With snapshots turned off there is no state to take over, so the machine applies the whole log again. */
     if (is_lost || apply->options.snapshot_after_bytes == 0) node_divergence_end(apply);

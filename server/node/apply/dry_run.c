@@ -20,7 +20,7 @@ enum {
     DRY_RUN_LINES_BYTES = 4000,
     DRY_RUN_STARTS_MAX = 3
 };
-#define DRY_RUN_UNASKED_NS (5000 * NODE_MS) /* `machine try` ends when nobody has asked for so long */
+#define DRY_RUN_UNASKED_NS (5000 * NODE_MS) /* `machine try` ends when nobody has asked for this long */
 
 struct node_dry_run {
     struct dry_run_report is;
@@ -70,7 +70,7 @@ static void dry_run_set(struct apply *apply, uint64_t number, const struct versi
 
 void node_dry_run_begin(struct apply *apply, const struct version_id *id)
 {
-    dry_run_set(apply, apply->env.random(apply->env.context) | 1, id);
+    dry_run_set(apply, apply->env.random(apply->env.context) | 1, id); /* never 0 */
     apply->dry_run->is_own = true;
 }
 
@@ -90,37 +90,50 @@ static void dry_run_fail_active(struct apply *apply, const char *why)
                 version_hex(&node_record(apply)->active.id).text);
 }
 
+/* Opens the dry run's next child. Called in each iteration until the candidate exists. */
 static void dry_run_start(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     const struct runner_status *running = node_machine_status(apply);
     struct child_plan plan = {.is_dry_run = true, .applies = t->is_try, .end = t->end};
+
     /* The upgrade will need a snapshot of the running machine, so a dry run without that snapshot would prove less.
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
     if (!t->is_try && !running->started && !node_machine_fails(apply)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
+
+    /* `active`, if any, has now tried to restore the running version's snapshot. A fault of that child does not
+     * block the upgrade, which may be the fix. Only a snapshot that silently loses state does. */
     bool is_verified = child_runs(t->active) || (t->active != NULL && child_is_blamed(t->active));
-    bool writes = !t->is_try && node_snapshot_flaw(apply) != FLAW_NOT_FROZEN && running->applied_index != 0 &&
-                  !running->at_end && !node_machine_fails(apply);
-    bool loses = is_verified ? child_found_state_wrong(t->active)
-                             : !writes && !t->is_try && node_snapshot_flaw(apply) == FLAW_LOSES_STATE;
+    bool uses_live_state = !t->is_try && node_snapshot_flaw(apply) != FLAW_NOT_FROZEN && running->applied_index != 0 &&
+                           !running->at_end && !node_machine_fails(apply);
+    bool loses;
+    if (is_verified)
+        loses = child_found_state_wrong(t->active);
+    else
+        loses = !uses_live_state && !t->is_try && node_snapshot_flaw(apply) == FLAW_LOSES_STATE;
     node_child_close(apply, &t->active);
+
     if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
         dry_run_fail_active(apply,
                             loses ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
                                   : "has ended in each try, perhaps in a snapshot");
         return;
     }
+
     if (t->is_try) {
         t->active = node_child_open(apply, &plan);
-    } else if (writes) {
+    } else if (uses_live_state) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = apply->machine->child;
+
+        /* Verify first, if a hash allows it. The built-in runtimes check their snapshots themselves. */
         if (running->has_state_hash && !running->has_runtime && !is_verified) {
             t->active = node_child_open(apply, &plan);
             return;
         }
     }
+
     plan.runs_candidate = true;
     plan.candidate = t->is.id;
     t->candidate = node_child_open(apply, &plan);
@@ -134,6 +147,7 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
     const struct runner_status *status = &t->candidate->status;
     if (status->at_end || child_runs(t->reader)) return true;
     if (status->applied_index == 0) return !t->is_try;
+
     struct child_plan plan = {.source = CHILD_FROM_PARENT,
                               .parent = t->candidate,
                               .is_dry_run = true,
@@ -169,6 +183,7 @@ static bool dry_run_is_pending(const struct runner_answer *answer)
     return command_is_method(answer->kind) && answer->reply.code == LOCKSTEP_PENDING;
 }
 
+/* Appends one version's answer to the line, in readable form. */
 static void dry_run_describe(const struct apply *apply, const struct child *child, const struct runner_answer *answer,
                              char line[DRY_RUN_LINE_BYTES])
 {
@@ -176,14 +191,17 @@ static void dry_run_describe(const struct apply *apply, const struct child *chil
     struct word text = word_of_bytes(reply->body, reply->body_bytes);
     struct buffer notation;
     char body[48], hex[2 * sizeof body + 1];
+
     buffer_open(&notation, 2 * LOCKSTEP_REPLY_BYTES_MAX);
     if (reply->error == 0 && pb_method_of(answer->kind) != NULL) {
         notation_write_reply(&notation, (enum pb_kind)answer->kind, reply->code, text);
         text = word_of_buffer(&notation);
     }
+
     *text_write_hex(hex, reply->body, MIN(reply->body_bytes, sizeof body)) = 0;
     text_printable(body, sizeof body, text.text, text.bytes);
     buffer_close(&notation);
+
     text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", apply->options.plugin->name, child->version.text);
     if (reply->error != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
@@ -210,12 +228,14 @@ static void dry_run_name_command(const struct runner_answer *answer, char *to, s
                                                     : answer->echo_bytes);
         return;
     }
+
     snprintf(to, capacity, "%s", answer->kind == KIND_ASK ? "" : strrchr(method->path, '/') + 1);
     for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) {
         if (field.type != LOCKSTEP_WIRE_BYTES || field.count == 0) continue;
         text_printable(text, sizeof text, field.bytes, field.count);
         text_append(to, capacity, "%s%s", to[0] != 0 ? " " : "", text);
     }
+
     if (answer->echo_bytes == CHANNEL_ECHO_BYTES_MAX) text_append(to, capacity, "...");
 }
 
@@ -226,6 +246,7 @@ static void dry_run_note_difference(struct apply *apply, const struct runner_ans
     char line[DRY_RUN_LINE_BYTES], command[2 * CHANNEL_ECHO_BYTES_MAX];
     t->differences++;
     if (strlen(t->lines) + sizeof line >= sizeof t->lines) return;
+
     dry_run_name_command(old, command, sizeof command);
     snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
     dry_run_describe(apply, t->active, old, line);
@@ -243,12 +264,14 @@ static bool dry_run_replies_equal(const struct runner_answer *old, const struct 
            memcmp(a->body, b->body, a->body_bytes) == 0;
 }
 
+/* Compares the two children's answers pairwise. Both apply the same commands in the same order. */
 static void dry_run_compare(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     struct child *a = t->active, *b = t->candidate;
     struct runner_answer old, newer;
     size_t bytes = 0;
+
     while (bytes < DRY_RUN_ITERATION_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
@@ -257,9 +280,11 @@ static void dry_run_compare(struct apply *apply)
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }
+
     child_answers_release(a);
     child_answers_release(b);
-    /* Each status is older than the answers, so every command of an entry that both have applied is compared now. */
+
+    /* The statuses were read before the answers, so all entries that both statuses show as applied are compared. */
     raft_index applied = MIN(a->status.applied_index, b->status.applied_index);
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
     if (bytes >= DRY_RUN_ITERATION_BYTES_MAX || applied != t->compared) node_wake(apply, NODE_LOOP);
@@ -272,6 +297,7 @@ static void dry_run_compare(struct apply *apply)
 
 /* --- the step ----------------------------------------------------------------------------------------------------- */
 
+/* Fails the dry run with an explanation, or starts it over if the cause is temporary. */
 static void dry_run_child_ended(struct apply *apply, const struct child *child)
 {
     char prefix[80] = "";
@@ -283,6 +309,7 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
     if (child->fault.call == CALL_APPLY)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
+
     /* U5: a file that was corrupt is fetched again. */
     struct node_dry_run *t = apply->dry_run;
     bool may_pass = child != t->active && child->process != NULL && !node_version_is_stored(apply, &t->is.id);
@@ -294,13 +321,14 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
         dry_run_fail(apply, prefix, child->why);
 }
 
-/* A member runs the dry run that its leader reports. That dry run comes before `machine try`. */
+/* A member runs the dry run that its leader reports. That dry run takes precedence over `machine try`. */
 static void dry_run_follow_leader(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     const struct report *leader =
         apply->leader != 0 && !raft_is_leader(apply->raft) ? node_report_of(apply, apply->leader) : NULL;
     uint64_t asked = leader != NULL ? leader->dry_run.number : 0;
+
     if (asked != 0 && asked != t->is.number)
         dry_run_set(apply, asked, &leader->dry_run.id);
     else if (asked != t->is.number && (!t->is_try || apply->now_ns - t->asked_ns > DRY_RUN_UNASKED_NS))
@@ -312,18 +340,22 @@ void node_dry_run_step(struct apply *apply)
     struct node_dry_run *t = apply->dry_run;
     if (!t->is_own) dry_run_follow_leader(apply);
     if (t->is.number != 0 && t->is.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
+
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
     if (child_has_ended(t->active) && t->is_try) dry_run_child_ended(apply, t->active);
+
     const struct child *successor = t->candidate != NULL ? t->candidate : t->active;
     if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(apply, successor->plan.parent))
         dry_run_fail_active(apply,
                             "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
+
     if (!child_runs(t->candidate) || (t->is_try && !child_runs(t->active))) return;
     if (t->is_try && t->active->base.index != t->candidate->base.index) {
         dry_run_close_children(apply); /* a new snapshot came between the two starts */
         return;
     }
+
     if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
     if (t->is_try) dry_run_compare(apply);
 }
@@ -337,18 +369,23 @@ void node_dry_run_request(struct apply *apply, const struct node_machine_request
                                "%s is trying another version; try again in a few seconds", apply->identity.name);
         return;
     }
+
     if (t->is.number == 0) {
         dry_run_set(apply, request->ticket, &request->id);
         t->is_try = true;
         t->end = apply->machine->halt.at;
         t->try_to = node_machine_limit(apply);
     }
+
     t->asked_ns = apply->now_ns;
     ret->commands = t->commands;
     ret->differences = t->differences;
+
+    /* Deliver the remaining differences before reporting a failure. */
     snprintf(ret->text, sizeof ret->text, "%s", t->lines[0] != 0 ? t->lines : t->is.why);
     if (t->is.state == DRY_RUN_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
     t->lines[0] = 0;
+
     ret->done = t->is.state == DRY_RUN_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
     if (ret->done || ret->error != 0) node_dry_run_end(apply);
 }

@@ -16,8 +16,8 @@
 
 #define HANDOVER_CHECK_NS    (50 * NODE_MS)     /* between two comparisons, unless there is news */
 #define HANDOVER_RETRY_NS    (1000 * NODE_MS)   /* between two transfers */
-#define HANDOVER_EVIDENCE_NS (15000 * NODE_MS)  /* for so long a leader must be slower */
-#define HANDOVER_MEMORY_NS   (300000 * NODE_MS) /* X15 */
+#define HANDOVER_EVIDENCE_NS (15000 * NODE_MS)  /* a leader must be slower for this long */
+#define HANDOVER_MEMORY_NS   (300000 * NODE_MS) /* how long a former leader keeps reporting its delay (X15) */
 
 enum {
     HANDOVER_MARGINS_PER_TIMEOUT = 10, /* a smaller difference in delay is not worth a handover */
@@ -43,6 +43,7 @@ struct node_handover {
 
 /* --- comparing the members --- */
 
+/* Whether delay_ns > 2 * other_ns + margin_ns, without overflow for DELAY_CANNOT_SERVE. */
 static bool delay_is_much_longer(uint64_t delay_ns, uint64_t other_ns, uint64_t margin_ns)
 {
     return delay_ns / 2 > other_ns && delay_ns - 2 * other_ns > margin_ns;
@@ -76,8 +77,10 @@ static struct log_point handover_next_point(const struct apply *apply)
 static bool handover_halted_later(const struct apply *apply, raft_member id, raft_member other_id)
 {
     const struct report *a = node_report_of(apply, id), *b = node_report_of(apply, other_id);
-    return a != NULL && b != NULL && a->change_index == b->change_index && a->halted_at.position != 0 &&
-           b->halted_at.index != 0 && log_point_compare(a->halted_at, b->halted_at) > 0;
+    if (a == NULL || b == NULL || a->change_index != b->change_index) return false;
+    if (a->halted_at.position == 0 || b->halted_at.index == 0) return false;
+
+    return log_point_compare(a->halted_at, b->halted_at) > 0;
 }
 
 /* How strongly this moment speaks for a handover to a candidate with this delay; 0 = not at all. */
@@ -119,6 +122,7 @@ static uint64_t handover_load_delay_ns(const struct apply *apply)
     return delay_ns != 0 ? MAX(delay_ns, node_majority_round_trip_ns(&apply->replication)) : 0;
 }
 
+/* Updates each voter's evidence, a leaky bucket: it fills while the voter is much faster, and drains otherwise. */
 static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, bool commands_wait)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
@@ -189,8 +193,12 @@ static raft_member handover_choose(const struct apply *apply)
 
 /* --- handing over --- */
 
+/* Stops accepting commands, so that the target can catch up before the transfer starts. */
 static void handover_begin(struct apply *apply, raft_member target)
 {
+    lk_assert(raft_is_leader(apply->raft));
+    lk_assert(target != apply->identity.member_id);
+
     struct handover_term *term = &apply->handover->term;
     term->target = target;
     term->hold_until_ns = apply->now_ns;
@@ -201,7 +209,7 @@ static void handover_begin(struct apply *apply, raft_member target)
     const uint64_t delay_ns = node_delay_ns(apply);
     term->hold_until_ns += MIN(2 * delay_ns, HANDOVER_EVIDENCE_NS);
 
-    /* A replay ends by itself, and says nothing about this node's speed. */
+    /* A replay is temporary, and says nothing about this node's speed. */
     if (!node_machine_is_starting(apply)) node_delay_remember(apply, HANDOVER_MEMORY_NS);
     node_reports_soon(apply);
 
@@ -246,7 +254,8 @@ static bool handover_would_return(const struct apply *apply, const struct config
            delay_is_much_longer(report->delay_ns, node_delay_ns(apply), apply->options.election_timeout_ns);
 }
 
-/* The core chooses the successor when this leader stops, is removed or has a lower priority. */
+/* Tells the core which members to avoid. The core chooses the successor when this leader stops, is removed or has a
+ * lower priority, but knows nothing about the members' replicas. */
 static void handover_advise_core(struct apply *apply)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;

@@ -5,11 +5,11 @@
  *   FETCH the chunks ──> RESTORE: a second machine starts from them ──> PLACE the snapshot, and adopt that machine
  *
  * - A follower that lags behind the leader's log fetches from the leader. If the core agrees, one transaction replaces
- *   the log, and ring, core and machine continue after the snapshot. This reason comes first.
+ *   the log, and ring, core and machine continue after the snapshot. This case has priority.
  * - D3: a replica that is halted or differs fetches from a healthy member. Its log stays.
  * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its donor has confirmed the
  *   stored checksum, and a machine has read it completely with the right hash.
- * - The node goes on asking during RESTORE, so that the donor keeps the log after the snapshot (J10). */
+ * - The node keeps asking during RESTORE, so that the donor keeps the log after the snapshot (J10). */
 #include <inttypes.h>
 #include <string.h>
 
@@ -53,9 +53,12 @@ static raft_index install_state_needed(const struct apply *apply)
 {
     raft_index needed = node_state_differs(apply) ? apply->diverged_at : apply->machine->halt.at.index;
     if (needed == 0 || (node_state_differs(apply) && !node_divergence_wants_state(apply))) return 0;
-    if (apply->skip_promise.at.index != 0 || node_machine_change_is_pending(apply) ||
-        apply->options.snapshot_after_bytes == 0)
-        return 0;
+
+    /* Another member's state may contain the very command that is about to be skipped (X5). */
+    if (apply->skip_promise.at.index != 0 || node_machine_change_is_pending(apply)) return 0;
+    if (apply->options.snapshot_after_bytes == 0) return 0;
+
+    /* The new snapshot must not be older than the newest state machine change, or than our own snapshot. */
     if (needed > apply->effects.commit) needed = apply->effects.commit;
     if (needed < node_machine_change_index(apply)) needed = node_machine_change_index(apply);
     return needed > node_snapshot_index(apply) ? needed : node_snapshot_index(apply);
@@ -71,11 +74,14 @@ static void install_cancel(struct apply *apply, bool drops_chunks)
 static void install_fail(struct apply *apply, const char *why)
 {
     struct node_install *in = apply->install;
+    lk_assert(in->child != NULL);
+
     /* If the snapshot is not to blame, its chunks stay. */
     bool is_blamed = in->child->fault.cause != CAUSE_FILE && in->child->fault.cause != CAUSE_PROCESS;
     if (is_blamed || !in->for_log)
         node_log(apply, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
                  in->snapshot.base.index, why);
+
     in->failed_ns = apply->now_ns;
     in->pause_ns = in->pause_ns == 0 || in->for_log ? INSTALL_PAUSE_NS : 2 * in->pause_ns;
     if (in->pause_ns > INSTALL_PAUSE_NS_MAX) in->pause_ns = INSTALL_PAUSE_NS_MAX;
@@ -91,11 +97,14 @@ static void install_fetch(struct apply *apply, const struct storage_incoming *he
 
     struct storage_snapshot is = snapshot_from_bytes(&chunk.head.snapshot);
     if (in->step != INSTALL_FETCH || is.base.index < in->needed) return;
+
     if (!snapshot_same(&in->snapshot, &is))
         node_log(apply, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64, is.base.index,
                  is.bytes, chunk.head.offset);
     in->snapshot = is;
     in->chunk_ns = apply->now_ns;
+
+    /* No more bytes: the donor confirms that we hold its whole snapshot. */
     if (chunk.count == 0) {
         if (held->complete && snapshot_same(&held->snapshot, &is))
             in->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_INCOMING});
@@ -121,18 +130,23 @@ static void install_replace_log(struct apply *apply, const struct entry_base *ba
                   " contradicts what is committed here: the group's safety is lost; keep "
                   "all data directories as they are and find the corrupt one",
                   base->index);
+
+    /* EUNAVAILABLE is temporary. Any other error means that the snapshot is not needed. */
     if (result.error != 0 && result.error != LOCKSTEP_EUNAVAILABLE) install_cancel(apply, true);
     if (result.error != 0) return;
+
     memcpy(configuration.bytes, from->bytes, from->count);
     storage_install(apply->storage, &configuration);
     apply->install->step = INSTALL_PLACE;
 }
 
+/* Waits until the child has restored the snapshot, which proves that the snapshot is usable, and then places it. */
 static void install_restore(struct apply *apply, const struct storage_status *status)
 {
     struct node_install *in = apply->install;
     const struct entry_base *base = &in->snapshot.base;
     if (!child_runs(in->child) && !child_has_ended(in->child)) return;
+
     if (in->for_log) memcpy(in->why, in->child->why, sizeof in->why);
     if (child_has_ended(in->child)) {
         install_fail(apply, in->child->why);
@@ -157,27 +171,39 @@ static bool install_log_replaced(struct apply *apply)
     struct raft_configuration core;
     struct entry_base base;
     struct raft_result result;
+
     node_take_and_perform(&apply->replication); /* perform what refers to the old log while the log still exists */
     ring_epoch_begin(apply->ring);
     bool done = storage_install_done(apply->storage, &base);
     ring_epoch_end(apply->ring, apply->ring_term, apply->ring_leads);
     if (!done) return false;
+
     node_snapshot_configuration(apply, &in->child->configuration, &configuration);
     node_configuration_install(&apply->replication, configuration_index, &configuration);
     node_configuration_core(&configuration, &core);
+
+    /* Step the core directly. The ring is already empty, so no effects for the old log may be taken in between. */
     const struct raft_event event = {.type = RAFT_EVENT_INSTALLED,
                                      .now_ns = apply->now_ns,
-                                     .as.install = {base.index, base.term, &core, configuration_index}};
+                                     .as.install = {.index = base.index,
+                                                    .term = base.term,
+                                                    .configuration = &core,
+                                                    .configuration_index = configuration_index}};
     raft_step(apply->raft, &event, &result);
+
     node_snapshots_installed(apply, base.index);
     node_log(apply, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index,
              base.term, in->snapshot.bytes);
     return true;
 }
 
+/* The storage has finished placing the snapshot. The child that restored it becomes the running state machine. */
 static void install_placed(struct apply *apply, const struct storage_status *status)
 {
     struct node_install *in = apply->install;
+    lk_assert(in->step == INSTALL_PLACE);
+    lk_assert(in->child != NULL);
+
     if (in->for_log) {
         if (!install_log_replaced(apply)) return;
     } else if (status->installs == in->installs) {
@@ -189,6 +215,7 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
                  in->snapshot.base.index);
         apply->counters.state_transfers++;
     }
+
     if (in->is_disputed) node_replay_abstain(apply, in->snapshot.base.index);
     apply->on_state_replaced(apply->listener, in->child->base.next_position, in->for_log);
     node_machine_adopt(apply, &in->child);
@@ -199,9 +226,12 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
 static void install_begin(struct apply *apply, bool for_log, raft_index needed)
 {
     struct node_install *in = apply->install;
-    if (in->pause_ns != 0 && apply->now_ns - in->failed_ns < (for_log ? INSTALL_PAUSE_NS : in->pause_ns)) return;
+    uint64_t pause_ns = for_log ? INSTALL_PAUSE_NS : in->pause_ns;
+    if (in->pause_ns != 0 && apply->now_ns - in->failed_ns < pause_ns) return;
+
     in->donor = for_log ? in->announced.from : node_member_past(apply, (struct log_point){needed, 0});
     if (in->donor == 0) return;
+
     in->step = INSTALL_FETCH;
     in->chunk_ns = for_log ? 0 : apply->now_ns;
     in->for_log = for_log;
@@ -223,16 +253,20 @@ void node_install_step(struct apply *apply)
     struct node_install *in = apply->install;
     struct storage_incoming held;
     struct storage_status status;
+
     /* A new leader may still have the entries, so fetching waits for its InstallSnapshot. */
     bool for_log =
         install_log_lags(apply) && (in->announced.term == raft_current_term(apply->raft) || node_install_runs(apply));
     raft_index needed = for_log ? in->announced.as.install.index : install_state_needed(apply);
-    if ((needed == 0 && in->step == INSTALL_IDLE) || !storage_incoming(apply->storage, &held)) return;
+    if (needed == 0 && in->step == INSTALL_IDLE) return;
+    if (!storage_incoming(apply->storage, &held)) return; /* the storage is still busy with our last request */
+
     storage_status_read(apply->storage, &status);
     if (in->step == INSTALL_PLACE) {
         install_placed(apply, &status);
         return;
     }
+
     if (in->step != INSTALL_IDLE && !install_is_useful(apply, for_log, needed))
         install_cancel(apply, needed == 0 && !install_log_lags(apply));
     if (in->step == INSTALL_IDLE && needed != 0) install_begin(apply, for_log, needed);

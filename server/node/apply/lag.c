@@ -34,7 +34,7 @@ struct node_lag {
     raft_index period_commit;
     uint64_t apply_ns;                           /* the machine's total working time when its timer began */
     uint64_t peak_ns, peak_at_ns;                /* the longest recent wait in any stage */
-    uint64_t remembered_ns, remembered_until_ns; /* X15 */
+    uint64_t remembered_ns, remembered_until_ns; /* see node_delay_remember() */
 };
 
 /* O7: the last entry that waits for this node's machine. A leader's clients also wait for the entries that are not
@@ -42,6 +42,7 @@ struct node_lag {
 static raft_index lag_last_waiting(const struct apply *apply)
 {
     if (raft_is_leader(apply->raft)) return raft_last_index(apply->raft);
+
     const struct report *leader = apply->leader != 0 ? node_report_of(apply, apply->leader) : NULL;
     raft_index commit = raft_commit_index(apply->raft);
     return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
@@ -74,7 +75,8 @@ static void delay_measure(struct apply *apply)
     struct node_lag *lag = apply->lag;
     const struct runner_status *machine = node_machine_status(apply);
 
-    /* The end of a flush wakes the loop. The end of apply() does not on a follower, so the machine's own clock counts. */
+    /* The end of a flush wakes the loop, so the loop's clock is accurate. The end of apply() does not wake a
+     * follower, so the state machine's own clock caps that wait. */
     if (lag->journal.index != 0 && raft_durable_index(apply->raft) >= lag->journal.index) {
         delay_note(apply, lag->clock_ns - lag->journal.began_ns);
         lag->journal.index = 0;
@@ -106,13 +108,16 @@ void node_lag_step(struct apply *apply)
 {
     struct node_lag *lag = apply->lag;
     const struct child *child = apply->machine->child;
-    raft_index applied = node_machine_status(apply)->applied_index, last = lag_last_waiting(apply);
+    raft_index applied = node_machine_status(apply)->applied_index;
+    raft_index last = lag_last_waiting(apply);
     bool was_late = node_machine_is_late(apply);
     lag->clock_ns += apply->passed_ns;
 
+    /* Drop the marks that have been applied. The age of the oldest remaining mark is the lag. */
     while (lag->marks_first < lag->marks_next &&
            (applied >= last || applied >= lag->marks[lag->marks_first % LAG_MARKS].index))
         lag->marks_first++;
+
     uint64_t count = lag->marks_next - lag->marks_first;
     const struct lag_mark *newest = &lag->marks[(lag->marks_next - 1) % LAG_MARKS];
     bool is_due = count == 0 || (last > newest->index && lag->clock_ns - newest->ns >= LAG_MARK_NS);

@@ -19,7 +19,7 @@
 
 #define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
-enum { MACHINE_QUICK_TRIES = 4 }; /* faults at different places, before the node waits between tries */
+enum { MACHINE_QUICK_TRIES = 4 }; /* faults at different places before the node starts to back off */
 
 void node_machine_answer_from(struct apply *apply, const log_position *unanswered)
 {
@@ -41,11 +41,14 @@ void node_machine_end(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
     struct runner_status status;
+
     if (m->child != NULL && m->child->process != NULL && m->child->fault.cause != CAUSE_GARBAGE) {
-        /* X5: clients may have got answers since this iteration's look at the board. */
+        /* Read the board once more: clients may have received answers since the last read, and a skip must never
+         * take back a command that was answered (X5). */
         channel_status_read(&m->child->channel, &status);
         if (status.applied_index <= m->child->granted) machine_note_progress(m, &status);
     }
+
     node_child_close(apply, &m->successor);
     node_child_close(apply, &m->child);
     node_queries_rewind(apply);
@@ -53,11 +56,17 @@ void node_machine_end(struct apply *apply)
     apply->changed = true;
 }
 
+/* Makes *by the child that answers clients, in place of the current one. */
 static void machine_replace(struct apply *apply, struct child **by)
 {
+    lk_assert(*by != NULL);
+    lk_assert(*by != apply->machine->child);
+
+    /* `by` may point to the successor, which node_machine_end() would close. */
     struct child *child = *by;
     *by = NULL;
     node_machine_end(apply);
+
     apply->machine->child = child;
     child->plan.applies = true;
     node_machine_answer_from(apply, apply->machine->unanswered);
@@ -69,6 +78,7 @@ static void machine_forget_faults(struct apply *apply)
     struct node_machine *m = apply->machine;
     if (m->halt.at.index != 0) node_log(apply, NODE_LOG_INFO, "the machine is no longer halted");
     if (m->faults > 0) m->retry_ns = 0;
+
     m->halt.at = m->fault_at = (struct log_point){0, 0};
     m->faults = 0;
     m->pause_ns = m->suspects_first = m->suspects_last = m->suspect_index = 0;
@@ -83,11 +93,14 @@ void node_machine_adopt(struct apply *apply, struct child **child)
     machine_forget_faults(apply);
     if (node_state_differs(apply)) node_replay_settle(apply, false);
     node_divergence_end(apply);
+
+    /* The snapshot may cover an entry that has declared this node silent; see node_era(). */
     node_era_end(&apply->replication);
 }
 
 /* --- faults ----------------------------------------------------------------------------------------------------- */
 
+/* Where in the log the child has failed. Position 0 means before the entry, rather than at one of its commands. */
 static struct log_point machine_fault_point(const struct child *child)
 {
     if (!child->status.started) return child->start;
@@ -106,9 +119,11 @@ static void machine_advise_memory(struct apply *apply)
     struct node_machine *m = apply->machine;
     const struct machine_halt *halt = &m->halt;
     bool has_command = halt->fault.call == CALL_APPLY;
+
     snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", apply->identity.name,
              facts[halt->memory_fault], has_command ? "command" : "log entry",
              has_command ? halt->at.position : halt->at.index);
+
     if (halt->memory_fault != MEMORY_FAULT_KILLED && apply->options.memory_bytes < apply->host.memory_bytes_max)
         text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
                     text_about_bytes(apply->options.memory_bytes).text);
@@ -129,6 +144,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
                                     .version = child->version,
                                     .mark = child->status.call.suspect};
     memcpy(m->halt.why, child->why, sizeof m->halt.why);
+
     if (child->memory_fault != MEMORY_FAULT_NONE)
         machine_advise_memory(apply);
     else if (child->fault.call != CALL_APPLY)
@@ -139,27 +155,35 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
                  "%s is halted at command %" PRIu64 ": %s; if that persists, run `lockstep machine skip %" PRIu64
                  "`, or upgrade to a fixed machine",
                  apply->identity.name, at.position, fault_text(m->halt.shown_fault).text, at.position);
+
     if (is_new) node_log(apply, NODE_LOG_ERROR, "%s", m->advice);
     node_reports_soon(apply);
 }
 
-/* X3: count the fault of a child that has ended. */
+/* Counts a child's fault. A second fault at the same place halts the replica (X3). */
 static void machine_count_fault(struct apply *apply, const struct child *child)
 {
     struct node_machine *m = apply->machine;
     struct log_point at = machine_fault_point(child);
-    /* X8: the next start does without hashes, figures or snapshots, unless a successor needs the snapshot. */
+
+    /* The next start can do without hashes, figures or snapshots, unless a successor needs the snapshot (X8). */
     bool is_optional = child->fault.call == CALL_HASH || child->fault.call == CALL_REPORT ||
                        (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
+
     /* A new version may have failed to start at this very command. That fault does not count against the command. */
     bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
     if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_halt_at(apply, child, at);
+
     m->fault_at = at;
     if (child->fault.call == CALL_APPLY) {
         m->suspects_first = child->status.call.batch_position;
         m->suspects_last = at.position;
     }
-    if (++m->faults < MACHINE_QUICK_TRIES && m->halt.at.index == 0) return;
+
+    /* Restart immediately at first, and with exponential back-off once the fault looks permanent. */
+    m->faults++;
+    if (m->faults < MACHINE_QUICK_TRIES && m->halt.at.index == 0) return;
+
     m->pause_ns = m->pause_ns == 0 ? MACHINE_RETRY_NS_MIN : 2 * m->pause_ns;
     if (m->pause_ns > MACHINE_RETRY_NS_MAX) m->pause_ns = MACHINE_RETRY_NS_MAX;
     m->retry_ns = apply->now_ns + m->pause_ns;
@@ -167,13 +191,15 @@ static void machine_count_fault(struct apply *apply, const struct child *child)
 
 static void machine_child_ended(struct apply *apply, const struct child *child)
 {
-    if (child->fault.cause == CAUSE_OUTDATED) return;
+    lk_assert(child_has_ended(child));
+    if (child->fault.cause == CAUSE_OUTDATED) return; /* not a fault: the child is simply restarted */
     if (child->has_unreadable_log) {
         node_fail(apply, child->fault.detail,
                   "%s: %s; start the node again, which asks the others for the entry, and look at its disk",
                   apply->options.data_directory, child->why);
         return;
     }
+
     char command[48] = "";
     if (child->fault.call == CALL_APPLY)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
@@ -182,13 +208,17 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The machine of %s failed%s: %s.",
                        apply->identity.name, command, child->why);
     apply->counters.machine_faults++;
+
     if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY) {
         apply->machine->suspect_index = machine_fault_point(child).index;
         apply->machine->lacked_memory = child->memory_fault != MEMORY_FAULT_NONE;
     }
     if (child->fault.call == CALL_APPLY && child->memory_fault != MEMORY_FAULT_NONE)
         apply->machine->leaky_index = child->status.call.at.index;
-    if (child->fault.call != CALL_QUERY || !node_queries_blame(apply, child->fault)) machine_count_fault(apply, child);
+
+    /* A query that crashes the state machine fails on its own, and does not count towards a halt (X8). */
+    bool is_query_fault = child->fault.call == CALL_QUERY && node_queries_blame(apply, child->fault);
+    if (!is_query_fault) machine_count_fault(apply, child);
 }
 
 static bool machine_has_passed(const struct apply *apply, struct log_point point)
@@ -200,19 +230,25 @@ static bool machine_has_passed(const struct apply *apply, struct log_point point
 
 /* --- the step --------------------------------------------------------------------------------------------------- */
 
+/* Starts a child from the parent's state, or from the newest snapshot if parent is NULL. Returns NULL if the start
+ * has to wait. */
 static struct child *machine_open_child(struct apply *apply, struct child *parent)
 {
     const struct node_machine *m = apply->machine;
     if (apply->now_ns < m->retry_ns || node_state_differs(apply) || node_install_replaces_log(apply)) return NULL;
     if (parent == NULL && node_verification_is_awaited(apply)) return NULL;
+
     /* A halted machine does not try again while a machine change is pending, or another state needs the memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
+
     const raft_index leaky_index = m->leaky_index > node_snapshot_index(apply) ? m->leaky_index : 0;
     /* X14: a replay from the snapshot before may repeat an earlier leak, so even a slow snapshot is worth the wait. */
     if (parent == NULL && leaky_index != 0 && node_snapshots_busy(apply)) return NULL;
+
     /* X14: the next entry may leak, too. So a snapshot must cover this entry before the next one begins. */
     const bool is_in_leak = parent != NULL && parent->end.index == leaky_index;
+
     return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
                                                        .parent = parent,
                                                        .suspects_first = m->suspects_first,
@@ -242,6 +278,7 @@ static void machine_succeed(struct apply *apply)
     } else if (m->successor == NULL) {
         m->successor = machine_open_child(apply, m->child);
     } else if (child_runs(m->successor) && !node_answers_wait(apply) && !machine_has_events(apply)) {
+        /* The old child's answers and events are all delivered, so closing it loses nothing. */
         node_log(apply, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
                  apply->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
                  apply->lag_ns / NODE_MS);
@@ -256,15 +293,19 @@ static void machine_follow_child(struct apply *apply)
     const struct runner_status *status = &m->child->status;
     machine_note_progress(m, status);
     if (!node_machine_is_starting(apply)) m->skipped = status->skipped;
+
+    /* The fault was transient. Take a snapshot, so that no later start has to pass that place again. */
     if (m->faults > 0 && machine_has_passed(apply, m->fault_at) && machine_has_passed(apply, m->halt.at)) {
         machine_forget_faults(apply);
         m->snapshot_owed = true;
     }
+
     if (m->snapshot_owed && node_snapshot_want(apply)) m->snapshot_owed = false;
     if (status->at_end) machine_succeed(apply);
 }
 
-/* SV1: the child has started. The table of the previous child stays until then, so that calls wait for a restart. */
+/* Reads the method table of a child that has started (SV1). The previous table stays until then, so that calls wait
+ * during a restart instead of failing. */
 static void machine_learn_service(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
@@ -274,11 +315,16 @@ static void machine_learn_service(struct apply *apply)
     int rc = count > 0 ? service_table_read(m->child->channel.service, count, &service, why, sizeof why) : 0;
     if (rc == LOCKSTEP_ENOMEM) return; /* the next iteration tries again */
     if (rc != 0) node_log(apply, NODE_LOG_ERROR, "the machine's methods are not served: %s", why);
+
     free(m->service);
     m->service = service;
-    m->kind = m->child->status.has_entities  ? NODE_MACHINE_ENTITIES
-              : m->child->status.has_runtime ? NODE_MACHINE_MANAGED
-                                             : NODE_MACHINE_PLAIN;
+
+    if (m->child->status.has_entities)
+        m->kind = NODE_MACHINE_ENTITIES;
+    else if (m->child->status.has_runtime)
+        m->kind = NODE_MACHINE_MANAGED;
+    else
+        m->kind = NODE_MACHINE_PLAIN;
     m->child->has_shown_service = true;
 }
 
@@ -286,20 +332,27 @@ void node_machine_step(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
     if (m->change_index != node_machine_change_index(apply)) {
+        /* A skip, or an upgrade at an earlier command, may have removed the cause of the faults. */
         if (node_machine_changes_reach_back(apply, m->change_index, UINT64_MAX)) machine_forget_faults(apply);
+
         /* X5: a skip has taken back all that a machine had applied from there on. */
         const struct machine_change *newest = &node_record(apply)->newest;
         if (newest->kind == MACHINE_CHANGE_SKIP && m->reached.position >= newest->at.position)
             m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};
+
         m->change_index = node_machine_change_index(apply);
         m->snapshot_owed = true;
         node_reports_soon(apply);
     }
+
     if (m->child != NULL && m->child->status.started && !m->child->has_shown_service) machine_learn_service(apply);
+
+    /* Deliver the answers that a failed child has published, before closing its channel. */
     if (child_has_ended(m->child) && !node_answers_wait(apply)) {
         machine_child_ended(apply, m->child);
         node_machine_end(apply);
     }
+
     struct child *first = m->child == NULL ? machine_open_child(apply, NULL) : NULL;
     if (first != NULL) machine_replace(apply, &first);
     if (child_runs(m->child)) machine_follow_child(apply);
@@ -314,6 +367,7 @@ void node_machine_start(struct apply *apply, raft_index commit)
                                           .replies_bytes = first->session_replies_bytes,
                                           .expiry_ns = first->session_expiry_ms * NODE_MS,
                                           .keys_max = first->keys_max};
+
     m->replay_index = commit;
     m->change_index = node_machine_change_index(apply);
     m->snapshot_owed = m->change_index > node_snapshot_index(apply);
@@ -325,6 +379,7 @@ static void machine_status(const struct apply *apply, struct node_status *ret)
     const struct node_machine *m = apply->machine;
     ret->version = plugin_version(apply->options.plugin);
     if (ret->operational) ret->version = child_runs(m->child) ? m->child->version : node_record(apply)->active;
+
     ret->machine_halted = m->halt.at.index != 0;
     if (ret->machine_halted)
         node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED, "%s",

@@ -12,7 +12,7 @@
 
 enum { BAD_RELEASE_SKIPS = 3 };
 #define BAD_RELEASE_GAP_NS   (600000 * NODE_MS) /* skips that are further apart are not in a row */
-#define BAD_RELEASE_SHOWN_NS (60000 * NODE_MS)  /* after the last skip; as long as X7 refuses that command's bytes */
+#define BAD_RELEASE_SHOWN_NS (60000 * NODE_MS)  /* after the last skip; as long as X7 rejects that command's bytes */
 
 struct known_change {
     struct machine_change is;
@@ -21,8 +21,8 @@ struct known_change {
 };
 
 struct node_machine_changes {
-    struct known_change
-        *list; /* in the order of their entries. Machine changes are rare, so the list grows by realloc(). */
+    /* In log order. Machine changes are rare, so the list grows by realloc(). */
+    struct known_change *list;
     size_t count;
     unsigned skips_in_a_row; /* of the active version */
     uint64_t skipped_ns;     /* when the last of them was committed */
@@ -72,9 +72,13 @@ struct log_point node_version_end(const struct apply *apply, struct log_point st
         const struct known_change *d = &apply->machine_changes->list[i];
         struct machine_version there = d->version;
         if (d->is.kind == MACHINE_CHANGE_SKIP || log_point_compare(d->is.at, start) <= 0) continue;
+
+        /* A later change, such as a rollback, may override this one at the same place. */
         node_version_at(apply, d->is.index, d->is.at, &there);
-        if (!version_same(&there.id, id) && (end.index == 0 || log_point_compare(d->is.at, end) < 0)) end = d->is.at;
+        bool is_earliest = end.index == 0 || log_point_compare(d->is.at, end) < 0;
+        if (is_earliest && !version_same(&there.id, id)) end = d->is.at;
     }
+
     return end;
 }
 
@@ -92,6 +96,7 @@ int node_machine_changes_skips(const struct apply *apply, raft_index base, struc
 {
     struct skipped_command *skips = malloc((apply->machine_changes->count + 1) * sizeof *skips);
     if (skips == NULL) return LOCKSTEP_ENOMEM;
+
     *ret = skips;
     *ret_count = 0;
     for (size_t i = 0; i < apply->machine_changes->count; i++) {
@@ -104,11 +109,14 @@ int node_machine_changes_skips(const struct apply *apply, raft_index base, struc
 raft_index node_machine_changes_limit(const struct apply *apply)
 {
     raft_index limit = UINT64_MAX;
+
+    /* Walk the uncommitted configurations. Each repeats the newest change, so look only at those that introduce one. */
     for (const struct storage_configuration *c = node_configuration(&apply->replication);
          c != node_configuration_committed(&apply->replication); c--) {
         const struct machine_change *d = &c->configuration.machine.newest;
         if (d->index == c->index && d->at.index <= limit) limit = d->at.index - 1;
     }
+
     return limit;
 }
 
@@ -116,10 +124,14 @@ raft_index node_machine_changes_limit(const struct apply *apply)
 
 static int machine_changes_insert(struct node_machine_changes *d, size_t place, const struct machine_record *record)
 {
+    lk_assert(place <= d->count);
+
     struct known_change *list = realloc(d->list, (d->count + 1) * sizeof *list);
     if (list == NULL) return LOCKSTEP_ENOMEM;
-    memmove(&list[place + 1], &list[place], (d->count++ - place) * sizeof *list);
-    list[place] = (struct known_change){record->newest, record->active, record->skipped[0]};
+
+    memmove(&list[place + 1], &list[place], (d->count - place) * sizeof *list);
+    list[place] = (struct known_change){.is = record->newest, .version = record->active, .skipped = record->skipped[0]};
+    d->count++;
     d->list = list;
     return 0;
 }
@@ -130,11 +142,13 @@ static int machine_change_read(struct apply *apply, raft_index index, struct con
     const uint8_t *entry = NULL;
     struct entry_header header;
     struct ring_slot slot;
+
     if (ring_find(apply->ring, index, &slot) == 0) entry = ring_at(apply->ring, slot.pos);
     int rc = entry != NULL ? entry_header_read(entry, slot.bytes, &header)
                            : storage_read(apply->machine_reader, index, &entry, &header);
     if (rc == 0) rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, ret);
     storage_read_end(apply->machine_reader);
+
     return rc == 0 && ret->machine.newest.index != index ? LOCKSTEP_ECORRUPT : rc;
 }
 
@@ -153,19 +167,24 @@ int node_machine_changes_recover(struct apply *apply, raft_index snapshot)
 bool node_machine_changes_commit(struct apply *apply, const struct storage_configuration *configuration)
 {
     const struct machine_record *record = &configuration->configuration.machine;
+
+    /* During startup, node_machine_changes_recover() fills the list instead. */
     if (!node_is_operational(apply) || record->newest.index != configuration->index) return false;
+
     if (machine_changes_insert(apply->machine_changes, apply->machine_changes->count, record) != 0)
         node_fail(apply, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
+
     if (record->newest.kind != MACHINE_CHANGE_SKIP ||
         apply->now_ns - apply->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
         apply->machine_changes->skips_in_a_row = 0;
+
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
-        apply->machine_changes->skips_in_a_row += record->newest.at.position >= record->active_from;
+        if (record->newest.at.position >= record->active_from) apply->machine_changes->skips_in_a_row++;
         apply->machine_changes->skipped_ns = apply->now_ns;
         struct skipped_text skipped = skipped_text(&record->skipped[0]);
         node_log(apply, NODE_LOG_WARN, "%s", skipped.text);
-        node_event_log_add(&apply->common, LEVEL_WARN, "", "C%s.", skipped.text + 1);
+        node_event_log_add(&apply->common, LEVEL_WARN, "", "C%s.", skipped.text + 1); /* capitalizes "command" */
     } else {
         node_log(apply, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
                  apply->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
@@ -173,6 +192,7 @@ bool node_machine_changes_commit(struct apply *apply, const struct storage_confi
         node_event_log_add(&apply->common, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
                            apply->options.plugin->name, record->active.text, record->active_from);
     }
+
     return true;
 }
 
@@ -181,6 +201,7 @@ void node_machine_changes_forget(struct apply *apply, raft_index index)
     struct node_machine_changes *d = apply->machine_changes;
     size_t old = 0;
     while (old < d->count && d->list[old].is.index <= index) old++;
+
     d->count -= old;
     if (old > 0) memmove(d->list, d->list + old, d->count * sizeof *d->list);
 }
@@ -189,12 +210,16 @@ static void machine_changes_status(const struct apply *apply, struct node_status
 {
     ret->format_level = node_format_level(&apply->replication);
     if (!node_is_operational(apply)) return;
+
     const struct machine_record *record = node_record(apply);
     const struct node_machine_changes *d = apply->machine_changes;
     ret->commands_skipped = node_machine_skipped(apply);
-    if (d->skips_in_a_row >= BAD_RELEASE_SKIPS && raft_is_leader(apply->raft) && record->active_index != 0 &&
-        !version_same(&record->previous.id, &record->active.id) &&
-        (apply->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(apply)))
+
+    if (d->skips_in_a_row < BAD_RELEASE_SKIPS || !raft_is_leader(apply->raft)) return;
+
+    bool can_roll_back = record->active_index != 0 && !version_same(&record->previous.id, &record->active.id);
+    bool is_current = apply->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(apply);
+    if (can_roll_back && is_current)
         node_warn(
             ret, PROBLEM_BAD_RELEASE,
             "%s %s is a bad release: it has failed at %u commands in a row; roll back to version %s on the computer "

@@ -5,7 +5,7 @@
  *     not the member, because a member on a slow link does not know what it lacks.
  *   - A report is measured when it arrives, so the time between two reports does not count as lag. The leader also has
  *     the match indexes, which are always current.
- *   - Every node keeps a history. So every node can answer for all, and a new leader knows at once who is behind. */
+ *   - Every node keeps a history. So every node can answer for all, and a new leader knows immediately who lags. */
 #include <sys/param.h>
 
 #include "server/node/apply/apply.h"
@@ -54,6 +54,7 @@ void node_commit_history_step(struct apply *apply)
     while (progress->marks[progress->mark_count - 1].index > commit) progress->mark_count--;
     if (progress->marks[progress->mark_count - 1].index == commit) return;
 
+    lk_assert(progress->mark_count >= 1);
     if (progress->mark_count == PROGRESS_MARKS) progress_thin_out(progress);
     progress->marks[progress->mark_count++] = (struct commit_mark){commit, progress->clock_ns};
 }

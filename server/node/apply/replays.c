@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply
- * hash is a chain (M6), so the newest hashes cover all answers since its last reset (D6).
- * U14: also remembers the build whose replica has last agreed with another member.
- * D8: also remembers that the replica is outvoted.
- * Owns: the file `hashes`, a struct replay_record, which is overwritten in place, so also on a full disk. It is flushed only for D8.
- * Otherwise an older record is still true, and a missing record only costs a comparison. */
+/* replays.c - compares a replay of the log with this node's hashes from the first run (D5). The reply hash is a
+ * chain (M6), so the newest hashes cover all answers since the last reset (D6).
+ *
+ * Owns: the file `hashes`, a struct replay_record. The record also names the build that last agreed with another
+ * member (U14), and says whether the replica is outvoted (D8). It is overwritten in place, which works on a full
+ * disk. Only the outvoted state is flushed: otherwise an older record is still true, and a missing one only costs a
+ * comparison. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -105,23 +106,29 @@ const char *node_build_suspicion(const struct apply *apply)
     return node_build_is_new(apply) ? "; this build of lockstep is new here, so first try the previous build" : "";
 }
 
-/* A replica that has differed may get another member's state. It agrees then, but that proves nothing about the build. */
+/* The first divergence is final. After a state transfer the replica agrees again, but that proves nothing about the
+ * build. */
 void node_build_compared(struct apply *apply, bool agrees)
 {
     struct node_replays *r = apply->replays;
     if (!node_build_is_new(apply) || r->build_has_differed) return;
+
     r->build_has_differed = !agrees;
-    if (agrees) r->is.build = r->build;
-    if (agrees) node_log(apply, NODE_LOG_INFO, "this build is new here, and its replica has passed the comparison");
+    if (agrees) {
+        r->is.build = r->build;
+        node_log(apply, NODE_LOG_INFO, "this build is new here, and its replica has passed the comparison");
+    }
     apply->changed = true;
 }
 
-/* Also reads a child that has just ended, because its last hashes cover the last answers. */
+/* Compares a replay that has reached the stored hashes, and then keeps those hashes current. Also used for a child
+ * that has just failed, because its last hashes cover its last answers. */
 static void replays_follow(struct apply *apply, const struct runner_status *status)
 {
     struct node_replays *r = apply->replays;
     raft_index index = r->is.newest.index;
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
+
     if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->is.newest)) {
         r->alarm = r->is.differs = r->is.abstains = index;
         r->alarm_until_ns = apply->now_ns + PROBLEM_INCIDENT_NS;
@@ -132,6 +139,7 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
         node_build_compared(apply, false);
         node_reports_forget(apply);
     }
+
     if (status->hash_index >= node_machine_change_index(apply))
         r->is.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
 }
@@ -149,6 +157,8 @@ static void replays_note_outvoted(struct apply *apply)
 void node_replays_step(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
+
+    /* After a restore or recovery, the stored hashes belong to another history. */
     if (r->is.cluster_id != replication_cluster_id(&apply->replication))
         r->is = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
     replays_note_outvoted(apply);
@@ -158,7 +168,10 @@ void node_replays_step(struct apply *apply)
         r->is.newest.index = 0;
     else if (apply->machine->child != NULL)
         replays_follow(apply, &apply->machine->child->status);
+
+    /* Hand a changed record to the control thread, at a limited rate. */
     if (apply->now_ns < r->store_ns || r->stores || memcmp(&r->is, &r->stored, sizeof r->is) == 0) return;
+
     r->is.version = FORMAT_WRITTEN(HASHES, node_format_level(&apply->replication));
     r->is.crc = replay_record_crc(&r->is);
     r->stored = r->is;
@@ -209,6 +222,7 @@ static void replays_status(const struct apply *apply, struct node_status *ret)
         node_warn(ret, PROBLEM_REPLAY_DIFFERS,
                   "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state%s",
                   index, node_build_suspicion(apply));
+
     if (apply->replays->build_has_differed)
         node_warn(ret, PROBLEM_BUILD_DIFFERS,
                   "this node has run lockstep %s (%s) since its start, and its replica has differed",
@@ -221,9 +235,12 @@ static int replays_open(struct apply *apply)
     struct disk_file *file = replays_file(apply, DISK_READ_ONLY);
     if (file != NULL) (void)apply->options.disk->pread(file, &r->stored, sizeof r->stored, 0, &(size_t){0});
     apply->options.disk->close(file);
+
     const struct node_build *build = &apply->options.build;
     r->build = r->is.build =
         crc32c_extend(crc32c(build->version, strlen(build->version)), build->commit, strlen(build->commit));
+
+    /* Ignore a missing or torn record. */
     if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version)) r->is = r->stored;
     r->flushed_outvoted = replay_record_outvoted(&r->is);
     return 0;

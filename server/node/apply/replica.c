@@ -34,16 +34,21 @@ bool node_machine_fails(const struct apply *apply)
 bool node_machine_is_starting(const struct apply *apply)
 {
     const struct runner_status *status = node_machine_status(apply);
-    return !status->started || status->at_end || status->applied_index < apply->machine->reached.index ||
-           (status->applied_index < apply->machine->replay_index && !status->parked);
+    if (!status->started || status->at_end) return true;
+    if (status->applied_index < apply->machine->reached.index) return true; /* replaying after a fault */
+
+    /* Replaying after the node's start. A parked state machine will never finish that. */
+    return status->applied_index < apply->machine->replay_index && !status->parked;
 }
 
 raft_index node_machine_limit(const struct apply *apply)
 {
-    raft_index limit = apply->effects.commit, promised = apply->skip_promise.at.index,
-               open = node_machine_changes_limit(apply);
+    raft_index limit = apply->effects.commit;
+    raft_index promised = apply->skip_promise.at.index;
     if (promised != 0 && promised <= limit) limit = promised - 1;
-    return open < limit ? open : limit;
+
+    raft_index change_limit = node_machine_changes_limit(apply);
+    return change_limit < limit ? change_limit : limit;
 }
 
 const struct session_limits *apply_sessions(const struct apply *apply)

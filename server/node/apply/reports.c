@@ -9,7 +9,7 @@
  *   - A replica reports no hash from before the newest machine change that it knows. So equal indexes mean equal
  *     versions and equal skipped commands (U3, X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
- *   - A report says how things are, not what has changed. A lost report only delays. */
+ *   - A report carries state rather than changes, so losing one only causes a delay. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -35,8 +35,8 @@ struct report_peer {
     uint64_t heard_ns;
     uint64_t boot_seen; /* the member's start by its handshake, when the report came */
     raft_index known_since;
-    raft_index
-        first_applied; /* in the first report of the member's process. An agreement before that entry is stale. */
+    raft_index first_applied; /* in the first report of the member's process; earlier agreements are stale */
+
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
     enum majority majority;
@@ -123,8 +123,9 @@ static bool report_comes_too_early(const struct apply *apply, const struct repor
 {
     const struct runner_hashes *own = apply->reports->own.hashes;
     raft_index reached = own[0].index > own[1].index ? own[0].index : own[1].index;
-    return newer->boot == old->boot && newer->change_index == old->change_index &&
-           reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
+    if (newer->boot != old->boot || newer->change_index != old->change_index) return false;
+
+    return reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
 }
 
 bool node_report_take(struct apply *apply, const struct transport_message *message, const struct report *received)
@@ -133,21 +134,28 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
     struct report_peer *peer = &apply->reports->peers[message->peer];
     if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
     if (report.boot == peer->report.boot && report.number < peer->report.number) return false;
+
     const bool is_new_process = report.boot != peer->report.boot;
     if (node_clock_take(&apply->replication, message, &report.clock, is_new_process)) node_reports_soon(apply);
-    if (is_new_process) peer->known_since = raft_last_index(apply->raft);
-    if (is_new_process) peer->first_applied = report.applied_index;
+    if (is_new_process) {
+        peer->known_since = raft_last_index(apply->raft);
+        peer->first_applied = report.applied_index;
+    }
+
     /* A new process has heard nothing yet, and a halted member needs to know how far this node is. */
     if (is_new_process || log_point_compare(report.halted_at, peer->report.halted_at) != 0) node_reports_soon(apply);
+
     /* D2: this node's next hashes may decide a difference between two other members. */
     if ((report.flags & REPORT_ALARM) != 0 && apply->reports->due_ns > apply->now_ns + REPORT_URGENT_NS)
         apply->reports->due_ns = apply->now_ns + REPORT_URGENT_NS;
+
     text_printable(report.dry_run.why, sizeof report.dry_run.why, report.dry_run.why,
                    strnlen(report.dry_run.why, sizeof report.dry_run.why));
     if (report_comes_too_early(apply, &peer->report, &report))
         memcpy(report.hashes, peer->report.hashes, sizeof report.hashes);
     else
         report_read_confirmed(&report, peer->confirmed);
+
     apply->was_watched |= (report.flags & REPORT_WAS_WATCHED) != 0;
     peer->report = report;
     peer->heard_ns = apply->now_ns;
@@ -176,6 +184,7 @@ void node_reports_forget(struct apply *apply)
     struct node_reports *r = apply->reports;
     node_reports_drop_hashes(apply);
     node_reports_soon(apply);
+
     r->forgot_ns = apply->now_ns;
     r->forgot_commit = raft_commit_index(apply->raft);
     r->differing = r->replies_differing = 0;
@@ -191,6 +200,7 @@ static const struct report *report_of(const struct apply *apply, raft_member id)
 {
     static const struct report none;
     if (id == apply->identity.member_id) return &apply->reports->own;
+
     unsigned peer = node_peer_of(&apply->replication, id);
     if (peer == RAFT_MEMBERS_MAX || apply->reports->peers[peer].from != id) return &none;
     return &apply->reports->peers[peer].report;
@@ -199,11 +209,11 @@ static const struct report *report_of(const struct apply *apply, raft_member id)
 const struct report *node_report_of(const struct apply *apply, raft_member id)
 {
     const struct report *report = report_of(apply, id);
-    if (report->format_level == 0) return NULL;
+    if (report->format_level == 0) return NULL; /* the empty report */
     if (id == apply->identity.member_id) return report;
-    return apply->now_ns - apply->reports->peers[node_peer_of(&apply->replication, id)].heard_ns < REPORT_VALID_NS
-               ? report
-               : NULL;
+
+    uint64_t heard_ns = apply->reports->peers[node_peer_of(&apply->replication, id)].heard_ns;
+    return apply->now_ns - heard_ns < REPORT_VALID_NS ? report : NULL;
 }
 
 bool node_report_is_awaited(const struct apply *apply, raft_member id)
@@ -211,6 +221,7 @@ bool node_report_is_awaited(const struct apply *apply, raft_member id)
     unsigned peer = node_peer_of(&apply->replication, id);
     if (peer == RAFT_MEMBERS_MAX || peer == apply->options.self || node_peer_at(&apply->replication, peer)->lost)
         return false;
+
     return node_report_of(apply, id) == NULL ||
            apply->reports->peers[peer].boot_seen != node_peer_at(&apply->replication, peer)->boot_seen;
 }
@@ -229,8 +240,9 @@ bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *
         const struct report *report = node_report_of(apply, c->members[i].id);
         if (c->members[i].role == CONFIGURATION_LEARNER) continue;
         voters++;
-        holding += report != NULL && holds(context, report);
+        if (report != NULL && holds(context, report)) holding++;
     }
+
     return holding > voters / 2;
 }
 
@@ -239,6 +251,7 @@ bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *
 static bool report_is_outvoted(const struct report_peer *peer)
 {
     if (!report_peer_differs(peer) || peer->majority != MAJORITY_HERE) return false;
+
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (memcmp(&peer->report.hashes[i], &peer->theirs, sizeof peer->theirs) == 0) return true;
     return false;
@@ -262,6 +275,8 @@ bool node_member_has_passed(const struct apply *apply, raft_member id, struct lo
     if ((report->flags & REPORT_HEALTHY) == 0 || report->change_index < node_machine_change_index(apply)) return false;
     if (report_is_outvoted(&apply->reports->peers[peer]) || !node_clock_is_echoed(&apply->replication, peer))
         return false;
+
+    /* If both replays have diverged, that member's state is no better than ours (D5). */
     if (node_state_differs(apply) && (apply->reports->own.flags & report->flags & REPORT_REPLAY_DIFFERS) != 0)
         return false;
 
@@ -287,10 +302,17 @@ raft_member node_member_past(struct apply *apply, struct log_point point)
 static const struct runner_hashes *report_common(const struct report *a, const struct report *b)
 {
     const struct runner_hashes *newest = NULL;
-    /* A report is input, so its hashes may be in any order. */
-    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++)
-        for (unsigned k = 0; k < REPORT_HASHES && x->index > (newest != NULL ? newest->index : 0); k++)
-            if (x->index == b->hashes[k].index) newest = x;
+    raft_index newest_index = 0;
+
+    /* A report is untrusted, so its hashes may be in any order. */
+    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++) {
+        for (unsigned k = 0; k < REPORT_HASHES && x->index > newest_index; k++) {
+            if (x->index != b->hashes[k].index) continue;
+            newest = x;
+            newest_index = x->index;
+        }
+    }
+
     return newest;
 }
 
@@ -331,7 +353,8 @@ static raft_index report_majority_index(const struct apply *apply, const struct 
     raft_index newest = 0;
     for (unsigned i = 0; i < voters; i++) {
         unsigned agreeing = 0;
-        for (unsigned k = 0; k < voters; k++) agreeing += agreed[k] >= agreed[i];
+        for (unsigned k = 0; k < voters; k++)
+            if (agreed[k] >= agreed[i]) agreeing++;
         if (agreeing > voters / 2) newest = MAX(newest, agreed[i]);
     }
     return newest;
@@ -359,6 +382,7 @@ static void report_confirm(struct apply *apply)
         }
         r->confirmed[scope] = confirmed;
 
+        /* Encode the newest confirmed hash in the flags; see REPORT_CONFIRMED_SHIFT. */
         for (uint32_t i = 0; i < REPORT_HASHES; i++) {
             if (r->own.hashes[i].index == 0 || r->own.hashes[i].index > confirmed) continue;
             r->own.flags |= (i + 1) << report_confirmed_shift(scope);
@@ -378,16 +402,18 @@ static bool report_has_majority(const struct apply *apply, const struct report_p
     return report_relayed_index(apply, peer, scope) >= from && apply->reports->confirmed[scope] < from;
 }
 
-/* Whether this node must give in if its hashes differ from those of the member.
- * D5: after a replay that differed, a single member suffices. That member must still run, and must have passed the command
- * that may have crashed this node's machine. If its hash() has never agreed, its state may be the same. */
+/* Whether this node must yield if its hashes differ from the member's. Normally that takes a majority. */
 static bool report_prevails(const struct apply *apply, const struct report_peer *peer, raft_index from)
 {
     const struct node_reports *r = apply->reports;
     if (node_replay_differs(apply) == 0) return report_has_majority(apply, peer, from);
-    if (peer->heard_ns <= r->forgot_ns || peer->report.applied_index < r->forgot_commit ||
-        (peer->report.flags & REPORT_REPLAY_DIFFERS) != 0)
-        return false;
+
+    /* Our replay has diverged, so a single member is enough (D5). That member must still be running, and must have
+     * passed the command that may have crashed our state machine. */
+    if (peer->heard_ns <= r->forgot_ns || peer->report.applied_index < r->forgot_commit) return false;
+    if ((peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) return false;
+
+    /* If the member's hash() has never agreed with ours, only the hash may differ, and not the state. */
     return peer->agreed || report_hash_differs(peer->ours.replies, peer->theirs.replies) ||
            report_has_majority(apply, peer, from);
 }
@@ -406,6 +432,7 @@ static void report_review(const struct apply *apply, struct report_peer *peer)
         peer->majority = MAJORITY_HERE;
 }
 
+/* Compares our hashes with the member's at the newest common index, and finds out on which side the majority is. */
 static void report_compare(const struct apply *apply, struct report_peer *peer)
 {
     const struct node_reports *r = apply->reports;
@@ -445,6 +472,7 @@ static void report_log(struct apply *apply, const char *name, const struct runne
     text_append(evidence, DIVERGENCE_TEXT_BYTES, "%s\n", line);
 }
 
+/* Logs a divergence with its evidence, and chooses the member to ask first for a state transfer. */
 static void reports_alarm(struct apply *apply, struct difference *ret)
 {
     static const char *const advice[] = {
@@ -455,18 +483,22 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     struct node_reports *r = apply->reports;
     *ret = (struct difference){.index = 0};
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
-        if ((r->differing >> number & 1) == 0) continue;
+        if ((r->differing & (1u << number)) == 0) continue;
+
         const struct report_peer *peer = &r->peers[number];
         const char *name = apply->options.members[number].name;
         if (peer->ours.index != ret->index) report_log(apply, apply->identity.name, &peer->ours, ret->hashes);
         report_log(apply, name, &peer->theirs, ret->hashes);
         ret->index = peer->ours.index;
+
         /* D3: ask the majority first. A member without a state hash may have the same wrong state as this node. */
         if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
         text_append(ret->names, sizeof ret->names, "%s%s", ret->names[0] != 0 ? ", " : "", name);
     }
+
     if (node_replay_differs(apply) != 0)
         r->named = replication_leader(&apply->replication) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
+
     snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s%s",
              ret->names, ret->index,
              node_replay_differs(apply) != 0 ? "this node's replay differs from its first run" : advice[r->majority],
@@ -538,16 +570,19 @@ static bool report_approves_build(const struct apply *apply, const struct report
 bool node_reports_judge(struct apply *apply, struct difference *ret)
 {
     struct node_reports *r = apply->reports;
-    uint32_t differing = 0, replies_differing = 0, agreeing = 1;
+    uint32_t differing = 0, replies_differing = 0; /* sets of peer numbers */
+    uint32_t agreeing = 1;                         /* a count, which includes this node */
     enum majority majority = MAJORITY_NOWHERE;
     const uint32_t members = node_configuration(&apply->replication)->configuration.member_count;
-    bool has_agreed = members == 1; /* U14 */
+    bool has_agreed = members == 1; /* a single node has nobody to confirm a new build (U14) */
+
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(&apply->replication, number)->id) continue;
+
         report_review(apply, peer);
         report_compare(apply, peer);
-        agreeing += report_ends_abstention(apply, peer);
+        if (report_ends_abstention(apply, peer)) agreeing++;
         has_agreed |= report_approves_build(apply, peer);
         if (!report_peer_differs(peer)) continue;
 
@@ -558,10 +593,12 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
         majority = MAX(majority, peer->majority);
     }
 
+    /* A replica with a copied state or reply hash counts for majorities again once all members agree (D5, D7). */
     if (differing == 0 && agreeing >= members) node_replay_settle(apply, true);
     const bool is_unanimous = replies_differing == 0 && agreeing >= members;
     if (is_unanimous || node_machine_status(apply)->reply_reset_index > r->forgot_commit) r->has_copied_replies = false;
     if (has_agreed && (differing == 0 || majority == MAJORITY_HERE)) node_build_compared(apply, true);
+
     if (!reports_have_alarm(r) && (differing | replies_differing) != 0) {
         apply->counters.state_differs++;
         node_reports_soon(apply); /* a wrong replica answers until the members have exchanged their results */
@@ -610,17 +647,44 @@ static bool report_snapshot_is_disputed(const struct apply *apply)
     if (apply->disputed_ns == 0) return false;
 
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++)
-        if ((r->differing >> number & 1) != 0 && r->peers[number].state_agreed_index < node_snapshot_index(apply))
+        if ((r->differing & (1u << number)) != 0 && r->peers[number].state_agreed_index < node_snapshot_index(apply))
             return true;
     return false;
+}
+
+static uint32_t report_flags(const struct apply *apply)
+{
+    uint32_t flags = (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;
+
+    if (node_machine_status(apply)->started && !apply_machine_refuses(apply)) flags |= REPORT_HEALTHY;
+    if (node_version_is_stored(apply, &node_record(apply)->active.id)) flags |= REPORT_HAS_ACTIVE;
+    if (node_machine_lacks_memory(apply)) flags |= REPORT_LACKS_MEMORY;
+    if (apply->options.allows_shards) flags |= REPORT_ALLOWS_SHARDS;
+    if (apply->was_watched) flags |= REPORT_WAS_WATCHED;
+    if (node_build_is_new(apply)) flags |= REPORT_NEW_BUILD;
+    if (node_delay_remembered_ns(apply) != 0) flags |= REPORT_LED_SLOWLY;
+
+    /* How far the other members can trust our hashes. */
+    if (node_replay_differs(apply) != 0) flags |= REPORT_REPLAY_DIFFERS;
+    if (node_replay_abstains(apply) != 0) flags |= REPORT_ABSTAINS;
+    if (reports_have_alarm(apply->reports)) flags |= REPORT_ALARM;
+    if (apply->reports->has_copied_replies) flags |= REPORT_REPLIES_COPIED;
+    if (node_state_differs(apply)) flags |= REPORT_DIVERGED;
+    if (report_snapshot_is_disputed(apply)) flags |= REPORT_SNAPSHOT_DISPUTED;
+
+    return flags;
 }
 
 static void report_fill(struct apply *apply, struct report *own)
 {
     const struct runner_status *runner = node_machine_status(apply);
-    /* A replica that differs keeps showing the hashes by which the others can name it. */
+
+    /* A diverged replica keeps reporting the hashes by which the others have identified it. */
     if (runner->started && !node_state_differs(apply))
         own->hashes[0] = (struct runner_hashes){runner->hash_index, runner->state_hash, runner->reply_hash};
+
+    /* Withhold hashes that are not comparable: those from before the newest state machine change (U3, X6), those of
+     * an unchecked replay (D5), and reply hashes from before a reset (D6). */
     own->change_index = node_machine_change_index(apply);
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (own->hashes[i].index < own->change_index || node_replay_goal(apply) != 0)
@@ -628,22 +692,12 @@ static void report_fill(struct apply *apply, struct report *own)
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (own->hashes[i].index < runner->reply_reset_index) own->hashes[i].replies = (struct lockstep_hash){0, 0};
     apply->reports->positions[0] = report_position_at(apply, own->hashes[0].index);
+
     own->applied_position = runner->applied_position;
     own->applied_index = runner->applied_index;
     own->format_level = apply->options.build.levels.max;
-    own->flags = (runner->started && !apply_machine_refuses(apply) ? REPORT_HEALTHY : 0u) |
-                 (node_replay_differs(apply) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
-                 (node_replay_abstains(apply) != 0 ? REPORT_ABSTAINS : 0u) |
-                 (node_machine_lacks_memory(apply) ? REPORT_LACKS_MEMORY : 0u) |
-                 (reports_have_alarm(apply->reports) ? REPORT_ALARM : 0u) |
-                 (apply->was_watched ? REPORT_WAS_WATCHED : 0u) | (node_build_is_new(apply) ? REPORT_NEW_BUILD : 0u) |
-                 (apply->options.allows_shards ? REPORT_ALLOWS_SHARDS : 0u) |
-                 (node_version_is_stored(apply, &node_record(apply)->active.id) ? REPORT_HAS_ACTIVE : 0u);
-    own->flags |= apply->reports->has_copied_replies ? REPORT_REPLIES_COPIED : 0u;
-    own->flags |= node_state_differs(apply) ? REPORT_DIVERGED : 0u;
-    own->flags |= report_snapshot_is_disputed(apply) ? REPORT_SNAPSHOT_DISPUTED : 0u;
-    own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;
-    if (node_delay_remembered_ns(apply) != 0) own->flags |= REPORT_LED_SLOWLY;
+    own->flags = report_flags(apply);
+
     own->delay_ns = MAX(node_delay_ns(apply), node_delay_remembered_ns(apply));
     own->boot = apply->boot;
     own->number++;
@@ -668,22 +722,29 @@ static bool report_allows_promotion(const struct apply *apply)
 bool node_report_make(struct apply *apply, const struct snapshot_report *snapshot, const struct dry_run_report *dry_run)
 {
     struct node_reports *r = apply->reports;
-    struct runner_hashes *hashes = r->own.hashes, checkpoint = node_machine_status(apply)->checkpoint;
+
+    /* Collect checkpoints in every iteration, because the board shows only the newest one. */
+    struct runner_hashes *hashes = r->own.hashes;
+    const struct runner_hashes checkpoint = node_machine_status(apply)->checkpoint;
     if (checkpoint.index > hashes[1].index) {
         memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
         hashes[1] = checkpoint;
         memmove(&r->positions[2], &r->positions[1], (REPORT_HASHES - 2) * sizeof *r->positions);
         r->positions[1] = report_position_at(apply, checkpoint.index);
     }
+
     if (!node_report_is_due(apply)) { /* peers.c asks for several iterations a second */
         if (report_allows_promotion(apply)) node_reports_soon(apply);
         return false;
     }
+
     report_fill(apply, &r->own);
     report_confirm(apply);
     r->own.snapshot = *snapshot;
     r->own.dry_run = *dry_run;
-    r->due_ns = apply->now_ns + (r->own.halted_at.index != 0 || reports_have_alarm(r) ? REPORT_URGENT_NS : REPORT_NS);
+
+    bool is_urgent = r->own.halted_at.index != 0 || reports_have_alarm(r);
+    r->due_ns = apply->now_ns + (is_urgent ? REPORT_URGENT_NS : REPORT_NS);
     return true;
 }
 
@@ -694,8 +755,9 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
     if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
     if (r->replies_differing != 0 && !node_state_differs(apply))
         node_warn(ret, PROBLEM_REPLIES_DISAGREE, "%s", r->replies_why);
+
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
-        if ((differing >> peer & 1) == 0) continue;
+        if ((differing & (1u << peer)) == 0) continue;
         /* D2: a replica stops only when a report has told it of the majority. */
         const struct report *report = node_report_of(apply, r->peers[peer].from);
         const bool answers = report != NULL && (report->flags & REPORT_HEALTHY) != 0;
@@ -704,7 +766,8 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
                         apply->options.members[peer].name, r->peers[peer].ours.index,
                         answers ? ", but that replica has not heard the majority, and still answers" : "");
     }
-    /* U9: an older build refuses the handshake of a raised cluster, but it may have connected just before the raise. */
+
+    /* An older build rejects the handshake of a finalized cluster, but may have connected just before (U9). */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report = node_report_of(apply, node_peer_at(&apply->replication, peer)->id);
         if (report == NULL || report->format_level >= node_format_level(&apply->replication)) continue;

@@ -19,15 +19,15 @@
 #define PACE_STEP_NS        UINT64_C(50000) /* about the time of a wake-up: shorter steps would mostly rest */
 #define PACE_REST_NS_MAX    (100 * NODE_MS) /* for the case that the disk or the host was paused meanwhile */
 
-/* N1: applying may take so many times as long as the snapshots. A replica waits as long again for the leader's marker,
- * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
+/* The snapshot schedule (N1). The apply time between two snapshots is at least WORK_PER_COST times a snapshot's
+ * cost. A replay of less than 1 / WORK_PER_SHORT_REPLAY of the interval is not worth a snapshot. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 };  /* N1: an idle machine may still apply a few ticks and KeepAlives */
-enum { TIME_PER_BUSY_WORK = 5 };     /* N8 */
-enum { INTERVAL_PER_KEPT_LOG = 16 }; /* J8 */
-enum { DISPUTE_INTERVALS_MAX = 4 };  /* D7 */
+enum { TIME_PER_BUSY_WORK = 5 };     /* a state machine is busy if it works for more than 1/5 of the time (N8) */
+enum { INTERVAL_PER_KEPT_LOG = 16 }; /* see space_step() */
+enum { DISPUTE_INTERVALS_MAX = 4 };  /* a dispute postpones snapshots for at most this many intervals (D7) */
 enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
-/* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
+/* How often the newest snapshot is read to find corruption. Corruption that is not found before the process exits costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
 #define LOOK_NS (3600 * 1000 * NODE_MS)
 
@@ -47,8 +47,8 @@ struct node_look {
     uint8_t *chunk; /* SNAPSHOT_CHUNK_BYTES_MAX, allocated during a check */
 };
 
-/* X1: what the log has at a snapshot's last entry. The loop fills in what data.mdb may still lack, before it begins the
- * snapshot; then the thread "snapshots" owns this struct. An index of 0 means that data.mdb has the answer. */
+/* The log's own data at a snapshot's last entry, to check the snapshot against (X1). The loop fills in the parts
+ * that data.mdb may still lack; then the thread "snapshots" owns this struct. Index 0 = look in data.mdb. */
 struct node_logged {
     struct entry_base base;
     struct storage_configuration configuration;
@@ -116,9 +116,11 @@ bool node_snapshots_busy(const struct apply *apply)
 bool node_machine_may_snapshot(const struct apply *apply)
 {
     const struct node_machine *m = apply->machine;
-    return child_runs(m->child) && !node_child_fails_snapshots(apply, m->child) && !node_state_differs(apply) &&
-           !node_machine_change_is_pending(apply) && m->faults == 0 &&
-           m->child->status.applied_index >= node_machine_change_index(apply); /* X6 */
+    if (!child_runs(m->child) || node_child_fails_snapshots(apply, m->child)) return false;
+    if (node_state_differs(apply) || m->faults != 0) return false;
+
+    /* A snapshot between a command and its skip would contain the command's effect, or lack the skip (X6). */
+    return !node_machine_change_is_pending(apply) && m->child->status.applied_index >= node_machine_change_index(apply);
 }
 
 /* X3: a snapshot for which commands pause may use more memory. */
@@ -131,25 +133,29 @@ bool node_snapshot_want(struct apply *apply)
 {
     if (apply->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(apply) || node_snapshots_busy(apply))
         return false;
+
     apply->machine->child->channel.board->snapshot_pauses = snapshots_need_pause(apply);
     child_want_state(apply->machine->child, STATE_FOR_STORAGE);
     return true;
 }
 
-/* The ring has every entry that data.mdb lacks. */
+/* Finds the entry `index`, and the newest configuration up to there, among the entries that data.mdb still lacks. */
 static void logged_read_ring(struct apply *apply, raft_index index, struct node_logged *ret)
 {
     raft_index stored = storage_stored(apply->storage);
     struct entry_base last = ring_last(apply->ring);
     struct entry_header header;
     struct ring_slot slot;
+
     ret->base = last.index == index ? last : (struct entry_base){0};
     ret->configuration.index = 0;
+
     for (raft_index at = index; (at == index || at > stored) && ring_find(apply->ring, at, &slot) == 0; at--) {
         const uint8_t *entry = ring_at(apply->ring, slot.pos);
         memcpy(&header, entry, sizeof header);
         if (at == index) ret->base = entry_base_after(&header);
         if (header.type != ENTRY_CONFIGURATION) continue;
+
         if (configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES,
                                &ret->configuration.configuration) == 0)
             ret->configuration.index = at;
@@ -161,10 +167,16 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
 {
     struct node_snapshots *s = apply->snapshots;
     *ret_sink = NULL;
+
+    /* A diverged state must only be written as evidence. And the header comes from the child, so check it. */
     if (node_state_differs(apply) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
     if (begin->base.index == 0 || begin->base.index > raft_commit_index(apply->raft)) return true;
+
+    /* Make the child wait while the previous snapshot is being written, but not for a verification: drop the
+     * snapshot then. */
     int step = s->step;
-    if (step != TAKING_NONE) return step == TAKING_WRITTEN; /* the machine does not wait for a verification */
+    if (step != TAKING_NONE) return step == TAKING_WRITTEN;
+
     s->step = TAKING_WRITING;
     s->began_ns = apply->now_ns - begin->spool_ns;
     logged_read_ring(apply, begin->base.index, &s->logged);
@@ -176,6 +188,7 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
 
 void node_snapshots_abort(struct apply *apply)
 {
+    /* If the mailbox is full, node_snapshots_step() tries again. */
     apply->snapshots->abort_due = !mailbox_put(&apply->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
     node_wake(apply, NODE_SNAPSHOTS);
 }
@@ -193,8 +206,11 @@ bool node_snapshot_contradicts_log(const struct apply *apply)
 void node_snapshot_conclude(struct apply *apply, bool keep)
 {
     struct node_snapshots *s = apply->snapshots;
+    lk_assert(s->step == TAKING_WRITTEN);
+
     /* The estimate rises in steps, so that a disk that stalled once does not put off the next snapshots. */
     s->cost_ns = MIN(apply->now_ns - s->began_ns, 2 * s->cost_ns + apply->options.snapshot_work_ns);
+
     s->step = TAKING_WRITING;
     bool fits = mailbox_put(&s->sink, keep ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
     lk_assert(fits);
@@ -214,10 +230,11 @@ uint64_t node_snapshot_worth_ns(const struct apply *apply)
 
 /* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
 
-/* How long to rest after working this long without a rest; 0 = go on working. The rests let background work give way to
- * urgent work. A low priority would not: a thread that wakes up waits until the running thread sleeps or its time slice
- * ends, whatever its priority. And a process without privileges could not raise the priority again when the snapshot
- * must hurry. tests/bench/README.md has the figures. */
+/* How long to sleep after working this long; 0 = keep working.
+ *
+ * Sleeping lets urgent work run. A low priority would not: a thread that wakes up still waits until the running
+ * thread sleeps or uses up its time slice. And an unprivileged process could not raise the priority again when the
+ * snapshot must hurry. tests/bench/README.md has the measurements. */
 static uint64_t pace_rest_ns(uint64_t worked_ns)
 {
     return worked_ns < PACE_STEP_NS ? 0 : MIN(worked_ns, PACE_REST_NS_MAX);
@@ -231,27 +248,32 @@ static void taking_begin(struct apply *apply, struct node_taking *t, const struc
                            : storage_snapshot_begin(apply->storage, &t->begin.base);
     if (t->error == LOCKSTEP_EFULL)
         t->error = LOCKSTEP_ECLOSED; /* superfluous: the last snapshot is still being stored */
+
     t->is_open = !is_evidence && t->error == 0;
     t->offset = 0;
     t->began_ns = t->since_ns;
 }
 
-/* ECLOSED: the process ends, so the rest of the work is not worth doing. */
+/* Writes a record in small steps, and sleeps between them (N8). Returns ECLOSED if the process is exiting. */
 static int taking_write(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
+    /* Keep the head for taking_compare_with_log(). */
     if (t->offset < sizeof t->head)
         memcpy(t->head + t->offset, record->bytes, MIN(record->count, sizeof t->head - t->offset));
+
     for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
         step = MIN(record->count - at, SNAPSHOT_STEP_BYTES);
         const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
         int rc = t->is_open ? storage_snapshot_write(apply->storage, part.iov_base, step)
                             : apply->options.disk->pwritev(t->evidence, &part, 1, t->offset);
         if (rc != 0) return rc;
+
         uint64_t rest_ns = pace_rest_ns(node_clock_ns(apply) - t->since_ns);
         if (rest_ns == 0) continue;
         if (!apply->env.pause(apply->env.context, apply->snapshots->hurries ? 0 : rest_ns)) return LOCKSTEP_ECLOSED;
         t->since_ns = node_clock_ns(apply);
     }
+
     return 0;
 }
 
@@ -262,49 +284,58 @@ static int logged_read_storage(struct storage_reader *reader, raft_index index, 
     struct entry_header header;
     int rc = logged->configuration.index == 0 ? storage_configuration_at(reader, index, &logged->configuration) : 0;
     if (rc != 0 || logged->base.index != 0) return rc;
+
     rc = storage_read(reader, index, &entry, &header);
     storage_read_end(reader);
     if (rc == 0) logged->base = entry_base_after(&header);
     return rc == LOCKSTEP_EGONE ? LOCKSTEP_ECLOSED : rc;
 }
 
-/* X1: the machine can write any bytes, and the nodes take the log's base and the members from a snapshot's head. */
+/* Checks the snapshot's head against the log (X1). The child can write any bytes, and nodes take the log's base and
+ * the membership from that head. */
 static int taking_compare_with_log(struct apply *apply, struct node_taking *t)
 {
     struct node_logged *logged = &apply->snapshots->logged;
     struct entry_base base;
     struct runner_configuration named;
     uint8_t expected[CONFIGURATION_BYTES_MAX];
+
     int rc = logged_read_storage(apply->snapshot_reader, t->begin.base.index, logged);
     if (rc != 0) return rc;
     if (t->begin.base.index < node_snapshot_index(apply)) return LOCKSTEP_ECLOSED; /* T41: an install was faster */
+
     uint32_t count =
         logged->configuration.index != 0 ? configuration_write(&logged->configuration.configuration, expected) : 0;
-    t->contradicts_log = runner_snapshot_peek(t->head, MIN(t->offset, sizeof t->head), apply->options.plugin->name,
-                                              &base, &named) != 0 ||
-                         !node_base_same(&base, &logged->base) || !node_base_same(&t->begin.base, &logged->base) ||
-                         named.index != logged->configuration.index || named.count != count ||
-                         memcmp(named.bytes, expected, count) != 0;
+    rc = runner_snapshot_peek(t->head, MIN(t->offset, sizeof t->head), apply->options.plugin->name, &base, &named);
+
+    bool has_base = rc == 0 && node_base_same(&base, &logged->base) && node_base_same(&t->begin.base, &logged->base);
+    bool has_members = rc == 0 && named.index == logged->configuration.index && named.count == count &&
+                       memcmp(named.bytes, expected, count) == 0;
+    t->contradicts_log = !has_base || !has_members;
     return 0;
 }
 
-/* Close the file. After an error that happens at once, to free the space. */
+/* Close the file. After an error that happens immediately, to free the space. */
 static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole)
 {
     int rc = t->is_open ? storage_snapshot_end(apply->storage, is_whole && t->error == 0) : 0;
     if (t->is_open && is_whole && t->error == 0 && rc == 0)
         histogram_add(&apply->durations.snapshot, node_clock_ns(apply) - t->began_ns, 1);
+
     apply->options.disk->close(t->evidence);
     t->evidence = NULL;
     t->is_open = t->is_finished = false;
+
     if (t->error != 0) rc = t->error;
-    t->error = LOCKSTEP_ECLOSED;
+    t->error = LOCKSTEP_ECLOSED; /* ignore the snapshot's remaining records */
     if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(apply);
     if (rc != 0 && rc != LOCKSTEP_ECLOSED)
         node_log(apply, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
+/* Processes the records from the loop. A snapshot is BEGIN, any number of STATE, and END or ABORT. After the END,
+ * the file stays open during verification; a second END then keeps the file, and ABORT deletes it. */
 static void snapshots_take(struct apply *apply)
 {
     struct node_taking *t = &apply->snapshots->taking;
@@ -314,11 +345,13 @@ static void snapshots_take(struct apply *apply)
         bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
         if (record.type == RECORD_STATE_BEGIN) taking_begin(apply, t, &record);
         if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(apply, t, &record);
+
         bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
         if (finishes) t->error = taking_compare_with_log(apply, t);
         if (finishes && t->error == 0) t->error = storage_snapshot_finish(apply->storage, &t->is);
         t->is_finished = finishes && t->error == 0;
         if ((is_last && !t->is_finished) || t->error != 0) taking_end(apply, t, record.type == RECORD_STATE_END);
+
         mailbox_pass(&t->records);
         bool loop_waits = mailbox_release(&t->records);
         if (is_last) apply->snapshots->step = t->is_finished ? TAKING_WRITTEN : TAKING_NONE;
@@ -328,9 +361,12 @@ static void snapshots_take(struct apply *apply)
 
 /* --- the step ---------------------------------------------------------------------------------------------------- */
 
+/* Tells the core about a compaction. During an installation the base jumps beyond the core's log, and install.c
+ * tells the core instead. */
 static void snapshots_tell_base(struct apply *apply, const struct storage_status *status)
 {
     if (node_install_replaces_log(apply) || status->base <= apply->snapshots->base_told) return;
+
     apply->snapshots->base_told = status->base;
     node_step(&apply->replication,
               (struct raft_event){.type = RAFT_EVENT_COMPACTED, .as.compacted.index = status->base});
@@ -359,11 +395,13 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
         is_snapshot = heal->is_snapshot;
         index = heal->index;
     }
+
     snprintf(heal->why, sizeof heal->why, "%s %llu%s cannot be read from the disk of %.90s: %s; look at that disk",
              is_snapshot ? "the snapshot of entry" : "entry", (unsigned long long)index,
              is_snapshot ? "" : " of the log", apply->options.data_directory,
              healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
     node_log(apply, NODE_LOG_WARN, "%s", heal->why);
+
     heal->is_snapshot = is_snapshot;
     heal->index = healed ? 0 : index;
     heal->shown_until_ns = healed ? apply->now_ns + PROBLEM_INCIDENT_NS : UINT64_MAX;
@@ -378,13 +416,16 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
     bool is_snapshot = status->corrupt_snapshot != 0;
     raft_index index = is_snapshot ? status->corrupt_snapshot : status->corrupt_entry;
     if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(apply, is_snapshot, index);
+
     if (!is_snapshot && index <= status->snapshot)
         return; /* no corruption, or a snapshot covers the entry and the log thread erases it */
     if (apply->now_ns < heal->again_ns || node_snapshots_busy(apply)) return;
     if (node_install_runs(apply) || node_machine_status(apply)->applied_index < index) return;
+
     heal->again_ns = apply->now_ns + NODE_HEAL_RETRY_NS;
-    /* X8: beside a corrupt snapshot, a machine that has given up snapshots may have the only state, so the node goes
-     * on. */
+
+    /* Without snapshots, only a restart can repair an entry. But if the snapshot is corrupt, the running process may
+     * hold the only copy of the state, so the node must not exit (X8). */
     if (apply->options.snapshot_after_bytes != 0 &&
         (is_snapshot || !node_child_fails_snapshots(apply, apply->machine->child)))
         (void)node_snapshot_want(apply);
@@ -396,15 +437,19 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
             apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
 }
 
-/* J8: if the log finds no space, take a snapshot early. A snapshot of an entry that is not stored replaces the whole log, so
- * commands go on even if data.mdb takes no entry at all. But an operator who sets a huge interval wants to keep the whole log. */
+/* Takes a snapshot early if the log has run out of space (J8). A snapshot of an entry that is not stored replaces
+ * the whole log, so commands continue even if data.mdb accepts no entry at all. */
 static void space_step(struct apply *apply, const struct storage_status *status)
 {
     if (!status->log_stalled || node_machine_status(apply)->applied_index <= status->snapshot) return;
+
+    /* An operator who sets a huge interval wants to keep the whole log. */
     if (status->snapshot == 0 && status->log_bytes <= apply->options.snapshot_after_bytes / INTERVAL_PER_KEPT_LOG)
         return;
+
     if (node_snapshots_busy(apply) || node_install_runs(apply)) return;
     if (status->snapshot_failed && apply->now_ns < apply->snapshots->space_again_ns) return;
+
     apply->snapshots->space_again_ns = apply->now_ns + NODE_SPACE_RETRY_NS;
     (void)node_snapshot_want(apply);
 }
@@ -415,14 +460,17 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
     if (apply->options.snapshot_work_ns == 0 || apply->options.snapshot_after_bytes == 0) return false;
+
     if (s->cost_ns == 0) s->cost_ns = child->start_ns; /* writing takes about as long as restoring */
     uint64_t interval_ns = MAX(apply->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
     uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(apply));
     if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
+
     if (!raft_is_leader(apply->raft)) {
         child->marked_ns = child->saved_ns;
         return false;
     }
+
     bool is_due = child->status.apply_ns - child->marked_ns >= interval_ns;
     if (is_due) child->marked_ns = child->status.apply_ns;
     return is_due;
@@ -434,19 +482,24 @@ static bool snapshots_suit_idle_machine(struct apply *apply, const struct child 
     struct node_snapshots *s = apply->snapshots;
     uint64_t work_ns = apply->options.snapshot_work_ns, apply_ns = child->status.apply_ns;
     if (work_ns == 0) return false;
+
     bool is_idle = apply_ns - s->idle_apply_ns <= work_ns / TIME_PER_IDLE_WORK;
     if (is_idle && apply->now_ns - s->idle_since_ns < work_ns) return false;
+
     s->idle_since_ns = apply->now_ns;
     s->idle_apply_ns = apply_ns;
     return is_idle && apply_ns >= child->saved_ns + MAX(work_ns / WORK_PER_SHORT_REPLAY, s->cost_ns / WORK_PER_COST);
 }
 
-/* N8: rests keep a light load quick. But commands may wait for this snapshot, and a busy machine adds to the next replay meanwhile. */
+/* Whether to write without sleeping (N8): commands are waiting for this snapshot, or a busy state machine is
+ * lengthening the next replay. */
 static bool snapshot_must_hurry(const struct apply *apply, const struct child *child)
 {
     if (!child_runs(child)) return false;
-    return child->channel.board->paused_index != 0 ||
-           child->status.apply_ns - child->saved_ns > (apply->now_ns - apply->snapshots->began_ns) / TIME_PER_BUSY_WORK;
+    if (child->channel.board->paused_index != 0) return true;
+
+    uint64_t worked_ns = child->status.apply_ns - child->saved_ns;
+    return worked_ns > (apply->now_ns - apply->snapshots->began_ns) / TIME_PER_BUSY_WORK;
 }
 
 void node_snapshots_step(struct apply *apply)
@@ -457,6 +510,7 @@ void node_snapshots_step(struct apply *apply)
     space_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
+
     apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
@@ -466,8 +520,11 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes)
     struct child *child = apply->machine->child;
     struct storage_status status;
     storage_status_read(apply->storage, &status);
-    if (kept_bytes != apply->snapshots->kept_bytes)
-        storage_keep_more(apply->storage, apply->snapshots->kept_bytes = kept_bytes);
+
+    if (kept_bytes != apply->snapshots->kept_bytes) {
+        apply->snapshots->kept_bytes = kept_bytes;
+        storage_keep_more(apply->storage, kept_bytes);
+    }
 
     if (child_runs(child)) apply->snapshots->interval_bytes = child->status.snapshot_interval;
     node_retention_step(&apply->replication,
@@ -484,6 +541,8 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes)
     bool pauses = snapshots_need_pause(apply);
     bool needs_marker = snapshots_schedule(apply, child);
     if (snapshots_suit_idle_machine(apply, child) && allowed && !pauses) (void)node_snapshot_want(apply);
+
+    /* Write to the board only on a change, because its cache lines are shared with the child. */
     if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
     return needs_marker;
@@ -501,16 +560,21 @@ static uint64_t snapshots_scrub(struct apply *apply)
     uint64_t began_ns = node_clock_ns(apply);
     if (look->due_ns == 0) look->due_ns = began_ns + interval_ns; /* the machine read the snapshot at the start */
     if (began_ns < look->due_ns) return look->due_ns - began_ns;
+
     if (look->chunk == NULL) look->chunk = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
     if (look->offset == 0) storage_snapshot_uncache(apply->snapshot_reader);
+
     struct storage_snapshot is = {0};
     size_t count = 0;
-    int rc = look->chunk == NULL ? LOCKSTEP_ENOMEM
-                                 : storage_chunk_read(apply->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset,
-                                                      &is, look->chunk, &count);
+    int rc = LOCKSTEP_ENOMEM;
+    if (look->chunk != NULL)
+        rc =
+            storage_chunk_read(apply->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset, &is, look->chunk, &count);
     look->offset += count;
+
     uint64_t now_ns = node_clock_ns(apply);
     if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns);
+
     storage_snapshot_uncache(apply->snapshot_reader); /* free the page cache for others */
     free(look->chunk);
     *look = (struct node_look){.due_ns = now_ns + interval_ns};

@@ -7,7 +7,7 @@
  *
  * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
  * - X8: while hash() is not called, a restore cannot show that the state was frozen. So the machine pauses.
- * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen.
+ * - A rejected snapshot is retaken immediately with commands paused, which works even if the state is not frozen.
  * - N6: a spooled snapshot was written between two commands. It counts as written with a pause, and needs no other. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -21,7 +21,9 @@ struct node_verification {
     struct snapshot_report is;
     struct child *child;
     uint64_t expected_ns;
-    bool is_checked, was_paused, is_provable;
+    bool is_checked;      /* a built-in runtime wrote the snapshot, and has checked it */
+    bool was_paused;      /* no command was applied while the snapshot was written */
+    bool is_provable;     /* one of these holds, or a hash can be compared */
     bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
     /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
     char why[CHANNEL_TEXT_BYTES_MAX];
@@ -40,6 +42,7 @@ void node_verification_expect(struct apply *apply, const struct child *writer, c
     v->expected_ns = apply->now_ns;
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
+
     v->is_checked = writer->status.has_runtime;
     v->was_paused = was_paused || writer->status.spools;
     v->is_provable = v->was_paused || v->is_checked || writer->status.has_state_hash;
@@ -74,6 +77,7 @@ static void verification_set(struct apply *apply, enum verification_state state)
 {
     struct node_verification *v = apply->verification;
     if (v->is.state == state) return;
+
     v->is.state = state;
     node_child_close(apply, &v->child);
     if (state == SNAPSHOT_VERIFIED || state == SNAPSHOT_REJECTED)
@@ -84,9 +88,12 @@ static void verification_set(struct apply *apply, enum verification_state state)
 static void verification_pass(struct apply *apply)
 {
     struct node_verification *v = apply->verification;
+
+    /* If only the retry with a pause was good, snapshot_begin() does not freeze the state. */
     bool needed_pause = v->was_paused && (v->flaw == FLAW_NOT_FROZEN || v->pauses);
     v->flaw = needed_pause ? FLAW_NOT_FROZEN : FLAW_NONE;
     if (v->flaw == FLAW_NONE) v->why[0] = 0;
+
     v->pauses = false;
     verification_set(apply, SNAPSHOT_VERIFIED);
 }
@@ -97,13 +104,16 @@ static void verification_fail(struct apply *apply, const struct child *child)
     if (strcmp(v->why, child->why) != 0)
         node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
     memcpy(v->why, child->why, sizeof v->why);
+
+    /* Retry once with commands paused, unless this attempt was already paused. */
     v->pauses = v->is_owed = child_is_blamed(child) && !v->was_paused && !v->pauses;
     if (v->was_paused && child_found_state_wrong(child)) v->flaw = FLAW_LOSES_STATE;
+
     apply->counters.snapshots_rejected++;
     verification_set(apply, SNAPSHOT_REJECTED);
 }
 
-/* The furthest state of the same bytes at another member. Of two members that verify, the lower id goes on. */
+/* The furthest state of the same bytes at another member. Of two members that verify, the lower id continues. */
 static enum verification_state verification_elsewhere(struct apply *apply)
 {
     struct node_verification *v = apply->verification;
@@ -114,11 +124,13 @@ static enum verification_state verification_elsewhere(struct apply *apply)
         if (member->id == apply->identity.member_id || report == NULL || report->snapshot.index != v->is.index)
             continue;
         if (report->snapshot.bytes != v->is.bytes || report->snapshot.checksum != v->is.checksum) continue;
+
         if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
         if (report->snapshot.state == SNAPSHOT_VERIFYING &&
             (v->child == NULL || member->id < apply->identity.member_id))
             furthest = SNAPSHOT_VERIFYING;
     }
+
     return furthest;
 }
 
@@ -128,14 +140,22 @@ void node_verification_step(struct apply *apply)
     const struct storage_snapshot *written = node_snapshot_written(apply);
     if (v->is_owed && node_snapshot_want(apply)) v->is_owed = false;
     if (written == NULL) return;
+
     raft_index index = written->base.index;
+
+    /* The previous verification has ended, so this is a new snapshot. */
     if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
-        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN};
+        v->is = (struct snapshot_report){
+            .index = index, .bytes = written->bytes, .checksum = written->checksum, .state = SNAPSHOT_WRITTEN};
+
     enum verification_state elsewhere = verification_elsewhere(apply);
     bool is_urgent = apply->stopping || !node_machine_status(apply)->started;
-    if (node_state_differs(apply) || node_machine_changes_reach_back(apply, index, index)) { /* D2, X6 */
+
+    if (node_state_differs(apply) || node_machine_changes_reach_back(apply, index, index)) {
+        /* The state has turned out to be wrong (D2), or was rewritten by a later skip or upgrade (X6). */
         verification_set(apply, SNAPSHOT_REJECTED);
-    } else if (node_snapshot_contradicts_log(apply)) { /* X1: no word of the machine or of a member outweighs this */
+    } else if (node_snapshot_contradicts_log(apply)) {
+        /* No claim of the state machine or of another member outweighs our own log (X1). */
         strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
         node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
         apply->counters.snapshots_rejected++;
@@ -144,10 +164,12 @@ void node_verification_step(struct apply *apply)
         strcpy(v->why, "the machine's hash() has failed, and the machine wrote nothing for runner.call_timeout");
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
+        /* The snapshot is good, but an uncommitted change may still affect one of its commands. */
         if (index <= node_machine_changes_limit(apply)) verification_pass(apply);
     } else if (child_has_ended(v->child)) {
         verification_fail(apply, v->child);
     } else if (verification_is_young(apply) && elsewhere == SNAPSHOT_VERIFYING && !is_urgent) {
+        /* Save the memory and CPU time: another member is verifying the same bytes. */
         verification_set(apply, SNAPSHOT_WRITTEN);
     } else if (v->child == NULL) {
         verification_set(apply, SNAPSHOT_VERIFYING);

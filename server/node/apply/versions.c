@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* versions.c - the files of the machine's versions at this node.
- * Thread: loop, except versions_control_work(). Owns: the folder of the files, and the one file that is arriving.
+/* versions.c - this node's store of plugins, one file for each version of the state machine.
+ * Thread: loop, except versions_control_work(). Owns: the plugin directory, and the one file that is arriving.
  *
- * A file arrives in memory, from an operator, from any members, or from a member's directory on this computer (U8). It is
- * stored only if its SHA-256 is right. The control thread does one job at a time: it stores, seeks or removes a file. */
+ * A file arrives in memory: from an operator, from a member, or from a member's directory on this host (U8). It is
+ * stored only if its SHA-256 matches. The control thread does one job at a time: storing, seeking or removing a
+ * file. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -65,6 +66,7 @@ static void stored_remove(struct version_list *stored, struct version_id id)
         if (version_same(&stored->ids[i], &id)) stored->ids[i] = stored->ids[--stored->count];
 }
 
+/* Adds an id. In a full list, it replaces the last one. */
 static void stored_add(struct version_list *stored, struct version_id id)
 {
     stored_remove(stored, id);
@@ -90,6 +92,7 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
     const struct node_options *o = &apply->options;
     const struct version_file *configured = &o->plugin->file;
     struct node_versions *v = apply->versions;
+
     int rc = version_files_list(o->disk, o->data_directory, &v->stored);
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
     stored_add(&v->stored, configured->id);
@@ -97,6 +100,7 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
         snprintf(why, why_capacity,
                  "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
+
     const struct machine_version *active = &node_record(apply)->active;
     if (o->substitute_for[0] != 0 && !version_same(node_version_file(apply, active), &configured->id))
         node_log(apply, NODE_LOG_WARN,
@@ -137,6 +141,7 @@ static int arriving_add(struct apply *apply, const struct file_range *range, con
         count > range->total_bytes - range->offset)
         return LOCKSTEP_EINVAL;
     if (count == 0 || range->offset != arriving_offset(v, &range->id)) return LOCKSTEP_EFULL;
+
     if (v->arriving.bytes == NULL) {
         v->arriving =
             (struct version_file){.id = range->id, .bytes = malloc(range->total_bytes), .count = range->total_bytes};
@@ -145,7 +150,9 @@ static int arriving_add(struct apply *apply, const struct file_range *range, con
         snprintf(v->source, sizeof v->source, "%s", source);
         if (v->arriving.bytes == NULL) return LOCKSTEP_ENOMEM;
     }
+
     if (!version_same(&v->arriving.id, &range->id) || v->arriving.count != range->total_bytes) return LOCKSTEP_EFULL;
+    lk_assert(range->offset == v->arrived_bytes);
     memcpy(v->arriving.bytes + range->offset, bytes, count);
     v->arrived_bytes += count;
     v->chunk_ns = apply->now_ns;
@@ -167,12 +174,14 @@ void node_version_store_request(struct apply *apply, const struct node_machine_r
     v->used_ns = apply->now_ns;
     ret->done = node_version_is_stored(apply, &request->id);
     if (ret->done) return;
+
     int rc = v->stored.count >= VERSION_FILES_MAX - 1 ? LOCKSTEP_ENOSPC : arriving_error(v, &request->id);
     if (rc == 0)
         rc = arriving_add(apply, &(struct file_range){request->id, request->offset, request->total_bytes},
                           request->chunk, request->chunk_bytes, request->client);
     ret->offset = arriving_offset(v, &request->id);
     if (rc == 0 || rc == LOCKSTEP_EFULL) return;
+
     ret->error =
         text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s",
                   apply->identity.name, v->stored.count, lockstep_error_text(rc));
@@ -196,19 +205,26 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
     struct node_versions *v = apply->versions;
     v->used_ns = apply->now_ns;
     if (node_version_is_stored(apply, id)) return 0;
+
     bool may_come = apply->options.files_travel || apply->options.trusts_directory != NULL;
     int rc = arriving_error(v, id);
+
+    /* The configured plugin is still in memory, so it can be stored again. */
     if (rc == 0 && version_same(id, &configured->id))
         (void)arriving_add(apply, &(struct file_range){.id = *id, .total_bytes = configured->count}, configured->bytes,
                            configured->count, "the configuration");
+
     if (rc == 0 && v->arriving.bytes == NULL && (!may_come || apply->now_ns - since_ns > FILE_SILENCE_NS))
         rc = LOCKSTEP_ENOTFOUND;
     if (rc != 0)
         return text_fail(rc, why, NODE_WHY_BYTES_MAX,
                          "run `lockstep machine store FILE` with version %.12s on the computer of %s",
                          version_hex(id).text, apply->identity.name);
+
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
-    if (apply->options.files_travel && is_next) version_fetch(apply, id); /* U8 */
+
+    /* Use only the sources that the operator allows (U8). */
+    if (apply->options.files_travel && is_next) version_fetch(apply, id);
     v->seeks = apply->options.trusts_directory != NULL && v->arriving.bytes == NULL;
     v->sought = *id;
     return LOCKSTEP_EUNAVAILABLE;
@@ -216,13 +232,15 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
 
-/* U8: nodes of one computer usually have directories with their names, side by side. */
+/* Looks for the file in the other members' data directories (U8). Nodes on one host usually have sibling directories
+ * that are named after them. */
 static void versions_seek(const struct node_options *o, struct node_versions *v)
 {
     for (v->found_at = 0; v->found_at < RAFT_MEMBERS_MAX; v->found_at++) {
         char path[sizeof o->data_directory + sizeof "/../" + IDENTITY_NAME_BYTES_MAX];
         const struct version_id id = v->file.id;
         if (v->names[v->found_at][0] == 0) continue;
+
         snprintf(path, sizeof path, "%s/../%s", o->data_directory, v->names[v->found_at]);
         if (o->trusts_directory(path) && version_file_read(o->disk, path, &id, &v->file) == 0) return;
     }
@@ -243,6 +261,7 @@ static void versions_seek_done(struct apply *apply)
     struct node_versions *v = apply->versions;
     char source[NODE_SOURCE_BYTES_MAX];
     if (v->file.bytes == NULL) return;
+
     snprintf(source, sizeof source, "the directory of %s", v->names[v->found_at]);
     (void)arriving_add(apply, &(struct file_range){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
                        v->file.count, source);
@@ -257,9 +276,11 @@ static void versions_control_work(struct apply *apply)
     struct node_versions *v = apply->versions;
     /* acquire and release: pair with those in node_versions_step() */
     if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
+
     if (v->job == VERSION_JOB_STORE) v->error = version_file_store(o->disk, o->data_directory, &v->arriving);
     if (v->job == VERSION_JOB_SEEK) versions_seek(o, v);
     if (v->job == VERSION_JOB_REMOVE) (void)version_file_remove(o->disk, o->data_directory, &v->file.id);
+
     atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(apply, NODE_LOOP);
 }
@@ -271,11 +292,13 @@ static void versions_store_done(struct apply *apply)
     v->store_error = v->error;
     v->chunk_ns = apply->now_ns;
     node_wake(apply, NODE_LOOP);
-    if (v->error == LOCKSTEP_EIO) /* R8 */
+
+    if (v->error == LOCKSTEP_EIO) /* a failed disk is fatal (R8) */
         node_fail(apply, v->error,
                   "%s: a machine's file could not be written or flushed; replace the disk, then start again",
                   apply->options.data_directory);
     if (v->error != 0) return;
+
     stored_add(&v->stored, v->arriving.id);
     node_log(apply, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s", version_hex(&v->arriving.id).text,
              v->arriving.count, v->source);
@@ -291,6 +314,7 @@ static const struct version_id *versions_unused(const struct apply *apply)
     if (node_machine_change_is_pending(apply) || node_machine_status(apply)->applied_index < record->newest.index)
         return NULL;
     if (node_snapshot_index(apply) < record->active_index) return NULL;
+
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
         if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
             !version_same(id, &apply->options.plugin->file.id))
@@ -302,25 +326,32 @@ void node_versions_step(struct apply *apply, bool upgrade_runs)
 {
     struct node_versions *v = apply->versions;
     if (upgrade_runs) v->used_ns = apply->now_ns;
+
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(apply);
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(apply);
+
     if (!arriving_is_complete(v) && apply->now_ns - v->chunk_ns > FILE_SILENCE_NS) {
         arriving_drop(v);
         v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */
     }
-    const struct version_id *unused;
+
     v->job = VERSION_JOB_NONE;
     if (arriving_is_complete(v)) {
         v->job = VERSION_JOB_STORE;
     } else if (v->seeks && apply->now_ns >= v->seek_ns) {
         v->job = VERSION_JOB_SEEK;
         versions_seek_begin(apply);
-    } else if ((unused = versions_unused(apply)) != NULL) {
-        v->job = VERSION_JOB_REMOVE;
-        stored_remove(&v->stored, v->file.id = *unused);
+    } else {
+        const struct version_id *unused = versions_unused(apply);
+        if (unused != NULL) {
+            v->job = VERSION_JOB_REMOVE;
+            v->file.id = *unused;
+            stored_remove(&v->stored, v->file.id);
+        }
     }
+
     bool has_job = v->job != VERSION_JOB_NONE;
     atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
     if (has_job) node_wake(apply, NODE_CONTROL);

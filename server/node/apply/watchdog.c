@@ -20,13 +20,16 @@ void node_watchdog_step(struct apply *apply)
 {
     struct node_watchdog *w = apply->watchdog;
     bool is_slow = watchdog_stuck_ns(apply) >= WATCHDOG_SLOW_NS;
-    if (is_slow == (w->why[0] != 0)) return;
+    bool was_slow = w->why[0] != 0;
+    if (is_slow == was_slow) return;
+
     apply->changed = true;
     w->why[0] = 0;
     if (!is_slow) {
         if (child_runs(apply->machine->child)) node_log(apply, NODE_LOG_INFO, "the machine goes on");
         return;
     }
+
     const struct runner_call *call = &apply->machine->child->status.call;
     char command[48] = "";
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
