@@ -198,8 +198,7 @@ C_LIBRARY = set(
 )
 SYSTEM = C_LIBRARY | set(
     """dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search
-    semaphore
-    setjmp spawn strings syslog termios ucontext unistd execinfo""".split()
+    semaphore setjmp spawn strings syslog termios ucontext unistd execinfo""".split()
 )
 SYSTEM_FOLDERS = ("sys/", "linux/", "net/", "netinet/", "arpa/", "bits/")
 

@@ -7,7 +7,7 @@ out=$1
 mkdir -p "$out"
 
 # Some sources read these variables at compile time.
-export CARGO_MANIFEST_DIR=. DESCRIPTORS=/dev/null
+export CARGO_MANIFEST_DIR=. DESCRIPTORS=/dev/null VERSION=1
 
 # The style lints change with every Rust release, so only the groups that find bugs are enabled.
 clippy() {

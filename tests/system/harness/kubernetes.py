@@ -162,7 +162,8 @@ class Kubernetes(contextlib.ExitStack):
             "controllers", "kube-controller-manager", *common, f"--flex-volume-plugin-dir={self.folder}/plugins"
         )
         (self.folder / "Corefile").write_text(  # names are cached for as long as in a cluster of kubeadm
-            f". {{\nbind {network.CLIENT}\ncache 30\nkubernetes cluster.local {{\nttl 30\nkubeconfig {self.config}\n}}\n}}\n"
+            f". {{\nbind {network.CLIENT}\ncache 30\n"
+            f"kubernetes cluster.local {{\nttl 30\nkubeconfig {self.config}\n}}\n}}\n"
         )
         self._start("dns", "coredns")
 
