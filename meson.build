@@ -100,6 +100,18 @@ dep_check = dependency('check', version: '>=0.15', include_type: 'system', requi
 protoc = find_program('protoc')
 protoc_gen_c = find_program('protoc-gen-c')
 
+# The code generators read protoc's descriptor sets. A virtual environment or pyenv may shadow the distribution's Python
+# and its modules, so both are tried.
+has_python_protobuf = false
+foreach name : ['python3', '/usr/bin/python3']
+  python = find_program(name, required: false)
+  if python.found() and run_command(python, '-c', 'import google.protobuf', check: false).returncode() == 0
+    has_python_protobuf = true
+    break
+  endif
+endforeach
+assert(has_python_protobuf, 'the protobuf module for Python is missing; install python3-protobuf')
+
 # The binaries print their own manual pages, so the build must be able to run them.
 writes_manuals = not meson.is_cross_build() and get_option('b_sanitize') == 'none'
 

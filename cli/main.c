@@ -15,6 +15,7 @@
 #include "base/tsan.h"
 #include "base/word.h"
 #include "cli/help/help.h"
+#include "cli/kit/descriptor_filter.h"
 #include "kit/harness/child_process.h"
 #include "cli/shards/group_client.h"
 #include "server/api/http/json_process.h"
@@ -254,6 +255,7 @@ int main(int argc, char **argv)
     crashes_main(argc, argv);
     json_process_main(argc, argv);
     child_main(argc, argv);
+    descriptor_filter_main(argc, argv);
     tsan_ignore_process();
     if (!standard_descriptors_hold()) {
         fputs("lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place" TEXT_ADVICE_BREAK

@@ -3,25 +3,26 @@ subdir('kit')
 
 output_pb = custom_target(
   input: 'output.proto',
-  output: ['output.pb-c.h', 'output.pb-c.c'],
+  output: ['output.pb-c.h', 'output.pb-c.c', 'output.pb'],
   command: [
     protoc,
     '--plugin=' + protoc_gen_c.full_path(),
     '--proto_path=@CURRENT_SOURCE_DIR@',
     '--proto_path=' + dep_protobuf_c.get_variable('includedir'),
+    '--descriptor_set_out=@OUTPUT2@',
     '--c_out=@OUTDIR@', '@INPUT@',
   ],
 )
 output_headers = [
   output_pb[0],
   custom_target(
-    input: ['output_types.sed', 'output.proto'],
+    input: ['output_types.py', output_pb[2]],
     output: 'output_types.h',
-    command: ['sed', '-nEf', '@INPUT@'],
+    command: [python, '@INPUT@'],
     capture: true,
   ),
 ]
-lib_output_pb = static_library('output_pb', output_pb, dependencies: dep_protobuf_c, c_args: '-w')
+lib_output_pb = static_library('output_pb', output_pb[0], output_pb[1], dependencies: dep_protobuf_c, c_args: '-w')
 
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library(

@@ -47,6 +47,7 @@ CONDA_PACKAGES = [
     "libuv",
     "lmdb=0.9",
     "openssl=3",
+    "protobuf",  # the Python module, for the code generators
     "protobuf-c",
     "xxhash",
     "zlib",

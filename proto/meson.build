@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 # The .proto files become protobuf-c code for the cold messages, and one descriptor set for server reflection. Both are
 # made in the build folder and never committed. protoc is given each file's own folder, so that its output has no path.
-python = find_program('python3')
 
 api_protos = files(
   'lockstep/v1/lockstep.proto',
   'lockstep/v1/entities.proto',
   'lockstep/v1/jobs.proto',
   'lockstep/v1/shards.proto',
+)
+api_descriptors = custom_target(
+  input: api_protos,
+  output: 'api.pb',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--include_source_info', '-o@OUTPUT@', '@INPUT@'],
 )
 subdir('api')
 

@@ -89,6 +89,8 @@ list_headers() {
     done
 }
 
+# protoc needs its include path before it can write descriptors, so the next two functions must read the sources.
+
 # Print the folder in which the name of a .proto file begins: the file's own, unless the path ends with the file's package,
 # as shop/v1/item.proto does with shop.v1.
 proto_root() {
@@ -106,6 +108,9 @@ import_roots() {
     done
 }
 
+# filter_descriptors FILTER - cli/kit/descriptor_filter.h lists the filters.
+filter_descriptors() { "$work/sdk/lockstep" --descriptor-filter "$1" <"$work/descriptors"; }
+
 # Make descriptors.inc from the .proto files among the arguments, and from their imports.
 generate_descriptors() {
     {
@@ -120,48 +125,23 @@ generate_descriptors() {
     protoc "@$work/protoc.arguments" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" ||
         refuse "protoc has failed; see its messages above. A type of another file needs a line such as" \
             'import "google/protobuf/timestamp.proto"; name the folders in which imports begin with --flags -IFOLDER'
-    if protoc --decode_raw <"$work/descriptors" | grep '^ *72295728 {' >/dev/null; then # that option's number
+
+    if [ -n "$(filter_descriptors http-rules)" ]; then
         echo "warning: the google.api.http rules are ignored; send POST to /PACKAGE.SERVICE/METHOD, or to a method's" \
             "http_paths, with the whole request as the body" >&2
     fi
+
     od -An -v -tu1 "$work/descriptors" | sed 's/[0-9][0-9]*/&,/g' >"$work/descriptors.inc"
+    proto_files=$(filter_descriptors files)
 }
 
-# Write the descriptors as text, by a type that leaves most of them as bytes. The numbers are those of descriptor.proto.
-decode_descriptors() {
-    cat >"$work/set.proto" <<'END'
-syntax = "proto2";
-message Set { repeated File file = 1; }
-message File {
-  repeated bytes name = 1; repeated bytes package = 2; repeated bytes import = 3; repeated Type type = 4; repeated bytes enum = 5;
-  repeated bytes service = 6; repeated bytes extension = 7; repeated bytes options = 8; repeated int32 public = 10;
-  repeated bytes syntax = 12;
-}
-message Type {
-  repeated bytes name = 1; repeated Field field = 2; repeated Type type = 3; repeated bytes enum = 4; repeated bytes range = 5;
-  repeated bytes extension = 6; repeated bytes options = 7; repeated bytes oneof = 8; repeated bytes reserved = 9;
-  repeated bytes reserved_name = 10;
-}
-message Field {
-  repeated bytes name = 1; repeated int32 number = 3; repeated int32 label = 4; repeated int32 type = 5; repeated bytes type_name = 6;
-  repeated bytes default = 7; repeated bytes options = 8; repeated int32 oneof = 9; repeated bytes json_name = 10;
-}
-END
-    protoc -I"$work" --decode=Set set.proto <"$work/descriptors" >"$work/descriptors.txt"
-    files=$(sed -n 's/^  name: "\(.*\)\.proto"$/\1/p' "$work/descriptors.txt")
-}
-
-# Generate and compile protobuf-c's code for each file. protobuf-c gets simpler descriptors than reflection and JSON do:
-# - Fields that set.proto does not name are dropped. So an optional field of proto3 remains as a oneof with one member.
-# - A string (9) becomes bytes (12), because a C string would end at its first zero. A map must then be a plain list of entries.
-# - A field gets an underscore if its name is taken in C, and protobuf-c does not know that.
-# - Services and extensions are dropped. The code for them is useless here, and does not compile for an `rpc Return`.
+# Generate and compile protobuf-c's code for each file. protobuf-c gets simpler descriptors than reflection and JSON do.
 generate_c() {
     flags="-Wno-missing-braces $flags" # the generated macro __INIT lacks them for a oneof
-    sed -E '/^ *([0-9]+|service|extension): /d; /^ {4,}options: "8\\001"$/d; s/^( *type): 9$/\1: 12/
-        s/^( {6,}name: "(base|errno|linux|restrict|typeof|unix))"$/\1_"/' "$work/descriptors.txt" |
-        protoc -I"$work" --encode=Set set.proto >"$work/descriptors.simple"
-    for file in $files; do
+    filter_descriptors protobuf-c >"$work/descriptors.simple"
+
+    for file in $proto_files; do
+        file=${file%.proto}
         count=$((count + 1))
         { protoc --descriptor_set_in="$work/descriptors.simple" --c_out="$work" "$file.proto" &&
             compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"; } ||
@@ -171,7 +151,8 @@ generate_c() {
 
 # The same for protobuf's own library, which already contains the well-known types.
 generate_cxx() {
-    for file in $files; do
+    for file in $proto_files; do
+        file=${file%.proto}
         case $file in google/protobuf/*) continue ;; esac
         count=$((count + 1))
         protoc --descriptor_set_in="$work/descriptors" --cpp_out="$work" "$file.proto"
@@ -323,10 +304,7 @@ if ! uses proto && [ -f "${1%.*}.proto" ] && grep -q '"descriptors\.inc"' -- "$@
     refuse "the service's definition is missing; also name ${1%.*}.proto"
 fi
 check_tools
-if uses proto; then
-    generate_descriptors "$@"
-    decode_descriptors
-fi
+if uses proto; then generate_descriptors "$@"; fi
 if uses protobuf_c; then generate_c; fi
 if uses protobuf_cxx; then generate_cxx; fi
 for source; do

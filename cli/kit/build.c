@@ -44,6 +44,12 @@ static int build_unpack(const struct cli *cli, const char *folder)
         if (!build_write(path, file->text, file->bytes))
             return BUILD_FAIL(cli, EXIT_FAILED, "%s: %s; set TMPDIR to another folder", path, strerror(errno));
     }
+
+    /* For a service, build.sh calls back into this binary (descriptor_filter.h), which may not be in $PATH. */
+    char binary[PATH_MAX];
+    snprintf(path, sizeof path, "%s/sdk/lockstep", folder);
+    if (realpath("/proc/self/exe", binary) == NULL || symlink(binary, path) != 0)
+        return BUILD_FAIL(cli, EXIT_FAILED, "cannot link %s to this binary: %s", path, strerror(errno));
     return EXIT_OK;
 }
 

@@ -27,7 +27,17 @@ template_files = files(
   typescript / 'tsconfig.json',
 )
 kit_sources = [
-  files('build.c', 'plugin_argument.c', 'check.c', 'expectations.c', 'new.c', 'run.c', 'simulate.c', 'test.c'),
+  files(
+    'build.c',
+    'plugin_argument.c',
+    'check.c',
+    'descriptor_filter.c',
+    'expectations.c',
+    'new.c',
+    'run.c',
+    'simulate.c',
+    'test.c',
+  ),
   custom_target(
     input: template_files,
     output: 'embedded_templates.c',

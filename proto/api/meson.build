@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # The runtimes of machines contain this library, so it needs nothing but base/.
 pb_messages = custom_target(
-  input: ['generate.py', api_protos],
+  input: ['generate.py', api_descriptors],
   output: ['pb_messages.h', 'pb_tables.h'],
-  command: [python, '@INPUT0@', '@OUTPUT@', api_protos],
+  command: [python, '@INPUT@', '@OUTPUT@'],
 )
 lib_pb = static_library(
   'pb',
