@@ -27,7 +27,7 @@ struct application_queue {
 struct application_type {
     char name[LOCKSTEP_WORD_BYTES];
     uint64_t entities, stopped;
-    uint64_t faults; /* since the machine's process started */
+    uint64_t faults; /* since the state machine's process started */
     uint64_t phase_count;
     struct application_phase {
         char name[LOCKSTEP_WORD_BYTES];
@@ -37,12 +37,12 @@ struct application_type {
 
 /* A cluster as one of several shards. */
 struct application_shard {
-    uint64_t number;  /* 0 = the cluster is no shard */
+    uint64_t number;  /* 0 = the cluster is not a shard */
     uint64_t shards;  /* that this shard knows, without removed ones */
     uint64_t mode;    /* enum pb_shard_mode */
     uint64_t buckets; /* that this shard serves */
     uint64_t moves;   /* buckets that are leaving or arriving */
-    uint64_t move_ns; /* since when the oldest of them is in its present state; 0 = none moves */
+    uint64_t move_ns; /* since when the oldest of them is in its current state; 0 = none moves */
     uint64_t outbox_messages, outbox_bytes;
     uint64_t outbox_ns; /* since when some bucket has confirmed none of its messages; 0 = the outbox is empty */
 };
@@ -60,13 +60,13 @@ struct application {
     struct application_totals {
         uint64_t time_ns;            /* of the last log entry that was applied; set by the runner */
         uint64_t spent_ns;           /* on filling this struct; set by the runner */
-        uint64_t bytes, quota_bytes; /* quota 0 = the machine has no figures */
+        uint64_t bytes, quota_bytes; /* quota 0 = the state machine has no statistics */
         uint64_t timer_ns;   /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
         uint64_t is_managed; /* 0 = entities. Not a bool, because the plugin may write any bits (X1) */
         uint64_t jobs, failed_jobs; /* also of the queues that are left out */
         uint64_t dead_letters, queue_count, queues_left_out;
-        uint64_t waiting_messages; /* of a managed machine: the answers that wait for space */
-        /* Only for a managed machine: */
+        uint64_t waiting_messages; /* of a managed state machine: the answers that wait for space */
+        /* Only for a managed state machine: */
         uint64_t keys;
         uint64_t margin_bytes; /* with less free space than this, the quota counts as reached */
         /* Only for entities: */
@@ -91,33 +91,36 @@ struct runtime_answer {
 
 enum runtime_key {
     RUNTIME_KEY_NOT_KEPT, /* the runtime keeps no key for such a command */
-    RUNTIME_KEY_NEW,      /* the runtime keeps the key if it gets the command, unless the quota refuses the command */
+    RUNTIME_KEY_NEW,      /* the runtime keeps the key if it gets the command, unless the quota rejects the command */
     RUNTIME_KEY_REPEATED, /* the runtime must not get the command, which has an answer */
 };
 
 enum runtime_kind { RUNTIME_NONE, RUNTIME_MANAGED, RUNTIME_ENTITIES };
 
-/* N5: each runtime compares its hash with the bytes of a snapshot that it writes. The functions after `answer` may be NULL. */
+/* Each runtime compares its hash with the bytes of a snapshot that it writes (N5). The functions after `answer` may
+ * be NULL. */
 struct lockstep_runtime {
     uint32_t size;
     uint32_t kind; /* enum runtime_kind: the table's `definition` is a lockstep_managed, or a lockstep_entities */
     struct runtime_version version;
-    /* As query() of the table, for the request of a method. kind  enum Kind. A runtime gets the commands of methods in apply(). */
+    /* As query() of the table, for the request of a method. kind  enum Kind. A runtime gets the commands of methods
+     * in apply(). */
     int (*answer)(void *machine, uint32_t kind, const uint8_t *request, size_t bytes, struct lockstep_replies *replies);
-    /* Fill the figures, between two commands. */
+    /* Fill the statistics, between two commands. */
     void (*report)(void *machine, struct application *ret);
-    /* Y34: look up a command's idempotency key, between two commands. Returns an enum runtime_key. O(1). */
+    /* Look up a command's idempotency key, between two commands (Y34). Returns an enum runtime_key. O(1). */
     int (*recall_key)(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
-    /* If the machine is a shard, write what has changed since the last call, for other threads to read.
-     * last           the highest number of a shard that the machine knows
+    /* If the state machine is a shard, write what has changed since the last call, for other threads to read.
+     * last           the highest number of a shard that the state machine knows
      * served_epochs  for each bucket: 1 + its epoch if the bucket is served, and otherwise 0 */
     void (*publish_shards)(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
     /* Write the words of a first command, for a new user. */
     void (*example)(const void *definition, char *ret, size_t capacity);
-    /* For an author's tests: deliver messages in any order that Y7 allows, by this seed and the command's position; 0 =
-     * the default order. delays: in a shard, each message between buckets goes through the outbox from now on. */
+    /* For an author's tests: deliver messages in any order that Y7 allows, by this seed and the command's position;
+     * 0 = the default order. delays: in a shard, each message between buckets goes through the outbox from now on. */
     void (*shuffle)(void *machine, uint64_t seed, bool delays);
-    /* For a debugger, between two commands: the whole value of a key in the map, until the next command. false = the key is absent. */
+    /* For a debugger, between two commands: the whole value of a key in the map, until the next command. false = the
+     * key is absent. */
     bool (*find)(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
 };
 
@@ -128,14 +131,14 @@ struct lockstep_runtime {
 #define RUNTIME_OTHER_FORMAT                                                                                           \
     "its runtime cannot read the format of this snapshot; build the machine with another lockstep"
 
-/* The runtime of a table; all zero for a plain machine. */
+/* The runtime of a table; all zero for a plain state machine. */
 static inline const struct lockstep_runtime *runtime_of(const struct lockstep_machine *table)
 {
     static const struct lockstep_runtime none;
     return table->runtime != NULL ? table->runtime : &none;
 }
 
-/* The author's definition; NULL = the machine is of another kind. */
+/* The author's definition; NULL = the state machine is of another kind. */
 static inline const void *runtime_definition(const struct lockstep_machine *table, enum runtime_kind kind)
 {
     return runtime_of(table)->kind == kind ? table->definition : NULL;

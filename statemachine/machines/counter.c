@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* counter.c - the smallest machine: a 64-bit number, with commands in text.
+/* counter.c - the smallest state machine: a 64-bit number, with commands in text.
  *   add N   add N (signed, decimal); the reply is the new value
  *   get     the reply is the value; also allowed as a query
  * REJECT codes, the same as in kv: 2 "not a number", 4 "syntax: ...", 6 "out of range" (the sum does not fit into 64
  * bits; the number is unchanged). A newline at the end of a command is ignored.
  * A snapshot is the number in 8 bytes, little-endian.
- * Thread: the machine's. Includes only the public header. */
+ * Thread: the state machine thread. Includes only the public header. */
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kv.c - the machine `kv`: keys and values, with commands in text. docs/builtin-commands.md describes the commands.
- * This is a managed machine like a user's own: it includes only the public header, and lockstep keeps its data.
- * Thread: the machine's. Owns: nothing. */
+/* kv.c - the state machine `kv`: keys and values, with commands in text. docs/builtin-commands.md describes the
+ * commands. This is a managed state machine like a user's own: it includes only the public header, and lockstep
+ * keeps its data.
+ * Thread: the state machine thread. Owns: nothing. */
 #include <inttypes.h>
 
 #include "lockstep/state.h"
@@ -182,7 +183,8 @@ static int kv_parse_number(struct lockstep_bytes word, int64_t *ret)
     return 0;
 }
 
-/* Write bytes as a word that read_word() reads back. The word "..." is quoted, because it begins the last line of a page. */
+/* Write bytes as a word that read_word() reads back. The word "..." is quoted, because it begins the last line of a
+ * page. */
 static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct lockstep_bytes word)
 {
     const uint8_t *bytes = word.at;

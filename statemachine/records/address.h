@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* address.h - the address of an entity, TYPE/KEY, and its spelling as one word of a longer text. Pure functions; any thread.
+/* address.h - the address of an entity, TYPE/KEY, and its spelling as one word of a longer text. Pure functions; any
+ * thread.
  *
  *     the plain address, in rows, turns, requests and events         room/50% off
  *     its spelling in system rows, and in lines for people           room/50%25%20off
  *
- * Rule, worded in README.md: Y1 one-address-one-entity. Source: RFC 3986, 2.1 (percent-encoding). */
+ * Rule, defined in ../runtime/entities/README.md: Y1 one-address-one-entity.
+ * Source: RFC 3986, 2.1 (percent-encoding). */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_ADDRESS_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_ADDRESS_H
 
@@ -21,17 +23,20 @@ enum {
 struct address {
     uint8_t bytes;  /* of the text; 0 = nobody: a client, a worker or a timer */
     uint8_t key_at; /* where the key begins in the text */
-    uint8_t type;   /* the number of the type in the machine; may be TYPE_UNKNOWN */
+    uint8_t type;   /* the number of the type in the state machine; may be TYPE_UNKNOWN */
     char text[ADDRESS_BYTES];
 };
 
 /* What is wrong with a plain key, as in "the key is empty". NULL = the key is valid. */
 const char *key_flaw(struct word key);
 
-/* Fill in all but the type's number from a plain text, which is truncated to fit. Nothing is checked. Without a '/' the key is empty. */
+/* Fill in all but the type's number from a plain text, which is truncated to fit. Nothing is checked. Without a '/'
+ * the key is empty. */
 void address_set(struct address *address, struct word plain);
+
 /* The same from a percent-encoded text. false = a % lacks its two hex digits; that % is then taken as it is. */
 bool address_decode(struct address *address, struct word text);
+
 /* Write the address percent-encoded, without a final 0. Returns the end of the text. */
 char *format_address(char *to, const struct address *address);
 

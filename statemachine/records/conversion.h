@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* conversion.h - converts records from one layout to another by the names of their fields. Pure functions; any thread.
- * Rule, worded in README.md: Y24 by-field-names. */
+/* conversion.h - converts records from one layout to another by the names of their fields. Pure functions; any
+ * thread.
+ * Rule, defined in ../runtime/entities/README.md: Y24 by-field-names. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_CONVERSION_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_CONVERSION_H
 
 #include "statemachine/records/record.h"
 
-/* Whether the list `renamed` of a behaviour, which may be NULL, has the item PARENT.FORMER->PARENT.NAME. The parent has its
- * present name. */
+/* Whether the list `renamed` of a behaviour, which may be NULL, has the item PARENT.FORMER->PARENT.NAME. The parent
+ * has its current name. */
 bool field_is_renamed(const char *renamed, const struct path *parent, const char *former, const char *name);
 
 struct conversion {
@@ -25,6 +26,7 @@ struct conversion {
  * Returns false if a field of `to` cannot hold every value of its source. */
 bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, const char *renamed,
                      const char *dropped, struct conversion *ret, char *why);
+
 /* Convert a clean record. Returns false if a field with data would be forgotten, and then sets ret_lost. */
 bool conversion_run(const struct conversion *conversion, const void *from, void *to, struct path_text *ret_lost);
 

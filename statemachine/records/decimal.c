@@ -123,7 +123,8 @@ static struct scaled scaled_round(double number, int digit_count)
  * digits never give the same normal double. */
 static struct scaled scaled_shortest(double number)
 {
-    /* Most doubles, such as 19.99, are found here. Both operands of the division are exact, so it rounds as strtod() does. */
+    /* Most doubles, such as 19.99, are found here. Both operands of the division are exact, so it rounds as strtod()
+     * does. */
     double power = 1;
     for (int exponent = 0; exponent > -DBL_DIG && number * power < 1e15; exponent--, power *= 10) {
         uint64_t digits = (uint64_t)(number * power + 0.5);

@@ -84,8 +84,8 @@ static const char *scan_character(struct scan *scan, char ret[4], size_t *ret_by
 
     ret[0] = (char)point;
     *ret_bytes = 1;
-    if (point - (LOW_SURROGATE + 0x80) < 0x80)
-        return NULL; /* \udc80 to \udcff: a raw byte, as format_string() writes it */
+    /* \udc80 to \udcff: a raw byte, as format_string() writes it. */
+    if (point - (LOW_SURROGATE + 0x80) < 0x80) return NULL;
 
     if (point - HIGH_SURROGATE < 2 * SURROGATES) {
         uint32_t low = scan_escape(scan) - LOW_SURROGATE;
@@ -270,7 +270,7 @@ static bool scan_scalar(struct scan *scan, const struct lockstep_field *field, c
     return true;
 }
 
-/* A shortcut for the usual value: up to 19 plain digits that fit an integer field. false = nothing was read. */
+/* A shortcut for the common value: up to 19 plain digits that fit an integer field. false = nothing was read. */
 static inline bool scan_digits(struct scan *scan, const struct lockstep_field *field, char *record)
 {
     const char *at = scan->at;
@@ -353,7 +353,8 @@ static bool scan_value(struct scan *scan, const struct target *target)
                                 : scan_fail_value(scan, target);
 }
 
-/* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is none. */
+/* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is
+ * none. */
 static const struct lockstep_field *scan_find_field(const struct scan *scan, const struct lockstep_layout *layout,
                                                     struct word name, const struct path *parent)
 {

@@ -56,18 +56,22 @@ static inline struct word scan_rest(struct scan *scan)
     return word_between(scan->at, scan->end);
 }
 
-/* Read the rest of the text: nothing, or an object. A field that is missing or null is 0. Any value may also be written as a
- * string, such as "7", "true", "1,2,3" or a string with JSON in it, so a client need not know the layout. */
+/* Read the rest of the text: nothing, or an object. A field that is missing or null is 0. Any value may also be
+ * written as a string, such as "7", "true", "1,2,3" or a string with JSON in it, so a client need not know the
+ * layout. */
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
+
 /* For a client, which has no layout: the next field of an object. The value stays JSON. */
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
+
 /* Whether the whole text is a single object. */
 bool word_is_json_object(struct word text);
+
 /* Read a string into `capacity` bytes, with a final 0. If `to` is NULL, only skip the string. Writes no reason. */
 bool scan_string(struct scan *scan, char *to, uint32_t capacity);
 
-/* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
- * PEP 383; scan_record() reads that back. */
+/* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in
+ * Python's PEP 383; scan_record() reads that back. */
 char *format_string(char *to, const char *text);
 char *format_record(char *to, const struct lockstep_layout *layout, const void *record);
 

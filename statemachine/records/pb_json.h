@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb_json.h - the messages of proto/api/pb.h from texts and JSON, and as JSON. Pure functions; any thread.
- * Unlike in protobuf's own mapping, a field that holds JSON is embedded as it is, ids are hexadecimal, and the names of
- * enums are short. */
+/* pb_json.h - the messages of proto/api/pb.h from texts and JSON, and as JSON. Pure functions; any thread. Unlike in
+ * protobuf's own mapping, a field that holds JSON is embedded as it is, ids are hexadecimal, and the names of enums
+ * are short. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_PB_JSON_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_PB_JSON_H
 
@@ -9,7 +9,8 @@
 #include "proto/api/pb.h"
 #include "statemachine/records/json.h"
 
-/* Encodes a message field by field. Set the first three members, and zero the last. Lists and nested messages cannot be given. */
+/* Encodes a message field by field. Set the first three members, and zero the last. Lists and nested messages cannot
+ * be given. */
 struct pb_builder {
     const struct pb_type *type;
     struct buffer *to;
@@ -17,9 +18,11 @@ struct pb_builder {
     uint32_t given;
 };
 
-/* value  a text, a decimal number, true or false. An unknown name, and a second value for a field, are refused. */
+/* value  a text, a decimal number, true or false. An unknown name, and a second value for a field, are rejected. */
 bool pb_builder_put(struct pb_builder *builder, struct word name, struct word value);
-/* The same for the members of a JSON object. The text may also be empty. A value may be a string, and null is like no value. */
+
+/* The same for the members of a JSON object. The text may also be empty. A value may be a string, and null is like
+ * no value. */
 bool pb_builder_read(struct pb_builder *builder, struct word object);
 
 /* Write an object with all fields, but without the nested messages that are absent. */

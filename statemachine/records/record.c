@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* record.c - see record.h. Like all formats of lockstep, this file needs a little-endian processor. */
+/* record.c - see record.h. Like all formats of lockstep, this file needs a little-endian CPU. */
 #include "statemachine/records/record.h"
 
 #include <math.h>
@@ -81,7 +81,8 @@ static uint32_t item_text_bytes_max(const struct lockstep_field *field)
     }
 }
 
-/* The most that format_record() writes. A list of structs repeats their names, so the size of a record does not bound this. */
+/* The most that format_record() writes. A list of structs repeats their names, so the size of a record does not
+ * bound this. */
 static uint32_t layout_text_bytes_max(const struct lockstep_layout *layout)
 {
     uint32_t bytes = 2;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* record.h - checks layouts, and cleans and trims the records that they describe. Pure functions; any thread.
- * Records need no alignment. Rules, worded in README.md: Y20 plain-records; Y21 lists-with-a-limit. */
+ * Records need no alignment.
+ * Rules, defined in ../runtime/entities/README.md: Y20 plain-records; Y21 lists-with-a-limit. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_RECORD_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_RECORD_H
 
@@ -17,17 +18,21 @@ enum {
     RECORD_TEXT_BYTES_MAX = 6 * LOCKSTEP_RECORD_BYTES_MAX + 1024 /* as JSON, in which an escaped byte takes six bytes */
 };
 
-/* Whether the layout is sound, with all that is nested in it. The other functions need a sound layout. */
+/* Whether the layout is valid, with all that is nested in it. The other functions need a sound layout. */
 bool layout_check(const struct lockstep_layout *layout, char *why);
+
 /* Whether both layouts have the same fields. */
 bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout *b);
+
 /* NULL = there is no such field. */
 const struct lockstep_field *layout_field(const struct lockstep_layout *layout, const char *name);
 
-/* For a snapshot or another process: take the pointers out of a copy of a layout, and write its nested layouts, at most
- * LOCKSTEP_NESTED_MAX, to `nested`. Returns their end. */
+/* For a snapshot or another process: take the pointers out of a copy of a layout, and write its nested layouts, at
+ * most LOCKSTEP_NESTED_MAX, to `nested`. Returns their end. */
 struct lockstep_layout *layout_detach(struct lockstep_layout *copy, struct lockstep_layout *nested);
-/* The opposite. The layouts are input, so layout_check() must follow. Returns the first layout that was not needed. */
+
+/* The opposite. The layouts are untrusted, so layout_check() must follow. Returns the first layout that was not
+ * needed. */
 struct lockstep_layout *layout_attach(struct lockstep_layout *copy, struct lockstep_layout *nested,
                                       const struct lockstep_layout *end);
 
@@ -105,10 +110,11 @@ struct path_text path_format(const struct path *path);
 
 /* --- records --- */
 
-/* Y20: zero the bytes that may differ between replicas: padding, unused items, and the ends of texts. false = a value is
- * impossible. Only a clean record may be stored, converted or written as JSON. */
+/* Zero the bytes that may differ between replicas: padding, unused items, and the ends of texts (Y20). false = a
+ * value is impossible. Only a clean record may be stored, converted or written as JSON. */
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why);
-/* Y21: the bytes to store. The rest of the record is zero. */
+
+/* The bytes to store (Y21). The rest of the record is zero. */
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backtrace.c - see backtrace.h. For each offset, addr2line prints the offset, and then two lines for each function, inlined
- * ones first: the name, and FILE:LINE. "??" stands for an unknown name or file. */
+/* backtrace.c - see backtrace.h. For each offset, addr2line prints the offset, and then two lines for each function,
+ * inlined ones first: the name, and FILE:LINE. "??" stands for an unknown name or file. */
 #include "statemachine/runner/backtrace.h"
 
 #include <fcntl.h>

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* calls.c - calls of the machine's service: finds their methods, runs steps, and passes responses on in chunks.
- * Thread: the machine's. Owns: the table of the service, and the output of two steps.
- * Rules, worded in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9 large-responses;
- * SV21 large-steps-are-overtaken; SV22 responses-in-parts. */
+/* calls.c - calls of the state machine's service: finds their methods, runs steps, and passes responses on in
+ * chunks.
+ * Thread: the state machine thread. Owns: the table of the service, and the output of two steps.
+ * Rules, defined in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9
+ * large-responses; SV21 large-steps-are-overtaken; SV22 responses-in-parts. */
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>

@@ -19,7 +19,7 @@ enum {
     STATE_BYTES = 1 << 20,
     LINES_BYTES = 64 << 10,
     WARM_BYTES = 512 << 10,
-    HASH_READS_MAX = 100, /* a machine that keeps overwriting the board must not hold the node */
+    HASH_READS_MAX = 100, /* a state machine that keeps overwriting the board must not hold the node */
 };
 static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) + sizeof(struct application) <= BOARD_BYTES,
               "the mailboxes begin after all three");
@@ -189,7 +189,7 @@ struct backtrace channel_backtrace(const struct channel_board *board, const stru
     return backtrace;
 }
 
-/* X7: whether this is the command that failed, or a later command of its client with the same bytes. */
+/* Whether this is the command that failed, or a later command of its client with the same bytes (X7). */
 static bool channel_skip_covers(const struct skipped_command *skip, const struct command_view *view)
 {
     if (view->position == skip->position)

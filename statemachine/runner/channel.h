@@ -8,8 +8,8 @@
  *        <────────────────────────── state: snapshots, as taken ──
  *        <─────────────────────────────────── lines for the log ──
  *
- * The machine may overwrite any of this memory. So the node keeps its own positions and sizes, and checks every
- * length that it reads (X1). Nothing here waits or wakes; the two sides do that.
+ * The state machine may overwrite any of this memory. So the node keeps its own positions and sizes, and checks
+ * every length that it reads (X1). Nothing here waits or wakes; the two sides do that.
  * Thread: each mailbox has one thread on each side at a time. Any thread reads the board. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_CHANNEL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_CHANNEL_H
@@ -38,9 +38,9 @@ enum {
 
 /* The runner's configuration, which the node sets once for the runner's whole lifetime. */
 struct runner_setup {
-    char machine[64];       /* the name that the machine must have */
+    char machine[64];       /* the name that the state machine must have */
     struct version_id file; /* the file to load */
-    uint64_t memory_bytes;  /* how much the machine may allocate; 0 = no limit */
+    uint64_t memory_bytes;  /* how much the state machine may allocate; 0 = no limit */
     uint64_t map_bytes;     /* J9: how much of data.mdb the process maps; 0 = nothing */
     uint64_t replies_bytes; /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
     uint64_t queries_bytes; /* size of `queries`; a power of two */
@@ -64,12 +64,12 @@ struct runner_setup {
     uint64_t snapshot_worth_ns;
     raft_index leaky_index; /* X14: an earlier process has run out of memory in this entry; 0 = none */
 
-    /* X3: these commands get a batch each, so that a fault points to one of them. */
+    /* These commands get a batch each, so that a fault points to one of them (X3). */
     log_position suspects_first, suspects_last;
     raft_index replay_goal; /* D5: publish the hashes after this entry as `replayed`; 0 = none */
     uint32_t abi_max;       /* U9: the level in force, if the file is a candidate for an upgrade; 0 = any ABI */
     bool keeps_events;      /* otherwise `events` stays empty */
-    bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
+    bool has_reserve;       /* X3: the state machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
     bool without_report;    /* the runtime's report() is never called (X8) */
     bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
@@ -78,7 +78,7 @@ struct runner_setup {
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
-/* M6: the hashes of a replica after the entry `index`. A state hash of zero = hash() is not called (X8). */
+/* The hashes of a replica after the entry `index` (M6). A state hash of zero = hash() is not called (X8). */
 struct runner_hashes {
     raft_index index;
     struct lockstep_hash state, replies;
@@ -97,22 +97,23 @@ struct hash_board {
 };
 
 enum runner_flag {
-    RUNNER_STARTED = 1,         /* the machine is open and restored; `version` is set */
+    RUNNER_STARTED = 1,         /* the state machine is open and restored; `version` is set */
     RUNNER_HAS_HASH = 2,        /* the state machine has a hash(), and the runner calls it (X8) */
     RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
     RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
-    RUNNER_FAILED = 32,         /* the machine is never called again; `fault` and `why` are set */
-    RUNNER_HAS_ENTITIES = 64,   /* the machine's runtime is that of entities */
+    RUNNER_FAILED = 32,         /* the state machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,   /* the state machine's runtime is that of entities */
     RUNNER_HASH_COMPARED = 128, /* N4: the snapshot that the runner started from had a hash to compare with */
     RUNNER_HAS_RUNTIME = 256,   /* N5: a runtime compares its hash with the bytes that it writes */
-    RUNNER_SPOOLS = 512,        /* N6: the machine writes its snapshots into memory, between two commands */
+    RUNNER_SPOOLS = 512,        /* N6: the state machine writes its snapshots into memory, between two commands */
     RUNNER_MAPS_LOG = 1024,     /* J9: the runner can read a RECORD_MAPPED_ENTRY */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
 enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_DRY_RUN, STATE_FOR_SUCCESSOR };
 
-/* O8: the node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN. */
+/* The node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN
+ * (O8). */
 enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATION_READY, APPLICATION_TAKEN };
 
 /* The board: status and control words that both sides read without locking. */
@@ -127,9 +128,9 @@ struct channel_board {
     _Atomic uint32_t snapshot_allowed;    /* the runner may take the snapshots that are due */
     _Atomic uint32_t snapshot_wanted;     /* enum state_purpose: take a snapshot now; the runner clears the word */
     _Atomic uint32_t snapshot_pauses;     /* N5: a snapshot for the disk sets paused_index */
-    _Atomic uint64_t snapshot_overdue_ns; /* N1: a snapshot is due after so much time of applying; 0 = never */
-    /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the word,
-     * and the node resets it to 0. */
+    _Atomic uint64_t snapshot_overdue_ns; /* N1: a snapshot is due after this much time of applying; 0 = never */
+    /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the
+     * word, and the node resets it to 0. */
     _Atomic raft_index paused_index;
     _Atomic raft_index copied_index;   /* J9: the mapped entries up to this index are in the inbox now */
     _Atomic uint32_t watched;          /* wake the node for new events */
@@ -153,8 +154,8 @@ struct channel_board {
     _Atomic uint64_t snapshot_interval, apply_ns;
     struct hash_board hashes, checkpoint, replayed;
     _Atomic raft_index reply_reset_index;
-    _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
-    _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
+    _Atomic uint64_t writer_steps;  /* odd while the writer thread is in the state machine */
+    _Atomic uint32_t writer_failed; /* X8: the writer thread has crashed, or has called exit() */
     _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
     _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
     _Atomic uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* X1: the offsets of struct backtrace */
@@ -173,7 +174,7 @@ enum record_type {
     RECORD_STATE_BEGIN, /* struct state_begin; only in `state` */
     RECORD_STATE,       /* the next bytes of a snapshot */
     RECORD_STATE_END,   /* the snapshot is complete */
-    RECORD_STATE_ABORT, /* the machine could not take the snapshot; the reason as text */
+    RECORD_STATE_ABORT, /* the state machine could not take the snapshot; the reason as text */
     RECORD_QUERY,       /* struct query_record, then the query */
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
     RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
@@ -231,7 +232,7 @@ struct command_record {
     int32_t code;
 };
 
-/* W9: the short form of a command_record. The node takes the rest from its log. */
+/* The short form of a command_record (W9). The node takes the rest from its log. */
 struct outcome_record {
     struct event_record head; /* without a name */
     raft_index index;
@@ -253,15 +254,20 @@ struct channel {
 
 /* The size of a channel's memory. Most of it is touched only under load. */
 size_t channel_bytes(const struct runner_setup *setup);
+
 /* Prepare new memory, which is aligned to 8 bytes, before either side uses it. */
 void channel_prepare(void *memory, const struct runner_setup *setup);
 struct channel channel_at(void *memory, const struct runner_setup *setup);
+
 /* A snapshot's base becomes the base of the log, so the node checks that no wild write has changed it. */
 uint32_t channel_base_crc(const struct entry_base *base);
-/* M5: whether a runner parks at an entry of this type. */
+
+/* Whether a runner parks at an entry of this type (M5). */
 bool channel_entry_is_unknown(uint16_t type);
-/* X7, X8: the hash by which commands or queries with the same bytes are recognised. The client's name counts,
- * because a machine may fail for one client only, and that client must not be able to block the requests of others. */
+
+/* The hash by which commands or queries with the same bytes are recognised (X7, X8). The client's name counts,
+ * because a state machine may fail for one client only, and that client must not be able to block the requests of
+ * others. */
 uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *bytes, size_t count);
 
 /* --- for the runner --- */
@@ -270,6 +276,7 @@ uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *
  * this way the write fails, at the command that made it. The board must begin on a page. */
 void channel_protect(struct channel_board *board);
 void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
+
 /* Report a fault in the call that the board shows. `why` adds details, or is "". Call this only once. */
 void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why);
 
@@ -278,19 +285,21 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 /* Copy a checked entry into the inbox, and mark those of its commands that are among `skips`. false = no space. */
 bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count);
-/* J9: the same, but the runner reads the entry at this offset of data.mdb, unless a command has to be marked
- * or the offset is UINT64_MAX.
+
+/* The same, but the runner reads the entry at this offset of data.mdb, unless a command has to be marked or the
+ * offset is UINT64_MAX (J9).
  * ret_space  where the node must put a copy before it raises copied_index; NULL = the entry was copied already */
 bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uint64_t offset,
                               const struct skipped_command *skips, size_t skip_count, uint8_t **ret_space);
 
-/* Whether the process has answered CRASH_SIGNAL_HANG during its present call. */
+/* Whether the process has answered CRASH_SIGNAL_HANG during its current call. */
 bool channel_shows_hang(const struct channel_board *board);
+
 /* The backtrace of a process that has run this file, and has failed for this cause. Most causes have no offsets. */
 struct backtrace channel_backtrace(const struct channel_board *board, const struct version_id *file,
                                    enum fault_cause cause);
 
-/* Copy the figures, after APPLICATION_READY. X1: in the copy, all counts are in range and all names are valid. */
+/* Copy the statistics, after APPLICATION_READY. X1: in the copy, all counts are in range and all names are valid. */
 void channel_application_take(struct channel *channel, struct application *ret);
 
 struct runner_answer {
@@ -298,7 +307,7 @@ struct runner_answer {
     /* The errors:
      * command  those of sessions_judge() and sessions_judge_key(); EFULL: too many sessions;
      *          ESKIPPED: the body is a struct machine_fault
-     * query    EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
+     * query    EINVAL: the state machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
      * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
     struct reply reply;
     const uint8_t *echo; /* in a dry run: the beginning of the command */
@@ -310,8 +319,8 @@ struct runner_answer {
 /* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */
 bool channel_peek_answer(struct channel *channel, struct runner_answer *ret);
 
-/* X9: the call into the machine that the runner is making. The fields are read one by one, so they belong together
- * only if the runner hangs or has ended. */
+/* The call into the state machine that the runner is making (X9). The fields are read one by one, so they belong
+ * together only if the runner hangs or has ended. */
 struct runner_call {
     enum machine_call kind;
     uint64_t number;             /* rises with each call, and whenever restore() gets more bytes */
@@ -338,10 +347,10 @@ struct runner_status {
     uint64_t skipped;  /* commands that were skipped since the first entry of the log */
     uint32_t sessions; /* open sessions */
     uint32_t keys;     /* remembered idempotency keys */
-    uint32_t shards;   /* the highest number of a shard that the machine knows; 0 = the cluster is no shard */
+    uint32_t shards;   /* the highest number of a shard that the state machine knows; 0 = the cluster is not a shard */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
-    uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */
+    uint64_t tick_due_ns;       /* M9: the result of the state machine's due_ns(); UINT64_MAX = never */
     uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
     uint64_t apply_ns;          /* how long this runner has spent applying entries */
 };

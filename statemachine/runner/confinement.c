@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* confinement.c - see confinement.h. The only file that uses libseccomp.
- * 1  seccomp allows a list of system calls. None of them changes a file, makes a socket or a process, or reaches another
- *    process. That holds on every kernel, so the first version of Landlock is enough.
- * 2  Landlock says which files may be read, which seccomp cannot see. It also closes /proc/PID/mem of all other processes.
+ * 1  seccomp allows a list of system calls. None of them changes a file, makes a socket or a process, or reaches
+ *    another process. That holds on every kernel, so the first version of Landlock is enough.
+ * 2  Landlock says which files may be read, which seccomp cannot see. It also closes /proc/PID/mem of all other
+ *    processes.
  * 3  The kernel writes a core dump with the permissions of the crashed process, so Landlock must allow that.
  * Source: landlock(7), seccomp(2), seccomp_rule_add(3). */
 #include "statemachine/runner/confinement.h"
@@ -258,7 +259,7 @@ static int confinement_restrict(const char *program)
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
     struct rlimit core;
 
-    /* A core dump is a file, so the machine must not allow itself a larger one. */
+    /* A core dump is a file, so the state machine must not allow itself a larger one. */
     if (getrlimit(RLIMIT_CORE, &core) == 0)
         (void)setrlimit(RLIMIT_CORE, &(struct rlimit){core.rlim_cur, core.rlim_cur});
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* confinement.h - sandboxes a process with seccomp and Landlock before the process loads a plugin.
- * Rule X12 (confined) is worded in server/node/apply/README.md. */
+ * Rule X12 (confined) is defined in server/node/apply/README.md. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_CONFINEMENT_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_CONFINEMENT_H
 
@@ -20,9 +20,10 @@ const char *confinement_gap(enum confinement confinement);
 /* For commands that read no configuration: false if the environment has LOCKSTEP_RUNNER_CONFINEMENT=off. */
 bool confinement_is_wanted(void);
 
-/* Confine this process for good, with the means that the host has. The caller has closed the descriptors that the machine
- * must not use, and has started no thread. Afterwards exit() runs no handler that was registered before.
- * Returns 0; EIO: the host has refused, `why` says so, and the caller must not load the file. */
+/* Confine this process permanently, with the means that the host has. The caller has closed the descriptors that the
+ * state machine must not use, and has started no thread. Afterwards exit() runs no handler that was registered
+ * before.
+ * Returns 0; EIO: the host has rejected, `why` says so, and the caller must not load the file. */
 int confinement_enter(char *why, size_t why_capacity);
 
 /* Execute a program that parses untrusted input, under the same confinement; exit on failure. arguments[0] is the
@@ -30,9 +31,10 @@ int confinement_enter(char *why, size_t why_capacity);
 _Noreturn void confinement_execute(const char *const *arguments, size_t memory_bytes);
 #define CONFINEMENT_INPUT "/proc/self/fd/0"
 
-/* Landlock ignores pipes, so a machine could open /proc/self/fd/2 and read the node's log. If standard output or error is
- * a pipe, forbid everybody to open that pipe anew for reading. Only a node does so: the reader of a short command may
- * not have opened the pipe yet, as in `diff <(lockstep ...)`. Call this before confinement_enter(). */
+/* Landlock ignores pipes, so a state machine could open /proc/self/fd/2 and read the node's log. If standard output
+ * or error is a pipe, forbid everybody to open that pipe again for reading. Only a node does so: the reader of a
+ * short command may not have opened the pipe yet, as in `diff <(lockstep ...)`. Call this before
+ * confinement_enter(). */
 void confinement_guard_pipes(void);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crash.c - see crash.h. The only file that uses unwind.h. The handlers are async-signal-safe: since glibc 2.35 and gcc 12,
- * the unwinder neither locks nor allocates. */
+/* crash.c - see crash.h. The only file that uses unwind.h. The handlers are async-signal-safe: since glibc 2.35 and
+ * gcc 12, the unwinder neither locks nor allocates. */
 #include "statemachine/runner/crash.h"
 
 #include <errno.h>
@@ -17,7 +17,7 @@ static struct {
 } watched;
 static _Thread_local bool is_writer;
 
-/* Each offset goes to the board at once, because a corrupt stack can crash the unwinder. */
+/* Each offset goes to the board immediately, because a corrupt stack can crash the unwinder. */
 static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, void *context)
 {
     _Atomic uint32_t *offsets = watched.board->backtrace;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crash.h - in a machine's process: writes to the board where the machine crashes, exits or hangs.
- * The handlers only collect addresses; backtrace.h turns these into names, in another process. */
+/* crash.h - in a state machine's process: writes to the board where the state machine crashes, exits or hangs. The
+ * handlers only collect addresses; backtrace.h turns these into names, in another process. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_CRASH_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_CRASH_H
 
@@ -9,15 +9,16 @@
 #include "statemachine/runner/channel.h"
 #include "statemachine/runner/plugin.h"
 
-/* At this signal the process records the backtrace of a call that hangs, and goes on. */
+/* At this signal the process records the backtrace of a call that hangs, and continues. */
 #define CRASH_SIGNAL_HANG SIGUSR2
 
-/* Install the handlers, on the machine's thread. Call this after confinement_enter(), which disables earlier exit handlers, and
- * before plugin_load(), because a language's runtime may put handlers of its own in front.
+/* Install the handlers, on the state machine thread. Call this after confinement_enter(), which disables earlier
+ * exit handlers, and before plugin_load(), because a language's runtime may put handlers of its own in front.
  * plugin  zeroed; plugin_load() fills it later
- * path    of the machine's file, for a core dump. All three pointers must stay valid. */
+ * path    of the plugin, for a core dump. All three pointers must stay valid. */
 void crash_watch(struct channel_board *board, const struct plugin *plugin, char *path);
-/* X8: the calling thread is the writer of snapshots. */
+
+/* The calling thread is the writer of snapshots (X8). */
 void crash_watch_writer(void);
 
 #endif

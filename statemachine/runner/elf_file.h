@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* elf_file.h - reads the facts about a plugin that are needed before it is loaded: its CPU architecture and its shared
- * libraries. The file is untrusted, and may be truncated or corrupt.
+/* elf_file.h - reads the facts about a plugin that are needed before it is loaded: its CPU architecture and its
+ * shared libraries. The file is untrusted, and may be truncated or corrupt.
  * Thread: any. Nothing here allocates. Source: elf(5). */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_ELF_FILE_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_ELF_FILE_H
@@ -31,8 +31,8 @@ bool elf_is_foreign(const struct version_file *file);
 /* The name of a shared library that the file needs, counted from 0. Returns false after the last library. */
 bool elf_needed_library(const struct version_file *file, unsigned index, struct elf_name *ret);
 
-/* Whether the file needs a sanitizer runtime that works only if the process starts with it. If so, *ret is the name of
- * that library. The name has no directory and no separator, so it is safe as the value of LD_PRELOAD. */
+/* Whether the file needs a sanitizer runtime that works only if the process starts with it. If so, *ret is the name
+ * of that library. The name has no directory and no separator, so it is safe as the value of LD_PRELOAD. */
 bool elf_needs_preload(const struct version_file *file, struct elf_name *ret);
 
 #endif

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* events.c - writes the machine's events, and the outcome of each command, into the mailbox `events`.
- * Thread: the machine's.
- * A record is published at once, because the events of one command may be larger than the mailbox. The node hides the
- * records until their command is finished (W2 in README.md). */
+/* events.c - writes the state machine's events, and the outcome of each command, into the mailbox `events`.
+ * Thread: the state machine thread.
+ * A record is published immediately, because the events of one command may be larger than the mailbox. The node
+ * hides the records until their command is finished (W2 in README.md). */
 #include <string.h>
 
 #include "base/copy.h"
@@ -40,7 +40,7 @@ __attribute__((always_inline)) static inline void events_put(struct runner *runn
     mailbox_publish(&runner->channel.events, type, bytes);
 }
 
-/* Why the machine must not add this event; NULL = the event is allowed. */
+/* Why the state machine must not add this event; NULL = the event is allowed. */
 static const char *events_fault(const struct run *run, struct lockstep_payload name, struct lockstep_payload content)
 {
     if (run->state != COMMAND_TAKEN && run->state != COMMAND_ANSWERED) return "its event belongs to no command";

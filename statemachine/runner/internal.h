@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - the private parts of a runner. Only these files include this header, and a hostile machine of the tests.
+/* internal.h - the private parts of a runner. Only these files include this header, and a hostile state machine of
+ * the tests.
  *   runner.c     applies entries, answers queries, publishes hashes
- *   calls.c      serves the calls of the machine's service
+ *   calls.c      serves the calls of the state machine's service
  *   events.c     passes events and commands to the node, for watchers
  *   snapshot.c   freezes, writes and restores the state */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -20,10 +21,10 @@
 enum {
     HASH_EVERY = 1024,          /* hashes are published at each index that is a multiple of this */
     CHECKPOINT_NS = 1000000000, /* H3: the first entry in each such period of log time is a checkpoint */
-    RUN_ENTRY_BYTES = 1 << 20,  /* a run takes no further entry after so many bytes */
-    RUN_NS = 10000000,          /* or after so much time: queries and snapshots wait for the end of a run */
+    RUN_ENTRY_BYTES = 1 << 20,  /* a run takes no further entry after this many bytes */
+    RUN_NS = 10000000,          /* or after this much time: queries and snapshots wait for the end of a run */
     QUERIES_A_STEP_MAX = 256,
-    /* wake the loop after so many answers, so that the first answers of a slow batch need not wait for its end */
+    /* wake the loop after this many answers, so that the first answers of a slow batch need not wait for its end */
     ANSWERS_A_WAKE = 256,
 };
 
@@ -32,15 +33,15 @@ static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_B
 
 /* The progress of a command through the state machine. Brackets name the function that makes the transition. */
 enum command_state {
-    COMMAND_NONE,     /* the machine has no command -> STAGED [stage_command] */
-    COMMAND_STAGED,   /* ready for the machine -> TAKEN [apply_next] */
-    COMMAND_TAKEN,    /* the machine is applying the command -> ANSWERED [apply_answer] */
-    COMMAND_ANSWERED, /* the machine may still use the command -> NONE [finish_command] */
+    COMMAND_NONE,     /* the state machine has no command -> STAGED [stage_command] */
+    COMMAND_STAGED,   /* ready for the state machine -> TAKEN [apply_next] */
+    COMMAND_TAKEN,    /* the state machine is applying the command -> ANSWERED [apply_answer] */
+    COMMAND_ANSWERED, /* the state machine may still use the command -> NONE [finish_command] */
 };
 
 /* A run: consecutive entries of the inbox, which the state machine sees as one batch. */
 struct run {
-    struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
+    struct lockstep_batch face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
     uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
@@ -51,14 +52,15 @@ struct run {
     bool in_entry;
     log_position answer_from, end_position;
     const uint8_t *entry;
-    /* The entry's space in the inbox. Differs from `entry` while the runner reads the entry from the mapped log (J9). */
+    /* The entry's space in the inbox. Differs from `entry` while the runner reads the entry from the mapped log
+     * (J9). */
     const uint8_t *inbox_entry;
     struct entry_header header;
     struct entry_cursor cursor;
 
     /* The current command. */
     struct lockstep_command command;
-    struct lockstep_command call; /* for COMMAND_CALL: the command as the machine sees it */
+    struct lockstep_command call; /* for COMMAND_CALL: the command as the state machine sees it */
     uint64_t mark;                /* the `mark` field of the command's header */
     enum command_state state;
     bool leaves_key; /* Y34: the sessions do not keep the idempotency key of this command */
@@ -72,7 +74,7 @@ struct run {
 
 /* Collects the reply to a plain query. */
 struct query_run {
-    struct lockstep_replies face; /* must be first: the machine gets a pointer to this member */
+    struct lockstep_replies face; /* must be first: the state machine gets a pointer to this member */
     uint8_t *answer;
     bool answered, failed;
     int32_t code;
@@ -94,8 +96,8 @@ struct step_run {
     char text[STEP_TEXT_BYTES_MAX];
 };
 
-/* NONE -> FREEZING (machine's thread: copy the sessions, in steps) -> READY (snapshot writer: write the state) ->
- * WRITTEN -> NONE (machine's thread: release the frozen state) */
+/* NONE -> FREEZING (state machine thread: copy the sessions, in steps) -> READY (snapshot writer: write the state)
+ * -> WRITTEN -> NONE (state machine thread: release the frozen state) */
 enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
 
 struct runner {
@@ -109,22 +111,22 @@ struct runner {
     pthread_mutex_t lines_lock; /* both threads write log lines */
     void *machine;
 
-    /* Only for the machine's thread. */
+    /* Only for the state machine thread. */
     bool opened, started, stopped, parked, at_end;
     bool has_refused_metric;
     bool has_pause_limit;        /* the memory limit is still set for a snapshot that pauses commands (X13) */
     log_position pause_position; /* see runner_pause_at() */
     raft_index copied_index;     /* board->copied_index at the start of the run (J9) */
     struct run run;
-    struct lockstep_replies replies; /* given to the machine's apply */
+    struct lockstep_replies replies; /* given to the state machine's apply */
     struct query_run query;
     char refusal[sizeof RUNTIME_PLAIN + 16]; /* the error for a method call if there is no runtime */
-    struct service_table *service;           /* NULL = the machine has none */
+    struct service_table *service;           /* NULL = the state machine has none */
     struct step_run step;                    /* later queries wait while this step is pending */
     struct step_run large_step;              /* later queries may overtake this step (SV21) */
     uint32_t unannounced;                    /* answers and status changes since the node was last woken */
 
-    /* The replicated state besides the machine. */
+    /* The replicated state besides the state machine. */
     struct entry_base base; /* the last entry that was applied; index 0 = none */
     uint32_t base_crc;
     struct lockstep_hash reply_hash;
@@ -133,17 +135,17 @@ struct runner {
     uint64_t cluster_id;   /* of that configuration (E7) */
     uint32_t format_level; /* likewise, so it rises at the same entry on all replicas (U9) */
 
-    /* N1: when the next snapshot is due. */
+    /* When the next snapshot is due (N1). */
     uint64_t bytes_since; /* bytes of entries that were applied since the last snapshot */
     uint64_t snapshot_ns; /* log time of the last snapshot, or of the first entry; 0 = there was neither */
     uint64_t saved_ns;    /* board->apply_ns at the last snapshot */
     bool snapshot_due;
 
-    /* In state READY the frozen state belongs to the snapshot writer, otherwise to the machine's thread. */
+    /* In state READY the frozen state belongs to the snapshot writer, otherwise to the state machine thread. */
     _Atomic int frozen; /* enum frozen; release and acquire hand the members below over */
     bool machine_is_frozen;
-    void *frozen_machine; /* from the machine's snapshot_begin */
-    struct spool spool;   /* N6: the frozen state of a machine without snapshot_begin */
+    void *frozen_machine; /* from the state machine's snapshot_begin */
+    struct spool spool;   /* N6: the frozen state of a state machine without snapshot_begin */
     uint8_t *frozen_sessions;
     uint64_t frozen_sessions_bytes;
     struct {
@@ -160,43 +162,56 @@ struct runner {
 /* runner.c */
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
 uint64_t runner_clock_ns(const struct runner *runner); /* 0 without a clock */
-/* X9: the machine's thread enters this function of the machine. CALL_NONE: the thread has returned. */
+
+/* The state machine thread enters this function of the state machine (X9). CALL_NONE: the thread has returned. */
 void runner_enter(struct runner *runner, enum machine_call call);
-/* The machine's hash; zero if hash() is not called (X8). */
+
+/* The state machine's hash; zero if hash() is not called (X8). */
 struct lockstep_hash runner_state_hash(struct runner *runner);
-/* H4: never call the machine again. If the runner has stopped before, the first fault stays. */
+
+/* Never call the state machine again (H4). If the runner has stopped before, the first fault stays. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
 
-/* calls.c; for the machine's thread */
-/* SV1: check the machine's service, and show it to the node. A failure stops the runner. */
+/* calls.c; for the state machine thread */
+/* Check the state machine's service, and show it to the node (SV1). A failure stops the runner. */
 void runner_calls_start(struct runner *runner);
 void runner_calls_close(struct runner *runner);
-/* SV2: fill run.call from the current command. false = this version has no such command, and *ret_refusal is the answer. */
+
+/* Fill run.call from the current command (SV2). false = this version has no such command, and *ret_refusal is the
+ * answer. */
 bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
-/* Run a query of the kind COMMAND_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX bytes. */
+
+/* Run a query of the kind COMMAND_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX
+ * bytes. */
 void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes);
 void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *ret);
-/* SV21: if the pending step is large, make it `large_step`. Returns whether it was. */
+
+/* If the pending step is large, make it `large_step` (SV21). Returns whether it was. */
 bool runner_step_set_aside(struct runner *runner);
 
-/* events.c; for the machine's thread */
+/* events.c; for the state machine thread */
 /* Whether the events of a typical command fit now. If not, the node wakes this thread later. */
 bool runner_events_have_space(struct runner *runner);
+
 /* `event` of runner->replies. */
 void runner_events_add(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                        size_t count);
+
 /* Record the current command with its answer. */
 void runner_events_add_command(struct runner *runner, const struct reply *answer);
 
-/* snapshot.c; for the machine's thread */
+/* snapshot.c; for the state machine thread */
 /* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */
 void runner_restore(struct runner *runner);
+
 /* An entry was applied. true = a snapshot is due, so the run must end here. */
 bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry);
+
 /* Call this between runs. It freezes the state if a snapshot is due or wanted, or releases a state that was written.
- * true = there is more to do at once. */
+ * true = there is more to do immediately. */
 bool runner_snapshot_step(struct runner *runner);
-/* X13: set the limit on memory for the running snapshot. It depends on whether commands pause. */
+
+/* Set the limit on memory for the running snapshot (X13). It depends on whether commands pause. */
 void runner_snapshot_set_limit(struct runner *runner);
 void runner_snapshot_close(struct runner *runner);
 

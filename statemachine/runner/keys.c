@@ -5,10 +5,11 @@
  * the ring. The numbers differ between replicas, and no result depends on them.
  *   - A bucket holds the number of its newest key, and each key holds the number of the next older key in the bucket.
  *     The chain ends at a number that was forgotten, so nothing is ever removed from a chain.
- *   - A frozen state is a range of numbers. It is written from the oldest key on, and always before a key is overwritten.
+ *   - A frozen state is a range of numbers. It is written from the oldest key on, and always before a key is
+ *     overwritten.
  *
- * The table has a clock of its own, which leaves out outages (E4) and never falls (M12). If the keys were renewed like
- * sessions instead, a full table would refuse all commands for a minute after each election. */
+ * The table has a clock of its own, which leaves out outages (E4) and never falls (M12). If the keys were renewed
+ * like sessions instead, a full table would reject all commands for a minute after each election. */
 #include "statemachine/runner/keys.h"
 
 #include <assert.h>

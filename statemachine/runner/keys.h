@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* keys.h - remembers the idempotency keys of applied commands, from the oldest to the newest.
- * This is replicated state, and a part of the sessions: sessions.c calls the table, and keeps the replies.
- * Thread: the machine's. Rule, worded in README.md: SV11 once-by-key. */
+ * This is replicated state, and part of the sessions: sessions.c calls the table, and keeps the replies.
+ * Thread: the state machine thread. Rule, defined in README.md: SV11 once-by-key. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_KEYS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_KEYS_H
 
@@ -30,8 +30,8 @@ static inline bool session_is_key(uint64_t session)
  * text_bytes  at most KEY_TEXT_BYTES_MAX */
 struct key_id key_id_of(const char *client, const void *text, size_t text_bytes);
 
-/* A hash of the payload of a service's command, which is a path, a zero and a message. The order of the fields does not count,
- * nor that of the entries of a map. Any thread. O(bytes) */
+/* A hash of the payload of a service's command, which is a path, a zero and a message. The order of the fields does
+ * not count, nor that of the entries of a map. Any thread. O(bytes) */
 uint64_t key_call_hash(const uint8_t *payload, size_t bytes);
 
 /* A key, in the table and in a snapshot. */
@@ -50,28 +50,34 @@ struct keys;
  * hash_key     as for sessions_open()
  * NULL = no memory. Allocates up to 64 bytes for each key. The system provides each page on first use. */
 struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_key);
-void keys_close(struct keys *keys); /* takes NULL */
+void keys_close(struct keys *keys); /* accepts NULL */
 
 /* Advance the table's clock, and forget the keys that are then too old. */
 void keys_pass_time(struct keys *keys, uint64_t passed_ns);
+
 /* NULL = the table lacks this key. Valid until the table changes. O(1) */
 const struct key *keys_find(const struct keys *keys, struct key_id id);
+
 /* Make space for one key: a full table forgets its oldest. false = that key is too young. */
 bool keys_make_space(struct keys *keys);
+
 /* Add a key that the table lacks, after keys_make_space(). Positions must rise. */
 void keys_add(struct keys *keys, struct key key);
 
 uint32_t keys_count(const struct keys *keys);
+
 /* The position of the oldest key; UINT64_MAX = there is none. The table has the key of every later command. */
 log_position keys_first_position(const struct keys *keys);
 struct lockstep_hash keys_hash(const struct keys *keys); /* O(1). Zero if there is no key. */
 
 /* The size of a table with `count` keys as bytes. */
 uint64_t keys_state_bytes(uint32_t count);
-/* Begin to write the present state to `to`, while the table continues to change. Then call keys_freeze_step() until it
- * returns true. A step writes at most *bytes, and subtracts what it has written. */
+
+/* Begin to write the current state to `to`, while the table continues to change. Then call keys_freeze_step() until
+ * it returns true. A step writes at most *bytes, and subtracts what it has written. */
 void keys_freeze(struct keys *keys, uint8_t *to);
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes);
+
 /* Fill an empty table from the beginning of such bytes. ECORRUPT: call keys_clear(). */
 int keys_read(struct keys *keys, const uint8_t *from, uint64_t bytes);
 void keys_clear(struct keys *keys);

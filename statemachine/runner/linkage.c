@@ -38,7 +38,8 @@ static enum linkage_kind linkage_classify(void *handle, const struct linkage_ref
     const char *name = reference->name;
     if (linkage_has_prefix(name, "__") || linkage_has_prefix(name, "lockstep_")) return LINKAGE_KINDS;
 
-    /* The server's libraries are written in C, and C++ shares templates and inline functions between files by design. */
+    /* The server's libraries are written in C, and C++ shares templates and inline functions between files by
+     * design. */
     if (linkage_has_prefix(name, "_Z")) return LINKAGE_KINDS;
 
     /* A lookup by handle searches only the plugin and the libraries that it needs. */

@@ -3,7 +3,8 @@
  *
  * The dynamic linker searches the server and its libraries before the plugin. An OS upgrade can therefore change the
  * behaviour of a plugin that does not bind its symbols locally. The server only reports such a plugin. Changing the
- * search order with RTLD_DEEPBIND would change how existing plugins replay their logs, and sanitizers reject that flag.
+ * search order with RTLD_DEEPBIND would change how existing plugins replay their logs, and sanitizers reject that
+ * flag.
  * Thread: the one that loaded the plugin. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_LINKAGE_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_LINKAGE_H
@@ -19,7 +20,7 @@ enum linkage_kind {
     LINKAGE_KINDS
 };
 
-/* For each kind: what follows "the machine" in a sentence, and the fix. */
+/* For each kind: what follows "the state machine" in a sentence, and the fix. */
 #define LINKAGE_REPLACED_TEXT   "has symbols that the server's libraries replace"
 #define LINKAGE_BORROWED_TEXT   "borrows symbols from the server's libraries"
 #define LINKAGE_UNBOUND_TEXT    "has symbols that a library of the host could replace"

@@ -16,8 +16,8 @@ static bool mailbox_is_free(struct mailbox *box, uint64_t end)
     /* Ask to be woken when half of the queue is free, not after every record. */
     uint64_t half = box->position + box->capacity / 2;
 
-    /* B2: the producer sets `wanted` and then reads head; the consumer moves head and then reads `wanted`. All four are
-     * seq_cst, so at least one side sees the other's store. */
+    /* The producer sets `wanted` and then reads head; the consumer moves head and then reads `wanted` (B2). All four
+     * are seq_cst, so at least one side sees the other's store. */
     atomic_store(&box->counters->wanted, (end > half ? end : half) - box->capacity);
     box->seen = atomic_load(&box->counters->head);
     return end - box->seen <= box->capacity;
@@ -73,7 +73,8 @@ bool mailbox_release(struct mailbox *box)
     return true;
 }
 
-/* The counters alone would include a gap, which can be most of a nearly empty mailbox. So the first records are added up. */
+/* The counters alone would include a gap, which can be most of a nearly empty mailbox. So the first records are
+ * added up. */
 uint64_t mailbox_unread_bytes(const struct mailbox *box)
 {
     enum { RECORDS_MAX = 4096 };

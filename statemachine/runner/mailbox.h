@@ -5,7 +5,7 @@
  *      head                       tail
  *   |   |  record | record | record | free   | gap |     a record: {bytes u32, type u32, bytes, padding to 8}
  *
- * Rules, worded in README.md: B1 each record once and in order; B2 no lost wake-up; B3 garbage stays in bounds.
+ * Rules, defined in README.md: B1 each record once and in order; B2 no lost wake-up; B3 garbage stays in bounds.
  * base/queue.h has records of a fixed size, which do not suit entries and replies.
  * Source: Lamport's ring with cached counters; the flag of a sleeping producer is like io_uring's NEED_WAKEUP. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_MAILBOX_H
@@ -28,13 +28,14 @@ struct mailbox_counters {
     uint8_t gap_after[56];
 };
 
-/* One side's view. Set the first three or four fields and zero the rest. A copy of a consumer's view reads the same records. */
+/* One side's view. Set the first three or four fields and zero the rest. A copy of a consumer's view reads the same
+ * records. */
 struct mailbox {
     struct mailbox_counters *counters;
     uint8_t *bytes;    /* aligned to 8 bytes */
     uint64_t capacity; /* a power of two, at least 64 */
-    /* The producer returns to the beginning of the memory as soon as so many bytes are free there. While the consumer
- * keeps up, the queue then stays in the processor's cache. 0 = the producer always uses the whole memory. */
+    /* The producer returns to the beginning of the memory as soon as this many bytes are free there. While the
+     * consumer keeps up, the queue then stays in the CPU cache. 0 = the producer always uses the whole memory. */
     uint64_t warm_bytes;
     uint64_t position; /* the producer's tail, or the consumer's next record */
     uint64_t seen;     /* the other side's counter, as loaded last */
@@ -49,8 +50,8 @@ struct mailbox_record {
 
 enum { MAILBOX_RECORD_HEADER_BYTES = 8 };
 
-/* The longest record that a mailbox of this capacity accepts. Two such records fit, so one always fits, even if bytes
- * at the queue's end must stay unused. */
+/* The longest record that a mailbox of this capacity accepts. Two such records fit, so one always fits, even if
+ * bytes at the queue's end must stay unused. */
 static inline uint64_t mailbox_record_bytes_max(uint64_t capacity)
 {
     return capacity / 2 - MAILBOX_RECORD_HEADER_BYTES;
@@ -119,7 +120,9 @@ static inline void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t 
 
 /* Claim, copy and publish. false = no space, as for mailbox_claim(). */
 bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count);
-/* Whether the consumer has released all but so many bytes, in which a gap counts. If not, it will be told to wake the producer. */
+
+/* Whether the consumer has released all but this many bytes, in which a gap counts. If not, it will be told to wake
+ * the producer. */
 bool mailbox_holds_at_most(struct mailbox *box, uint64_t bytes);
 
 /* --- for the consumer --- */
@@ -158,6 +161,7 @@ static inline void mailbox_pass(struct mailbox *box)
 
 /* Give the passed records' space back. true = the producer waits and now has space: wake the producer. */
 bool mailbox_release(struct mailbox *box);
+
 /* About how much memory the records take that were not passed yet. Any number, if the producer writes garbage. */
 uint64_t mailbox_unread_bytes(const struct mailbox *box);
 

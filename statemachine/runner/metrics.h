@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* metrics.h - the numbers that a machine sets with host->metric, on their way through the channel to the node.
- * The table is no part of the state: each process of the machine begins with an empty table. */
+/* metrics.h - the numbers that a state machine sets with host->metric, on their way through the channel to the node.
+ * The table is not part of the state: each process of the state machine begins with an empty table. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_METRICS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_METRICS_H
 
@@ -28,11 +28,11 @@ struct metric {
 };
 
 /* Set a metric. false: the name or the type is not allowed, or the table is full.
- * Thread: the machine's. Linear in the number of metrics. */
+ * Thread: the state machine thread. Linear in the number of metrics. */
 bool metrics_set(struct metric_table *table, const char *name, const char *type, uint64_t value);
 
-/* Copy the metrics, sorted by name and type, and return their number. The machine may have overwritten the table (X1), so rows
- * with a wrong or a repeated key are left out. Any thread. */
+/* Copy the metrics, sorted by name and type, and return their number. The state machine may have overwritten the
+ * table (X1), so rows with a wrong or a repeated key are left out. Any thread. */
 size_t metrics_read(const struct metric_table *table, struct metric ret[METRICS_MAX]);
 
 #endif

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* plugin.c - see plugin.h.
  * Thread: any, but only one.
- * Rule M7 (private-copy) is worded in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
- * apply. RTLD_LOCAL lets two machines use the same names. A plugin is never dlclosed, because its threads or exit
- * handlers would then crash.
+ * Rule M7 (private-copy) is defined in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
+ * apply. RTLD_LOCAL lets two state machines use the same names. A plugin is never dlclosed, because its threads or
+ * exit handlers would then crash.
  * A plugin's code runs as soon as it is loaded, so only X12 guards against a hostile plugin. The checks here find
- * mistakes: another ABI, another machine, a file that is not a plugin, missing members. */
+ * mistakes: another ABI, another state machine, a file that is not a plugin, missing members. */
 #include "statemachine/runner/plugin.h"
 
 #include <dlfcn.h>
@@ -165,8 +165,8 @@ static bool dynamic_relocation(const struct link_map *map, size_t index, struct 
 static const void *relocation_target(const struct plugin *plugin, const struct relocation *relocation,
                                      bool is_preemptible)
 {
-    /* AddressSanitizer lists a plugin's variables in a table that nobody else may read, and a relocation may lie in that
-     * table. So repeat the dynamic linker's search for those symbols. */
+    /* AddressSanitizer lists a plugin's variables in a table that nobody else may read, and a relocation may lie in
+     * that table. So repeat the dynamic linker's search for those symbols. */
     const Elf64_Sym *symbol = relocation->symbol;
     if (symbol->st_shndx != SHN_UNDEF && ELF64_ST_TYPE(symbol->st_info) == STT_OBJECT) {
         const void *servers = is_preemptible ? dlsym(RTLD_DEFAULT, relocation->name) : NULL;
@@ -212,8 +212,8 @@ void plugin_redirect(const struct plugin *plugin, const char *name, void (*funct
     }
 }
 
-/* A callback of dl_iterate_phdr(). The range is recorded at load time, because a signal handler cannot take the dynamic
- * linker's lock, and the lock-free _dl_find_object() needs glibc 2.35. */
+/* A callback of dl_iterate_phdr(). The range is recorded at load time, because a signal handler cannot take the
+ * dynamic linker's lock, and the lock-free _dl_find_object() needs glibc 2.35. */
 static int plugin_record_range(struct dl_phdr_info *object, size_t object_bytes, void *context)
 {
     struct plugin *plugin = context;
@@ -313,8 +313,8 @@ static int plugin_check_service(const char *path, const struct lockstep_machine 
     return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "plugin %s: %s", path, mistake);
 }
 
-/* Copy the part of the plugin's table that this version knows, or let the plugin's runtime fill the table. Members beyond
- * the plugin's `size` stay NULL. */
+/* Copy the part of the plugin's table that this version knows, or let the plugin's runtime fill the table. Members
+ * beyond the plugin's `size` stay NULL. */
 static int read_table(const char *path, void *handle, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     char mistake[512] = "";
@@ -566,7 +566,7 @@ static bool is_file(const char *path)
     return stat(path, &about) == 0 && !S_ISDIR(about.st_mode);
 }
 
-/* The folder of the running program; "" if /proc does not tell. */
+/* The directory of the running binary; "" if /proc does not tell. */
 static void program_directory(char *ret, size_t capacity)
 {
     ssize_t count = readlink("/proc/self/exe", ret, capacity - 1);

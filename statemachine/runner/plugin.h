@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* plugin.h - finds, reads, loads and checks a plugin, the shared object that contains a machine.
- * Rule, worded in README.md: M7 private-copy. */
+/* plugin.h - finds, reads, loads and checks a plugin, the shared object that contains a state machine.
+ * Rule, defined in README.md: M7 private-copy. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_PLUGIN_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_PLUGIN_H
 
@@ -19,7 +19,7 @@ struct plugin {
     uintptr_t start, end;            /* the address range of the loaded segments */
 };
 
-/* A machine's file, and the facts that a process may know without loading the file. */
+/* A plugin, and the facts that a process may know without loading the file. */
 struct plugin_file {
     struct version_file file;
     char name[64], version[64];
@@ -38,35 +38,39 @@ struct machine_version plugin_version(const struct plugin_file *plugin);
  * Errors  ENOTFOUND; EINVAL: not a regular file, empty or too large; EIO, ENOMEM */
 int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_capacity);
 
-/* Load a machine into this process, for good, and check it. Each load has static variables of its own.
+/* Load a state machine into this process, permanently, and check it. Each load has static variables of its own.
  * path            names the file in messages
- * expected_name   the name that the machine must have; NULL = any
- * Errors  EABI: another ABI, or the symbol is missing; EFOREIGN: the machine has another name; EINVAL: not a shared
- *         object for this host, or its table is not valid; EIO, ENOMEM */
+ * expected_name   the name that the state machine must have; NULL = any
+ * Errors  EABI: another ABI, or the symbol is missing; EFOREIGN: the state machine has another name; EINVAL: not a
+ *         shared object for this host, or its table is not valid; EIO, ENOMEM */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
                 char *why, size_t why_capacity);
 
-/* Find the symbols that the server's libraries replace or supply, or could replace. Call this before plugin_redirect(). */
+/* Find the symbols that the server's libraries replace or supply, or could replace. Call this before
+ * plugin_redirect(). */
 struct linkage plugin_linkage(const struct plugin *plugin);
 
-/* Let the plugin's own calls of the library function `name` go to `function`. The calls of other files stay as they are. */
+/* Let the plugin's own calls of the library function `name` go to `function`. The calls of other files stay as they
+ * are. */
 void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void));
 
 /* The offset of an address in the plugin's file; 0 = the address lies elsewhere. Async-signal-safe. */
 uintptr_t plugin_offset_of(const struct plugin *plugin, uintptr_t address);
-/* Tell debuggers that the file is at this path. The copy that was loaded ends with the process, so a core dump must not name
- * the copy. A confined machine cannot read the path, so call this only when the process dies. Async-signal-safe. */
+
+/* Tell debuggers that the file is at this path. The copy that was loaded ends with the process, so a core dump must
+ * not name the copy. A confined state machine cannot read the path, so call this only when the process dies.
+ * Async-signal-safe. */
 void plugin_rename(const struct plugin *plugin, char *path);
 
-/* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The caller
- * frees ret->file.bytes. Errors as above. Call this before the process starts threads.
+/* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The
+ * caller frees ret->file.bytes. Errors as above. Call this before the process starts threads.
  * confines  X12: the copy confines itself first */
 int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity);
 
-/* Find the file of the machine that the configuration names. A name with a '/' is a path relative to base_directory.
- * Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the folder of the running program, and in the folder
- * of installed plugins.
- * Errors  ENOTFOUND: why names all folders that were searched. */
+/* Find the file of the state machine that the configuration names. A name with a '/' is a path relative to
+ * base_directory. Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the directory of the running
+ * binary, and in the directory of installed plugins.
+ * Errors  ENOTFOUND: why names all directories that were searched. */
 int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t capacity, char *why,
                 size_t why_capacity);
 

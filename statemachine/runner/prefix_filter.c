@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* prefix_filter.c - see prefix_filter.h. A filter has a bit for each length of a prefix, and then words of 64 bits. A prefix
- * sets a few bits in one word. Source: Putze, Sanders and Singler, "Cache-, hash- and space-efficient Bloom filters". */
+/* prefix_filter.c - see prefix_filter.h. A filter has a bit for each length of a prefix, and then words of 64 bits.
+ * A prefix sets a few bits in one word. Source: Putze, Sanders and Singler, "Cache-, hash- and space-efficient Bloom
+ * filters". */
 #include "statemachine/runner/prefix_filter.h"
 
 #include <string.h>

@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runner.c - see runner.h.
- * Thread: the machine's. Owns: the machine and its sessions.
+ * Thread: the state machine thread. Owns: the state machine and its sessions.
  *
- * A run is the work of one runner_work(): consecutive entries of the inbox. To the machine, a run is a batch. A run
- * ends
- *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, at the end that the node has set, or at a pause;
+ * A run is the work of one runner_work(): consecutive entries of the inbox. To the state machine, a run is a batch.
+ * A run ends
+ *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, at the end that the node has set, or at
+ *     a pause;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is space again;
  *   - before a command if the node has copied the mapped entries (J9);
  *   - before and after a command that is suspected of a fault (X3);
- *   - before a command, for good, if the machine has allocated too much in this entry (X14).
- * Rules, worded in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
+ *   - before a command, permanently, if the state machine has allocated too much in this entry (X14).
+ * Rules, defined in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
  * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
 #include <errno.h>
 #include <inttypes.h>
@@ -55,7 +56,7 @@ uint64_t runner_clock_ns(const struct runner *runner)
     return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
 }
 
-/* A line that does not fit is dropped, so that a talkative machine never waits for the node's log. */
+/* A line that does not fit is dropped, so that a talkative state machine never waits for the node's log. */
 static void machine_log(void *context, const char *line)
 {
     struct runner *runner = context;
@@ -78,7 +79,7 @@ void runner_log(struct runner *runner, const char *format, ...)
     machine_log(runner, line);
 }
 
-/* Only the first mistake is logged, because a machine may repeat the mistake with every command. */
+/* Only the first mistake is logged, because a state machine may repeat the mistake with every command. */
 static void machine_metric(void *context, const char *name, const char *type, uint64_t value)
 {
     struct runner *runner = context;
@@ -232,7 +233,9 @@ static bool enter_entry(struct runner *runner)
         while (run->cursor.position < runner->setup.first_position && entry_cursor_next(&run->cursor, &applied))
             continue;
     } else if (channel_entry_is_unknown(header->type)) {
-        runner_log(runner, "entry %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
+        runner_log(runner,
+                   "entry %" PRIu64
+                   " is of type %u, which this version does not support; no further entries are applied",
                    header->index, header->type);
         runner->parked = true;
         return false;
@@ -266,7 +269,7 @@ static void fold_entry(struct runner *runner)
     runner->reply_hash = (struct lockstep_hash){hash.low64, hash.high64};
 }
 
-/* D6: start a new chain, which is equal on all replicas whatever they have replied before. */
+/* Start a new chain, which is equal on all replicas whatever they have replied before (D6). */
 static void reset_reply_hash(struct runner *runner, raft_index index)
 {
     const XXH128_hash_t seed = XXH3_128bits(&index, sizeof index);
@@ -317,8 +320,8 @@ static bool reserve_command(struct runner *runner)
     run->answer = NULL;
     if (!seek_command(runner)) return false;
 
-    /* Stop for good at the end that the node has set. Also stop if memory usage keeps growing in an entry where an
-     * earlier process ran out of memory, so that a successor can continue from here (X14). */
+    /* Stop permanently at the end that the node has set. Also stop if memory usage keeps growing in an entry where
+     * an earlier process ran out of memory, so that a successor can continue from here (X14). */
     runner->at_end = run->cursor.position == run->end_position ||
                      (run->header.index == runner->setup.leaky_index && runner->env.has_grown != NULL &&
                       runner->env.has_grown(runner->env.context));
@@ -399,7 +402,7 @@ static void answer_command(struct runner *runner, const struct reply *answer)
     runner_events_add_command(runner, answer);
 }
 
-/* SV11: whether the sessions take the current command's key as new. If not, *ret is the command's answer. */
+/* Whether the sessions take the current command's key as new (SV11). If not, *ret is the command's answer. */
 static bool command_judge_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -418,7 +421,7 @@ static bool command_judge_key(struct runner *runner, struct reply *ret)
     return sessions_judge_key(runner->sessions, id, &hash, sizeof hash, ret);
 }
 
-/* Why the machine must not give this answer; NULL = the answer is allowed. */
+/* Why the state machine must not give this answer; NULL = the answer is allowed. */
 static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
 {
     if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 2 MiB";
@@ -475,7 +478,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     answer_command(runner, &answer);
 }
 
-/* H7: the current command is finished, so its answer may be seen. */
+/* The current command is finished, so its answer may be seen (H7). */
 static void pass_command(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -484,7 +487,7 @@ static void pass_command(struct runner *runner)
     if (run->answer != NULL) push_answer(runner, RECORD_APPLIED, run->answer_bytes);
 }
 
-/* The machine has finished the command that it took, by asking for the next or by returning. */
+/* The state machine has finished the command that it took, by asking for the next or by returning. */
 static void finish_command(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -518,7 +521,7 @@ static void open_session(struct runner *runner, struct reply *ret)
     ret->body_bytes = sizeof command->session;
 }
 
-/* Only a runtime serves methods. false = *ret has the refusal. */
+/* Only a runtime serves methods. false = *ret has the rejection. */
 static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply *ret)
 {
     if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
@@ -532,7 +535,7 @@ static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply
     return false;
 }
 
-/* X7: a skipped command counts as seen. The reply is the fault. */
+/* A skipped command counts as seen (X7). The reply is the fault. */
 static void skip_command(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -573,7 +576,7 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
     return true;
 }
 
-/* M1, SV11: whether to apply the command now. If not, *ret is its answer. */
+/* Whether to apply the command now (M1, SV11). If not, *ret is its answer. */
 static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
     if (command->session == 0) return true;
@@ -581,8 +584,8 @@ static bool command_is_new(struct runner *runner, const struct lockstep_command 
     return sessions_judge(runner->sessions, command->session, command->client, command->seq, ret);
 }
 
-/* M1: handle a command that is not for the machine: a session command, a copy of an applied command, a skipped
- * command, or a call of an unknown method. false = the machine must apply it. */
+/* Handle a command that is not for the state machine: a session command, a copy of an applied command, a skipped
+ * command, or a call of an unknown method (M1). false = the state machine must apply it. */
 static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -615,7 +618,7 @@ static bool apply_in_runner(struct runner *runner)
     case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session, command->client); break;
     case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session, command->client); break;
     default: /* T61: never skip an unknown kind */
-        runner_log(runner, "position %" PRIu64 " is of kind %" PRIu32 ", which this version does not know",
+        runner_log(runner, "position %" PRIu64 " is of kind %" PRIu32 ", which this version does not support",
                    command->position, command->kind);
         runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
         return true;
@@ -649,8 +652,8 @@ static void suspect_publish(struct runner *runner)
               command->kind == COMMAND_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
 }
 
-/* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run
- * has no more commands for the machine. */
+/* Find the next command for the state machine. Commands that the runner handles itself are finished on the way.
+ * false = the run has no more commands for the state machine. */
 static bool stage_command(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -825,7 +828,7 @@ static size_t show_response_set_position(uint8_t *response, size_t bytes, log_po
     return (size_t)(pb_write((char *)end, &part) - (char *)response);
 }
 
-/* Run a query. The machine's reply is written directly to its place in the queue. */
+/* Run a query. The state machine's reply is written directly to its place in the queue. */
 static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
                       uint8_t *place, struct reply *ret)
 {
@@ -857,7 +860,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
             show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
 }
 
-/* H1: whether the state contains some commands of an entry, but not all. A debugger may see such a state. */
+/* Whether the state contains some commands of an entry, but not all (H1). A debugger may see such a state. */
 static bool is_within_entry(const struct runner *runner)
 {
     const struct run *run = &runner->run;
@@ -930,7 +933,7 @@ static bool step_query(struct runner *runner)
     return true;
 }
 
-/* SV21: pass a chunk of the large step on, if few answers wait for the node. Returns whether a chunk was passed. */
+/* Pass a chunk of the large step on, if few answers wait for the node (SV21). Returns whether a chunk was passed. */
 static bool large_step_pass_chunk(struct runner *runner)
 {
     struct mailbox *answers = &runner->channel.answers;
@@ -946,7 +949,7 @@ static bool large_step_pass_chunk(struct runner *runner)
     return true;
 }
 
-/* H8, SV9: commands run after a slow query, and between chunks. Returns whether more queries may wait. */
+/* Commands run after a slow query, and between chunks (H8, SV9). Returns whether more queries may wait. */
 static bool queries_answer_some(struct runner *runner)
 {
     const uint64_t began_ns = runner_clock_ns(runner);

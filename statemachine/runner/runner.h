@@ -6,7 +6,7 @@
  * the node starts another one (X2).
  *
  * Threads: the state machine thread calls runner_work(), and the snapshot writer thread calls runner_write().
- * Rules, worded in README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
+ * Rules, defined in README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 
@@ -25,7 +25,8 @@ struct runner_env {
     /* Sleep until this thread is woken. Called only if a snapshot or one command's events fill their mailbox. */
     void (*wait)(void *context, enum runner_thread thread);
 
-    /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL.
+    /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the state machine thread. May be
+     * NULL.
      * sessions_bytes  the memory that the runner itself needs for this snapshot; 0 at the end */
     void (*snapshotting)(void *context, bool active, uint64_t sessions_bytes);
 
@@ -39,32 +40,39 @@ struct runner_env {
      * NULL. */
     bool (*has_grown)(void *context);
 
-    /* J9: the address of this offset in a read-only mapping of data.mdb. Only on the machine's thread. May be NULL. */
+    /* The address of this offset in a read-only mapping of data.mdb (J9). Only on the state machine thread. May be
+     * NULL. */
     const uint8_t *(*log_at)(void *context, uint64_t offset);
 };
 
-/* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table
- * must stay valid until runner_close(). ENOMEM; EINVAL: a limit of the sessions is out of range. */
+/* Make a runner; the first runner_work() opens the state machine. `memory` is a prepared channel. The channel and
+ * the table must stay valid until runner_close(). ENOMEM; EINVAL: a limit of the sessions is out of range. */
 int runner_open(void *memory, const struct lockstep_machine *table, const struct runner_env *env, struct runner **ret);
-/* Close the machine and free the runner, after both threads have left it. Takes NULL. */
+
+/* Close the state machine and free the runner, after both threads have left it. Accepts NULL. */
 void runner_close(struct runner *runner);
 
-/* Do a limited amount of work: start, apply a run of entries, answer queries. true = there is more to do at once. */
+/* Do a limited amount of work: start, apply a run of entries, answer queries. true = there is more to do
+ * immediately. */
 bool runner_work(struct runner *runner);
+
 /* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes. */
 void runner_write(struct runner *runner);
 
 /* --- for a debugger, between two calls of runner_work(); no node calls these --- */
 
-/* Apply no command from this position on, and answer queries there, even within an entry. The runner has not passed the position.
+/* Apply no command from this position on, and answer queries there, even within an entry. The runner has not passed
+ * the position.
  * position  0 = pause no more, and leave out the rest of the entry in which the runner pauses
  * answers   whether commands get answers and events from now on */
 void runner_pause_at(struct runner *runner, log_position position, bool answers);
-/* The machine that a started runner has opened, and the runner's ends of the mailboxes. */
+
+/* The state machine that a started runner has opened, and the runner's ends of the mailboxes. */
 void *runner_machine(const struct runner *runner);
 struct channel *runner_channel(struct runner *runner);
-/* Run a query at once. The answer has no position, so an unchanged answer has the same bytes. The body of a step has the responses,
- * or the text of a refusal. The body is valid until the next query in this process. */
+
+/* Run a query immediately. The answer has no position, so an unchanged answer has the same bytes. The body of a step
+ * has the responses, or the text of a rejection. The body is valid until the next query in this process. */
 struct reply runner_ask(struct runner *runner, const struct query_record *query, const uint8_t *bytes, size_t count);
 
 /* --- snapshots without a runner --- */
@@ -78,8 +86,8 @@ struct runner_configuration {
 
 /* runner_snapshot_peek() never needs more than this many bytes of a snapshot. */
 enum { RUNNER_PEEK_BYTES = 256 + CONFIGURATION_BYTES_MAX };
-/* Read the last entry and the checked configuration from the beginning of a snapshot, without a machine. Any thread.
- * ECORRUPT; EFOREIGN: the snapshot is not of the machine with this name; EVERSION. */
+/* Read the last entry and the checked configuration from the beginning of a snapshot, without a state machine. Any
+ * thread. ECORRUPT; EFOREIGN: the snapshot is not of the state machine with this name; EVERSION. */
 int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
                          struct runner_configuration *ret_configuration);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_table.c - see service_table.h.
- * The encoding: a struct encoded_table, a struct encoded_method for each method, the rows of struct service_unserved, and the
- * descriptors. */
+ * The encoding: a struct encoded_table, a struct encoded_method for each method, the rows of struct
+ * service_unserved, and the descriptors. */
 #include "statemachine/runner/service_table.h"
 
 #include <assert.h>

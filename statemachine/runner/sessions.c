@@ -2,8 +2,9 @@
 /* sessions.c - see sessions.h.
  *
  * Sessions are stored in slots. Hash buckets find a slot by session id. A list links the slots from the session that
- * was touched longest ago to the newest, so the next session to expire is always first. Seq s has bit s % 1024 of its
- * session; only seqs in (highest - W, highest] can have their bit set. A second bit says that the command was skipped.
+ * was touched longest ago to the newest, so the next session to expire is always first. Seq s has bit s % 1024 of
+ * its session; only seqs in (highest - W, highest] can have their bit set. A second bit says that the command was
+ * skipped.
  *
  * Replies are stored in a ring, each contiguous. Offsets only grow; the low bits of an offset are the
  * place in the ring.
@@ -12,8 +13,8 @@
  *     client can ask for, still forgets the same replies at the same time.
  *   - A bucket holds the offset of its newest reply, and each reply holds the offset of the next older reply in the
  *     bucket. The chain ends at an offset that no longer exists, so nothing is ever removed from a chain.
- *   - Consecutive commands of one session and one entry share a record if their replies are empty and their codes equal.
- *     The seqs of such a record lie in one group of REPLY_GROUP_SEQS, and a group has one bucket.
+ *   - Consecutive commands of one session and one entry share a record if their replies are empty and their codes
+ *     equal. The seqs of such a record lie in one group of REPLY_GROUP_SEQS, and a group has one bucket.
  *   - A word with the bit FILL says how many bytes to skip: at the ring's end, and where a restored
  *     table lacks a reply.
  *
@@ -44,15 +45,15 @@
 
 enum {
     SEEN_WORDS = SESSIONS_WINDOW_MAX / 64,
-    REPLY_BUCKET_BYTES = 512, /* one bucket for so many bytes of the ring; only a retry walks a chain */
+    REPLY_BUCKET_BYTES = 512, /* one bucket for this many bytes of the ring; only a retry walks a chain */
     REPLY_GROUP_SEQS = 64,
     COPIED_ITEMS = 64,
     STATE_MAGIC = 0x53534b4c,
     FIRST_OFFSET = 8, /* because 0 means "no offset" */
 };
 
-/* The client's name, padded with zeros. An empty name is followed by the client's address. So as a string this is the
- * name that may use a session (E8), and all bytes together say for whom the session counts (E9). */
+/* The client's name, padded with zeros. An empty name is followed by the client's address. So as a string this is
+ * the name that may use a session (E8), and all bytes together say for whom the session counts (E9). */
 struct session_owner {
     char name[COMMAND_CLIENT_BYTES_MAX];
 };
@@ -86,7 +87,7 @@ struct kept_reply {
     raft_index index;
     log_position position;
     uint32_t bytes : 24;
-    uint32_t more : 8; /* so many further seqs, at the next positions, have the same empty reply */
+    uint32_t more : 8; /* this many further seqs, at the next positions, have the same empty reply */
     int32_t code;      /* or LOCKSTEP_ESKIPPED */
 };
 static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
@@ -338,7 +339,7 @@ static inline uint32_t session_slot_of(const struct sessions *s, uint64_t id)
     return slot;
 }
 
-/* E8: for any other client than its owner, a session does not exist. */
+/* For any other client than its owner, a session does not exist (E8). */
 static uint32_t session_slot_for(const struct sessions *s, uint64_t id, const char *client)
 {
     uint32_t slot = session_slot_of(s, id);
@@ -589,7 +590,7 @@ static void forget_seq(struct session *session, uint64_t seq)
     session->seen_sum -= scramble(seq);
 }
 
-/* E2: a higher seq moves the window. Clear the bits that leave it. */
+/* A higher seq moves the window (E2). Clear the bits that leave it. */
 static void session_raise_highest(const struct sessions *s, struct session *session, uint64_t seq)
 {
     uint64_t window = s->limits.window;

@@ -5,13 +5,13 @@
  *   a snapshot   head (168 bytes), then sections: {kind u32, zero u32}, then runs {bytes u32, bytes}; a run of 0
  *   bytes ends the section
  *                sections: configuration {index u64, body} · sessions · machine · end
- *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (1: the machine has a hash)
+ *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (1: the state machine has a hash)
  *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32
  *               52 crc u32 of configuration and sessions
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *
- * Sections consist of runs, because the size of the machine's state is not known in advance.
- * Rules, worded in README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
+ * Sections consist of runs, because the size of the state machine's state is not known in advance.
+ * Rules, defined in README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -28,12 +28,12 @@ enum {
     FLAG_HASH = 1,
     CRC_FROM = 8,
     RUN_BYTES_MAX = 1 << 16,
-    FREEZE_STEP_BYTES = 256 << 10, /* takes about 50 us of the machine's time */
+    FREEZE_STEP_BYTES = 256 << 10, /* takes about 50 us of the state machine's time */
     FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
 };
 
-/* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a fifth
- * of all bytes written to disk are snapshots (thesis 5.1.2). */
+/* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a
+ * fifth of all bytes written to disk are snapshots (thesis 5.1.2). */
 enum { LOG_PER_SNAPSHOT = 4 };
 
 enum section { SECTION_END, SECTION_CONFIGURATION, SECTION_SESSIONS, SECTION_MACHINE };
@@ -77,7 +77,7 @@ static void base_set(struct runner *runner, struct entry_base base)
 
 /* --- taking a snapshot: the machine's thread --------------------------------------------------------------------- */
 
-/* E7: if the configuration has a new cluster id, another incarnation begins, and all sessions end. */
+/* If the configuration has a new cluster id, another incarnation begins, and all sessions end (E7). */
 static int apply_configuration(struct runner *runner, raft_index index, const uint8_t *body, uint32_t count)
 {
     struct configuration configuration;
@@ -153,9 +153,9 @@ static void frozen_hand_over(struct runner *runner)
 
 #define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
 
-/* N6: takes the bytes of a machine without snapshot_begin. */
+/* Takes the bytes of a state machine without snapshot_begin (N6). */
 struct spooler {
-    struct lockstep_writer face; /* must be first: the machine gets a pointer to this member */
+    struct lockstep_writer face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
     uint64_t bytes;
     const char *failure; /* why a write has failed; NULL = none has */
@@ -170,7 +170,8 @@ static int spooler_write(struct lockstep_writer *writer, const void *bytes, size
     if (runner->setup.memory_bytes != 0 && count > runner->setup.memory_bytes - spooler->bytes)
         spooler->failure = "snapshot_write() writes more than runner.memory; raise that setting, and restart the node";
     else if (!spool_add(&runner->spool, bytes, count))
-        spooler->failure = "no memory is left for the bytes of snapshot_write(); give the node's host more memory";
+        spooler->failure =
+            "out of memory while buffering the output of snapshot_write(); give the node's host more memory";
     if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
 
     /* Restart the node's call timeout every 64 KiB, so that only a stalled snapshot_write() times out (X9). */
@@ -191,7 +192,7 @@ static const char *spool_machine(struct runner *runner)
     return spooler.failure == NULL && rc != 0 ? SNAPSHOT_WRITE_FAILED : spooler.failure;
 }
 
-/* Returns why the machine's state could not be frozen, or NULL. */
+/* Returns why the state machine's state could not be frozen, or NULL. */
 static const char *freeze_machine(struct runner *runner)
 {
     if (runner->table.snapshot_begin == NULL) return spool_machine(runner);
@@ -234,7 +235,7 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner_enter(runner, CALL_SNAPSHOT);
     const char *failure = freeze_machine(runner);
     runner_enter(runner, CALL_NONE);
-    if (failure == NULL && sessions_freeze(runner->sessions) != 0) failure = "no memory is left to copy the sessions";
+    if (failure == NULL && sessions_freeze(runner->sessions) != 0) failure = "out of memory while copying the sessions";
     runner->frozen_info.failure = failure;
     if (failure == NULL) {
         runner->frozen = FROZEN_FREEZING;
@@ -297,9 +298,9 @@ void runner_snapshot_close(struct runner *runner)
 
 /* --- writing a snapshot: the writer's thread ---------------------------------------------------------------------- */
 
-/* Collects small writes of the machine into runs. */
+/* Collects small writes of the state machine into runs. */
 struct sink {
-    struct lockstep_writer face; /* must be first: the machine gets a pointer to this member */
+    struct lockstep_writer face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
     uint64_t written;
     uint32_t held;
@@ -362,7 +363,7 @@ static void section_end(struct sink *sink)
     sink_out(sink, &none, sizeof none);
 }
 
-/* Returns the result of the machine's snapshot_write. */
+/* Returns the result of the state machine's snapshot_write. */
 static int state_write(struct runner *runner, struct sink *sink)
 {
     const struct entry_base *base = &runner->frozen_info.begin.base;
@@ -437,7 +438,7 @@ void runner_write(struct runner *runner)
 
 /* Reads a snapshot through two layers of framing: the records of the inbox, and the runs of a section. */
 struct source {
-    struct lockstep_reader face; /* must be first: the machine gets a pointer to this member */
+    struct lockstep_reader face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;       /* more bytes come from this runner's inbox; NULL = no more bytes come */
     const uint8_t *at;
     size_t left; /* unread bytes of the current record */
@@ -445,7 +446,7 @@ struct source {
     uint64_t taken;
     uint32_t run_left;                /* unread bytes of the current run */
     bool ended;                       /* the run of 0 bytes was read */
-    char why[CHANNEL_TEXT_BYTES_MAX]; /* the machine's reason for an error */
+    char why[CHANNEL_TEXT_BYTES_MAX]; /* the state machine's reason for an error */
 };
 
 /* Take the next record of the inbox, and wait for it if necessary. false = the snapshot has no more bytes. */
@@ -695,7 +696,7 @@ static int read_state(struct runner *runner, struct source *source, const char *
     if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
 
     /* Another version may hash the same state differently, so the hashes are not compared after a conversion (N4). */
-    *ret_why = "the restored state has another hash() than the state that was written";
+    *ret_why = "the restored state has a different hash() than the state that was written";
     bool comparable = runner->table.hash != NULL && (head.flags & FLAG_HASH) != 0 && !runner->setup.converts;
     if (comparable) runner->board->flags |= RUNNER_HASH_COMPARED;
     return comparable && !hashes_equal(runner_state_hash(runner), head.state_hash) ? LOCKSTEP_ECORRUPT : 0;

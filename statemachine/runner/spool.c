@@ -11,7 +11,8 @@ struct spool_chunk {
     uint8_t bytes[SPOOL_CHUNK_BYTES];
 };
 
-/* RLIMIT_DATA does not count shared memory, so a spool takes nothing from the memory that the machine may allocate. */
+/* RLIMIT_DATA does not count shared memory, so a spool takes nothing from the memory that the state machine may
+ * allocate. */
 static bool spool_grow(struct spool *spool)
 {
     struct spool_chunk *chunk = mmap(NULL, sizeof *chunk, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

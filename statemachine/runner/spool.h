@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* spool.h - holds a snapshot in memory, from snapshot_write() until the writer's thread has passed the bytes on (N6).
+/* spool.h - holds a snapshot in memory, from snapshot_write() until the writer thread has passed the bytes on (N6).
  * A spool grows without copying, and gives its memory back to the system as it is emptied. It is not thread-safe. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_SPOOL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_SPOOL_H
@@ -17,6 +17,7 @@ struct spool {
 
 /* Add bytes at the end. false = the system has no memory, and only a part was added. */
 bool spool_add(struct spool *spool, const void *bytes, size_t count);
+
 /* Give all bytes to a writer that cannot fail, and leave the spool empty. to = NULL drops the bytes. */
 void spool_drain(struct spool *spool, struct lockstep_writer *to);
 

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* step.h - a step of a service's query, on its way from the API server to the machine and back. Pure; any thread.
- * To the node, a step is an ordinary query of the kind COMMAND_CALL:
+/* step.h - a step of a service's query, on its way from the API server to the state machine and back. Pure; any
+ * thread. To the node, a step is an ordinary query of the kind COMMAND_CALL:
  *     query   the method's path, a zero, struct step_head, the cursor, the node's status, the request
  *     answer  struct chunk_head, a part of the responses, the cursor, the filter, the text
  * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several
- * answers, all but the last with reply.is_partial. A machine that starts again begins at offset 0 again, or else the
- * answer is EUNAVAILABLE.
- * Rules, worded in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses;
- * SV21 large-steps-are-overtaken; SV22 responses-in-parts. */
+ * answers, all but the last with reply.is_partial. A state machine that starts again begins at offset 0 again, or
+ * else the answer is EUNAVAILABLE.
+ * Rules, defined in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses; SV21
+ * large-steps-are-overtaken; SV22 responses-in-parts. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 
@@ -47,7 +47,7 @@ struct step_chunk {
     struct lockstep_bytes responses;
     /* The other members count only in the last chunk. */
     int32_t status;  /* 0, or the call ends with this status and `text` */
-    bool is_refusal; /* the status is the machine's */
+    bool is_refusal; /* the status is the state machine's */
     enum step_next next;
     struct lockstep_bytes cursor;
     struct lockstep_bytes filter; /* with STEP_NEXT_AFTER_EVENT: of the prefixes (prefix_filter.h) */
@@ -58,8 +58,10 @@ struct step_chunk {
 
 /* Append the query. false = the buffer has no space. */
 bool step_write(const struct step *step, struct buffer *to);
+
 /* Write the answer, and return its size. */
 size_t step_chunk_write(const struct step_chunk *chunk, uint8_t *to);
+
 /* The results point into the bytes. false = the bytes are malformed. */
 bool step_read(const uint8_t *bytes, size_t count, struct step *ret);
 bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret);

@@ -2,8 +2,10 @@
 /* tree.c - see tree.h. Owns: the nodes, their pairs, and the memory that only a frozen state has needed.
  *
  * - Leaves and inner nodes look alike: a slot of an inner node has a child, and the first pair below that child.
- * - A node has the prefix that its keys share, and the next 8 bytes of each key. So a search seldom reads a pair but the last.
- * - A change goes down once. On the way it splits full nodes or refills small nodes, so it never has to come back up for that.
+ * - A node has the prefix that its keys share, and the next 8 bytes of each key. So a search seldom reads a pair but
+ *   the last.
+ * - A change goes down once. On the way it splits full nodes or refills small nodes, so it never has to come back up
+ *   for that.
  * - A node that is older than the freeze is never written. The change works on a copy, and the original is retired.
  * Source: Rodeh, "B-trees, shadowing, and clones" (2008); Bayer and Unterauer, "Prefix B-trees" (1977). */
 #include "statemachine/runtime/tree.h"

@@ -1,14 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tree.h - an ordered map in memory: a B+tree that can be frozen in constant time, and keeps its hash up to date.
- * Every operation takes logarithmic time. An operation that runs out of memory returns false, and leaves the contents as they were.
- * Thread: the machine's, except tree_frozen_each().
- * Rules, worded in managed/README.md: MS3 valid-for-the-call; MS4 hash-of-pairs. */
+ * Every operation takes logarithmic time. An operation that runs out of memory returns false, and leaves the
+ * contents as they were.
+ * Thread: the state machine thread, except tree_frozen_each().
+ * Rules, defined in managed/README.md: MS3 valid-for-the-call; MS4 hash-of-pairs. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_TREE_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_TREE_H
 
 #include "lockstep/state.h"
 
-/* A key with its value. A pair never changes after it was put into a tree. Its bytes are also its form in a snapshot. */
+/* A key with its value. A pair never changes after it was put into a tree. Its bytes are also its form in a
+ * snapshot. */
 struct pair {
     uint32_t key_bytes, value_bytes;
     uint8_t bytes[]; /* the key, then the value */
@@ -29,7 +31,8 @@ static inline size_t pair_bytes(const struct pair *pair)
     return sizeof *pair + pair->key_bytes + pair->value_bytes;
 }
 
-/* A pair from malloc, whose bytes the caller fills. The sizes must be within the limits of state.h. NULL = out of memory. */
+/* A pair from malloc, whose bytes the caller fills. The sizes must be within the limits of state.h. NULL = out of
+ * memory. */
 struct pair *pair_allocate(size_t key_bytes, size_t value_bytes);
 
 /* Below 0 = a comes first; 0 = equal. */
@@ -47,7 +50,8 @@ void tree_totals_add(struct tree_totals *totals, const struct pair *pair);
 struct tree;
 
 struct tree *tree_open(void); /* NULL = out of memory */
-/* Free the tree with its pairs. No other thread may read the frozen state any more. Takes NULL. */
+
+/* Free the tree with its pairs. No other thread may read the frozen state any more. Accepts NULL. */
 void tree_close(struct tree *tree);
 
 static inline const struct tree_totals *tree_totals(const struct tree *tree)
@@ -60,28 +64,36 @@ struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t valu
 
 /* These return NULL if there is no such pair. */
 const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key);
+
 /* The first pair of the range after range->key, in the range's direction. */
 const struct pair *tree_next(const struct tree *tree, const struct lockstep_range *range);
+
 /* The number of pairs that tree_next() would find from here on. */
 uint64_t tree_count(const struct tree *tree, const struct lockstep_range *range);
 
 /* Add a pair, which the tree then owns; or remove a key.
- * ret_old  the pair that has left the tree, or NULL. The caller owns that pair, and hands it to tree_put() or tree_release(). */
+ * ret_old  the pair that has left the tree, or NULL. The caller owns that pair, and hands it to tree_put() or
+ *          tree_release(). */
 bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old);
 bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret_old);
+
 /* Like tree_put(), but without a search: the key must come after all keys of the tree. The tree must not be frozen. */
 bool tree_append(struct tree *tree, struct pair *pair);
-/* Free a pair that has left the tree, as soon as the frozen state does not need it. Takes NULL. false = the caller keeps the pair. */
+
+/* Free a pair that has left the tree, as soon as the frozen state does not need it. Accepts NULL. false = the caller
+ * keeps the pair. */
 bool tree_release(struct tree *tree, struct pair *pair);
 
-/* Freeze the contents. false = they are frozen already. Until the thaw, a change copies the nodes on its path. After the thaw,
- * each change frees some of the memory that only the frozen state has needed. */
+/* Freeze the contents. false = they are frozen already. Until the thaw, a change copies the nodes on its path. After
+ * the thaw, each change frees some of the memory that only the frozen state has needed. */
 bool tree_freeze(struct tree *tree);
 void tree_thaw(struct tree *tree);
-/* Visit the frozen pairs in order, until a visit returns another number than 0. Returns that number, or 0. Any thread. */
+
+/* Visit the frozen pairs in order, until a visit returns another number than 0. Returns that number, or 0. Any
+ * thread. */
 int tree_frozen_each(const struct tree *tree, int (*visit)(void *context, const struct pair *pair), void *context);
 
-/* XXH3-64, for a processor with AVX2. That is faster above 240 bytes, where XXH3 uses vectors. */
+/* XXH3-64, for a CPU with AVX2. That is faster above 240 bytes, where XXH3 uses vectors. */
 uint64_t tree_hash_avx2(const void *bytes, size_t count);
 
 /* Assert all invariants, and the totals. Linear time; for tests. */

@@ -576,7 +576,7 @@ class Backups(MachineCase):
         self.assertRegex(
             self.verify("--restore"), rf"has the hash\(\) that the snapshot names\n.*{20 << 20:016x}{count:016x}"
         )
-        for switch, reason in (("restore", f"restore() {SEGV}"), ("restore-wrongly", "has another hash()")):
+        for switch, reason in (("restore", f"restore() {SEGV}"), ("restore-wrongly", "has a different hash()")):
             with switched_on(switch, self.node):
                 self.assertIn("--restore tries that", self.verify())
                 self.assertIn(reason, self.verify("--restore", code=7))

@@ -17,7 +17,7 @@
 enum {
     ETCD_KEY_BYTES_MAX = 4000, /* a zero byte counts twice */
     ETCD_REQUEST_BYTES_MAX = 1536 << 10,
-    ETCD_TICK_CHANGES_MAX = 1024, /* a tick begins no further work after so many changes */
+    ETCD_TICK_CHANGES_MAX = 1024, /* a tick begins no further work after this many changes */
     ETCD_FIELDS_MAX = 16,
 };
 
@@ -39,7 +39,7 @@ struct etcd_head {
     uint64_t cluster_id, term, time_ns; /* of the last command or tick */
     uint64_t clock_ns;                  /* the lease clock, which stops during outages (ET7) */
     int64_t revision;
-    int64_t compacted; /* reads before this revision are refused; -1 = there was no compaction */
+    int64_t compacted; /* reads before this revision are rejected; -1 = there was no compaction */
     int64_t freed;     /* changes up to this revision may be missing */
     int64_t thinned;   /* the old versions of the changes up to this revision may be missing */
     int64_t thinning_revision, thinning_index; /* the position of the change whose old version is freed next */
@@ -48,7 +48,7 @@ struct etcd_head {
     uint64_t grace_end_ns;                     /* by clock_ns */
     int64_t lead;                      /* ET9: how far jumps are ahead of the time, after an import or a rewind */
     uint64_t history_bytes;            /* the usage of ETCD_CHANGES and ETCD_OLD */
-    uint64_t lease_ids;                /* the number of ids that the machine has tried */
+    uint64_t lease_ids;                /* the number of ids that the state machine has tried */
     uint64_t import_run, import_phase; /* ET10: of the latest import */
 };
 
@@ -61,7 +61,7 @@ static inline bool etcd_is_importing(const struct etcd_head *head)
 struct etcd {
     struct lockstep_state *state;
     struct etcd_head head;
-    int status; /* 0, or the first refusal */
+    int status; /* 0, or the first rejection */
     const char *why;
     uint64_t visits;         /* a measure of the time that reads have taken */
     uint64_t sort_work;      /* the same for sorting */
@@ -116,7 +116,8 @@ enum etcd_error {
 /* Reject the call, unless an earlier error already has. Always returns false, so that callers can return the result.
  * The functions below also return false when they reject the call. */
 bool etcd_refuse(struct etcd *etcd, enum etcd_error error);
-/* lockstep_scratch(); NULL = the call is refused. */
+
+/* lockstep_scratch(); NULL = the call is rejected. */
 void *etcd_allocate(struct etcd *etcd, size_t bytes);
 
 /* The fields of a message, by their numbers. Of a repeated field, the last element. */
@@ -130,17 +131,21 @@ struct etcd_message {
  * shape  a letter for each field from number 1 on: b = bytes or a message, v = varint, f = fixed64, - = skip the field.
  *        B and V are the members of a oneof */
 bool etcd_read(struct etcd *etcd, struct lockstep_bytes bytes, const char *shape, struct etcd_message *ret);
+
 /* Find the next field with this number in a message that etcd_read() has checked. false = there is none. */
 bool etcd_read_next(struct lockstep_wire *wire, uint32_t number, struct lockstep_wire_field *ret);
 
-/* Add a field to the response. The number 0 is left out; empty bytes are not. These do nothing after a refusal. */
+/* Add a field to the response. The number 0 is left out; empty bytes are not. These do nothing after a rejection. */
 void etcd_write_number(struct etcd *etcd, uint32_t field, int64_t number);
 void etcd_write_bytes(struct etcd *etcd, uint32_t field, struct lockstep_bytes bytes);
+
 /* Begin and end a nested message. Pass the result of etcd_write_open() to etcd_write_close(). */
 size_t etcd_write_open(struct etcd *etcd, uint32_t field);
 void etcd_write_close(struct etcd *etcd, size_t opened);
-/* ET8: add field 1, a ResponseHeader. Within a Txn's response, a header has only the revision. */
+
+/* Add field 1, a ResponseHeader (ET8). Within a Txn's response, a header has only the revision. */
 void etcd_write_header(struct etcd *etcd, int64_t revision, int64_t member_id);
+
 /* Hand the buffer to lockstep. No nested message may be open. */
 void etcd_write_flush(struct etcd *etcd);
 
@@ -178,7 +183,8 @@ static inline struct lockstep_bytes etcd_key_add_number(struct etcd_key *key, ui
     return (struct lockstep_bytes){key->bytes, key->count};
 }
 
-/* A client's key that is too long is truncated. It then still equals no stored key, and has the same place among them. */
+/* A client's key that is too long is truncated. It then still equals no stored key, and has the same place among
+ * them. */
 static inline struct lockstep_bytes etcd_truncate(struct lockstep_bytes name)
 {
     return (struct lockstep_bytes){name.at, MIN(name.count, ETCD_KEY_BYTES_MAX + 1)};
@@ -264,18 +270,23 @@ struct etcd_walk {
 
 /* Read a KeyValue. `stored` and the position's index stay unchanged. */
 bool etcd_version_decode(struct etcd *etcd, struct lockstep_bytes encoded, struct etcd_version *ret);
+
 /* Write a KeyValue with this value, and return its end. */
 uint8_t *etcd_version_encode(const struct etcd_version *version, struct lockstep_bytes value, uint8_t *to);
 void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret);
+
 /* The newest version of a key. false = the key does not exist. */
 bool etcd_find(struct etcd *etcd, struct lockstep_bytes key, struct etcd_version *ret);
+
 /* The version just before a position, whose revision is after head.freed. false = the key did not exist. */
 bool etcd_find_before(struct etcd *etcd, struct lockstep_bytes key, struct etcd_position position,
                       struct etcd_version *ret);
 
-/* The revision must be at most head.revision. Before head.compacted, versions may be missing. The keys must not change during a scan. */
+/* The revision must be at most head.revision. Before head.compacted, versions may be missing. The keys must not
+ * change during a scan. */
 void etcd_scan_begin(struct etcd *etcd, struct etcd_scan *scan, struct etcd_span span, int64_t revision, bool reverse);
 bool etcd_scan_next(struct etcd *etcd, struct etcd_scan *scan, struct etcd_version *ret);
+
 /* The number of versions that a scan would find. Logarithmic time at the newest revision. */
 int64_t etcd_count(struct etcd *etcd, struct etcd_span span, int64_t revision);
 
@@ -283,19 +294,26 @@ int64_t etcd_count(struct etcd *etcd, struct etcd_span span, int64_t revision);
 bool etcd_walk_next(struct etcd *etcd, struct etcd_walk *walk);
 
 bool etcd_key_is_allowed(struct etcd *etcd, struct lockstep_bytes key);
+
 /* Make a version its key's newest, without a change in the history. old_lease  of the version that it replaces, or 0 */
 void etcd_version_store(struct etcd *etcd, const struct etcd_version *version, int64_t old_lease);
+
 /* Change keys, in the open revision. The key must be allowed, and the lease must exist or be 0.
  * old  the key's newest version; NULL = the key does not exist */
 void etcd_put(struct etcd *etcd, struct lockstep_bytes key, struct lockstep_bytes value, int64_t lease,
               const struct etcd_version *old);
 void etcd_delete(struct etcd *etcd, const struct etcd_version *old);
+
 /* Returns the number of deleted keys. field: add each to the response as this field; 0 = do not. */
 int64_t etcd_delete_span(struct etcd *etcd, struct etcd_span span, uint32_t field);
+
 /* The revision of the oldest change; INT64_MAX = there is none. */
 int64_t etcd_oldest_revision(struct etcd *etcd);
-/* Free the oldest change with its old version, unless its revision is after this one. false = there is no such change. */
+
+/* Free the oldest change with its old version, unless its revision is after this one. false = there is no such
+ * change. */
 bool etcd_free_oldest(struct etcd *etcd, int64_t revision_max);
+
 /* Free the old version of the next change, if any, but keep the change. Returns false when all changes have been
  * thinned. */
 bool etcd_thin_oldest(struct etcd *etcd);
@@ -305,10 +323,12 @@ bool etcd_thin_oldest(struct etcd *etcd);
 /* Run a method: read the head, call the function, and after a command write the head. Returns 0 or a status. */
 int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
              void (*function)(struct etcd *etcd, struct lockstep_bytes request));
+
 /* Continue at a revision far beyond `revision`, which comes from another store or incarnation. All earlier revisions
  * count as compacted (ET9, ET10). */
 void etcd_revision_jump(struct etcd *etcd, int64_t revision);
-/* ET6: the most that the aged history, or one revision's old versions, may use. Only in a command or a tick. */
+
+/* The most that the aged history, or one revision's old versions, may use (ET6). Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
 {
     return etcd->before.quota_bytes / 4;
@@ -327,6 +347,7 @@ enum etcd_operation_kind { ETCD_RANGE = 1, ETCD_PUT, ETCD_DELETE_RANGE, ETCD_TXN
 bool etcd_range_read(struct etcd *etcd, struct lockstep_bytes bytes, struct etcd_message *ret);
 bool etcd_put_read(struct etcd *etcd, struct lockstep_bytes bytes, struct etcd_message *ret);
 bool etcd_delete_range_read(struct etcd *etcd, struct lockstep_bytes bytes, struct etcd_message *ret);
+
 /* Check an operation of a Txn against the state before the Txn. */
 void etcd_range_check(struct etcd *etcd, struct lockstep_bytes bytes);
 void etcd_put_check(struct etcd *etcd, struct lockstep_bytes bytes);
@@ -334,10 +355,13 @@ void etcd_put_check(struct etcd *etcd, struct lockstep_bytes bytes);
 /* --- lease.c --- */
 
 bool etcd_lease_exists(struct etcd *etcd, int64_t id);
+
 /* Add or replace a lease. With a ttl_s of 0, nothing can renew the lease. */
 void etcd_lease_import(struct etcd *etcd, int64_t id, int64_t ttl_s, int64_t remaining_s);
+
 /* The earliest deadline, by head.clock_ns; LOCKSTEP_NEVER = there is no lease. */
 uint64_t etcd_leases_deadline_ns(struct lockstep_state *state);
+
 /* End some of the leases whose deadline has come. */
 void etcd_leases_expire(struct etcd *etcd);
 

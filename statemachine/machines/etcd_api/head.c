@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* head.c - the prologue and epilogue of every call, and the state in the head: the lease clock, compaction and the
  * timer.
- * Rules, worded in README.md: ET5 compaction-with-grace; ET6 bounded; ET7 lease-clock; ET9 another-incarnation. */
+ * Rules, defined in README.md: ET5 compaction-with-grace; ET6 bounded; ET7 lease-clock; ET9 another-incarnation. */
 #include "etcd.h"
 
 #define GRACE_NS           (10 * ETCD_SECOND_NS)
 #define TICK_NS            (ETCD_SECOND_NS / 2)
-#define IDLE_TICK_NS       (10 * ETCD_SECOND_NS) /* ET9: so a tick is due at once in a restored store */
+#define IDLE_TICK_NS       (10 * ETCD_SECOND_NS) /* ET9: so a tick is due immediately in a restored store */
 #define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
 #define JUMP_EPOCH_NS      (UINT64_C(1767225600) * ETCD_SECOND_NS) /* ET9: the beginning of 2026 */
 #define JUMP_REVISIONS_MIN 100000 /* a second's worth: a larger jump would run ahead of the time */
@@ -102,8 +102,8 @@ static bool etcd_history_is_too_long(const struct etcd *etcd)
     return etcd->head.history_bytes > MIN(etcd_history_bytes_max(etcd), etcd_free_bytes(etcd) / 2);
 }
 
-/* ET5, ET6: free a little of a history that is too long. false = all the rest may stay for now.
- * is_over_quota  lockstep would refuse the command (MS6) */
+/* Free a little of a history that is too long (ET5, ET6). false = all the rest may stay for now.
+ * is_over_quota  lockstep would reject the command (MS6) */
 static bool etcd_history_shorten(struct etcd *etcd, bool is_over_quota)
 {
     const uint64_t free_bytes = etcd_free_bytes(etcd);
@@ -217,14 +217,14 @@ static void etcd_free_compacted(struct etcd *etcd)
 
 /* --- ticks --- */
 
-/* ET9: the first tick records the cluster's id, so that even a backup of an empty store is recognised. */
+/* The first tick records the cluster's id, so that even a backup of an empty store is recognised (ET9). */
 int etcd_init(struct lockstep_state *state)
 {
     lockstep_timer_set(state, timer_name, 0, lockstep_text(""));
     return 0;
 }
 
-/* A tick adds no live data, and is never refused: a refusal would end the timer. */
+/* A tick adds no live data, and is never rejected: a rejection would end the timer. */
 int etcd_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
     struct etcd etcd;

@@ -4,7 +4,7 @@
  *   NONE ──begin──> CLEARING ──the map is empty──> COPYING ──finish──> COMPLETE
  *                       ^─── begin of another run ────┘
  *
- * Rule, worded in README.md: ET10 import-whole-or-not-at-all. */
+ * Rule, defined in README.md: ET10 import-whole-or-not-at-all. */
 #include "etcd.h"
 
 enum { STEP_RUN = 1, STEP_BEGIN, STEP_KVS, STEP_LEASES, STEP_FINISH };

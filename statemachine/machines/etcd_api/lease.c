@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lease.c - the service Lease, with the tables ETCD_LEASES and ETCD_DEADLINES. store.c keeps ETCD_ATTACHED up to date.
- * Rule, worded in README.md: ET7 lease-clock. */
+/* lease.c - the service Lease, with the tables ETCD_LEASES and ETCD_DEADLINES. store.c keeps ETCD_ATTACHED up to
+ * date.
+ * Rule, defined in README.md: ET7 lease-clock. */
 #include "etcd.h"
 
 #define TTL_S_MIN INT64_C(2)

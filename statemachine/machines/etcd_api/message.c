@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.c - reads requests in place, writes responses, and has the table of refusals.
- * A response collects in a buffer, which goes to lockstep whenever it is large and no nested message is open. So a long list
- * needs no long buffer. Fields may come in any order, so a response may end with its header. */
+/* message.c - reads requests in place, writes responses, and has the table of rejections.
+ * A response collects in a buffer, which goes to lockstep whenever it is large and no nested message is open. So a
+ * long list needs no long buffer. Fields may come in any order, so a response may end with its header. */
 #include "etcd.h"
 
 enum {
@@ -12,7 +12,7 @@ enum {
 
 /* --- refusals --- */
 
-/* ET1: clients compare the texts that begin with "etcdserver". */
+/* Clients compare the texts that begin with "etcdserver" (ET1). */
 static const struct {
     int status;
     const char *text;
@@ -122,7 +122,7 @@ void etcd_write_flush(struct etcd *etcd)
     etcd->buffer_bytes = 0;
 }
 
-/* The end of the buffer, with space for a field that has so many bytes of content. NULL = the call is refused. */
+/* The end of the buffer, with space for a field that has this many bytes of content. NULL = the call is rejected. */
 static uint8_t *etcd_write_claim(struct etcd *etcd, size_t content_bytes)
 {
     size_t bytes = FIELD_HEAD_BYTES_MAX + content_bytes;

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* node.c - the services Cluster, Maintenance, Auth and Http, which translate the called node's lockstep.v1.LocateResponse. */
+/* node.c - the services Cluster, Maintenance, Auth and Http, which translate the called node's
+ * lockstep.v1.LocateResponse. */
 #include "etcd.h"
 
-/* kubeadm refuses an older version. ET4: Kubernetes trusts progress responses only from 3.5.13 on. */
+/* kubeadm rejects an older version. ET4: Kubernetes trusts progress responses only from 3.5.13 on. */
 #define SERVER_VERSION  "3.5.24"
 #define CLUSTER_VERSION "3.5.0"
 

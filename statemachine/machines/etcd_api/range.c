@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* range.c - the method Range. In the order of the keys, a Range visits only the keys that it returns or filters out.
- * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their keys.
- * Rules, worded in README.md: ET11 small-pages; ET12 lists-in-parts. */
+ * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their
+ * keys. Rules, defined in README.md: ET11 small-pages; ET12 lists-in-parts. */
 #include "etcd.h"
 
 enum {
@@ -180,7 +180,7 @@ struct etcd_list {
     uint64_t rest_bytes, key_bytes;
 };
 
-/* Ask for a step that goes on with this key of the span. */
+/* Ask for a step that continues with this key of the span. */
 static void etcd_list_continue(struct etcd *etcd, struct etcd_list list, struct etcd_span span,
                                struct lockstep_bytes key)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service.c - the machine's table and its service, from the rows of ETCD_METHODS; the advice for calls that are not served. */
+/* service.c - the state machine's table and its service, from the rows of ETCD_METHODS; the advice for calls that
+ * are not served. */
 #include "etcd.h"
 
 #include "etcd_descriptors.h" /* the build makes it from etcd.proto */

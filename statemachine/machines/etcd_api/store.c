@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* store.c - the keys and their history: the tables ETCD_KEYS, ETCD_CHANGES, ETCD_OLD and ETCD_ATTACHED.
- * A change and the old version that it has replaced are written together, and the old version is freed no later than the
- * change. So the history is a queue, and freeing it never touches a newest version.
- * Rules, worded in README.md: ET2 versions-in-the-map; ET6 bounded. */
+/* store.c - the keys and their history: the tables ETCD_KEYS, ETCD_CHANGES, ETCD_OLD and ETCD_ATTACHED. A change and
+ * the old version that it has replaced are written together, and the old version is freed no later than the change.
+ * So the history is a queue, and freeing it never touches a newest version.
+ * Rules, defined in README.md: ET2 versions-in-the-map; ET6 bounded. */
 #include "etcd.h"
 
 enum {
     POSITION_BYTES = 12,
     WALK_MISSES_MIN = 8,          /* before a walk tries to jump; a power of two */
     COMMAND_VISITS_MAX = 2 << 20, /* about a second */
-    VISIT_BYTES = 1024,           /* reading so many bytes counts as another visit */
+    VISIT_BYTES = 1024,           /* reading this many bytes counts as another visit */
 };
 
 enum { KEY_VALUE_KEY = 1, KEY_VALUE_CREATED, KEY_VALUE_MODIFIED, KEY_VALUE_NUMBER, KEY_VALUE_VALUE, KEY_VALUE_LEASE };
@@ -53,8 +53,8 @@ static struct lockstep_bytes etcd_key_attached(struct etcd_key *key, int64_t lea
     return etcd_key_add(key, name);
 }
 
-/* The prefix of a name's old versions. A zero byte becomes 00 ff, and 00 00 ends the name. So the old versions are in the
- * order of their names, although a position follows. With is_after, the key comes just after those versions. */
+/* The prefix of a name's old versions. A zero byte becomes 00 ff, and 00 00 ends the name. So the old versions are
+ * in the order of their names, although a position follows. With is_after, the key comes just after those versions. */
 static struct lockstep_bytes etcd_key_old(struct etcd_key *key, struct lockstep_bytes name, bool is_after)
 {
     const uint8_t *bytes = name.at;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* txn.c - the method Txn. Its steps come in etcd's order, because the first error is the answer (ET1): read and check
- * both branches, look for keys that are written twice, decide all comparisons, check the chosen operations, and run them.
- * Each level of nesting uses up at least one of BRANCH_OPERATIONS_MAX operations, which bounds every recursion here. */
+/* txn.c - the method Txn. Its steps come in etcd's order, because the first error is the answer (ET1): read and
+ * check both branches, look for keys that are written twice, decide all comparisons, check the chosen operations,
+ * and run them. Each level of nesting uses up at least one of BRANCH_OPERATIONS_MAX operations, which bounds every
+ * recursion here. */
 #include "etcd.h"
 
 enum {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - the method Watch. A step reads the stream's watches from the cursor, handles the client's request, sends each
- * watch the changes that it lacks, and writes the next cursor. The map holds nothing about a watch.
- * Rules, worded in README.md: ET3 watch-from-the-history; ET4 progress-after-events; ET5 compaction-with-grace. */
+/* watch.c - the method Watch. A step reads the stream's watches from the cursor, handles the client's request, sends
+ * each watch the changes that it lacks, and writes the next cursor. The map holds nothing about a watch.
+ * Rules, defined in README.md: ET3 watch-from-the-history; ET4 progress-after-events; ET5 compaction-with-grace. */
 #include <stdlib.h>
 
 #include "etcd.h"
@@ -11,7 +11,7 @@ enum {
     STEP_BYTES = 512 << 10,
     STEP_VISITS = 65536,
     REVISION_BYTES_MAX = LOCKSTEP_STEP_BYTES_MAX / 2, /* of the events of one watch */
-    SMALL_REVISION_CHANGES = 32,                      /* so many of the largest events are below that limit */
+    SMALL_REVISION_CHANGES = 32,                      /* this many of the largest events are below that limit */
     EVENT_OVERHEAD_BYTES = 32,
     SHARED_CHANGES_PER_WATCH = 32, /* with more changes, each watch is faster on its own */
     NO_WATCH = -1,
@@ -54,7 +54,8 @@ enum etcd_watch_option {
     WATCH_ENDED = 1 << 7,
 };
 
-/* A cursor is this struct, and then for each watch the members of struct etcd_watch before `span`, the key and the end. */
+/* A cursor is this struct, and then for each watch the members of struct etcd_watch before `span`, the key and the
+ * end. */
 struct etcd_cursor {
     int64_t next_id;
     int64_t next; /* the `next` of all watches that were up to date after the previous step */
@@ -459,7 +460,8 @@ static bool etcd_span_has_any(struct etcd_span span, const struct lockstep_bytes
     return low < count && etcd_span_has(span, sorted_keys[low]);
 }
 
-/* Read the changes since the previous step once for the whole stream, and move the watches past changes of other keys. */
+/* Read the changes since the previous step once for the whole stream, and move the watches past changes of other
+ * keys. */
 static void etcd_stream_skip_changes(struct etcd_stream *stream)
 {
     struct etcd *etcd = stream->etcd;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* background.c - reads requests, runs ticks, and searches for the work that breaks the machine.
+/* background.c - reads requests, runs ticks, and searches for the work that crashes the state machine.
  *
- * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
- * that the tick before has named. If that tick is skipped, too, then the named work is to blame.
- * Rules, worded in README.md: Y12 bounded-ticks; Y28 rewind. */
+ * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the
+ * work that the tick before has named. If that tick is skipped, too, then the named work is to blame.
+ * Rules, defined in README.md: Y12 bounded-ticks; Y28 rewind. */
 #include "statemachine/runtime/background/background.h"
 
 enum { TICK_WORK_MAX = 4096 };
@@ -65,8 +65,8 @@ void background_tick(struct background *b, bool follows_skip)
         b->hooks->do_work(b, false);
 }
 
-/* The state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait longer
- * than its period, and more than twice the time that it had left. */
+/* The state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait
+ * longer than its period, and more than twice the time that it had left. */
 uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns)
 {
     uint64_t now_ns = b->time_ns;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* background.h - the work that both runtimes do after a command has returned: jobs, dead letters and ticks.
- * Thread: the machine's. A function that returns int32_t returns 0, or the code of a refusal with the reason in `why`. */
+ * Thread: the state machine thread. A function that returns int32_t returns 0, or the code of a rejection with the
+ * reason in `why`. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_BACKGROUND_BACKGROUND_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_BACKGROUND_BACKGROUND_H
 
@@ -43,7 +44,8 @@ struct links {
     uint64_t previous, next;
 };
 
-/* This folder's state besides the system rows. The runtime hashes these bytes, and writes them into its snapshots. */
+/* This directory's state besides the system rows. The runtime hashes these bytes, and writes them into its
+ * snapshots. */
 struct background_state {
     uint64_t last_job, last_queue, last_dead_letter; /* the highest numbers so far */
     struct list queues, dead_letters;
@@ -62,23 +64,25 @@ enum job_return { JOB_RETURN_HANDLED, JOB_RETURN_NOT_HANDLED, JOB_RETURN_LATER }
 
 /* All that differs between the runtimes. */
 struct background_hooks {
-    /* The store. A record is valid until the next change. `write` makes the record of `head` and `text`, which lie in no row. */
+    /* The store. A record is valid until the next change. `write` makes the record of `head` and `text`, which lie
+     * in no row. */
     bool (*find)(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
     void (*write)(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
                   uint64_t due_ns);
     void (*remove)(struct background *b, uint8_t type, struct word key);
 
-    /* Read the bytes that the runtime gave to jobs_add() or dead_letters_keep(). The result is valid until the next such call. */
+    /* Read the bytes that the runtime gave to jobs_add() or dead_letters_keep(). The result is valid until the next
+     * such call. */
     struct pb_job (*describe_job)(struct background *b, struct word request);
     struct pb_dead_letter (*describe_dead_letter)(struct background *b, struct word text);
 
-    /* Y16: tell the machine that a job has used up its attempts. The machine may add jobs meanwhile. */
+    /* Tell the state machine that a job has used up its attempts (Y16). The state machine may add jobs meanwhile. */
     enum job_return (*return_job)(struct background *b, const struct job *job);
 
     /* An operator discards a job. May be NULL. */
     void (*discard_job)(struct background *b, const struct job *job);
 
-    /* Whether the present tick may begin more work. */
+    /* Whether the current tick may begin more work. */
     bool (*has_budget)(struct background *b);
 
     /* Whether any work is due. Unless NULL, *ret_mark receives a fingerprint of the oldest work, which is stable
@@ -97,7 +101,7 @@ struct background {
     uint64_t time_ns; /* of the newest command; this is state, but is not hashed */
     uint64_t tick_ns; /* of the last tick; only decides when the next tick comes */
 
-    /* The present command or query, and its answer. */
+    /* The current command or query, and its answer. */
     struct lockstep_replies *events; /* NULL = nobody takes events */
     const char *client;
     char why[WHY_BYTES];
@@ -108,7 +112,7 @@ struct background {
     char linked_row[SYSTEM_ROW_BYTES_MAX], loaded_job[SYSTEM_ROW_BYTES_MAX], loaded_dead_letter[SYSTEM_ROW_BYTES_MAX];
 };
 
-/* Refuse with this code and this reason: return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %s", id); */
+/* Reject with this code and this reason: return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %s", id); */
 #define REFUSE(b, code, ...) (why_say((b)->why, __VA_ARGS__), (int32_t)(code))
 
 /* Add fields to the reply: return REPLY(b, &(struct pb_job_count){.count = 1}); */
@@ -132,7 +136,9 @@ static inline bool background_reply_is_full(const struct background *b)
 bool system_row_read(const struct background *b, uint8_t type, struct word key, void *to, size_t bytes);
 void system_row_write(struct background *b, uint8_t type, struct word key, const void *from, size_t bytes);
 void system_row_remove(struct background *b, uint8_t type, struct word key);
-/* The same for a row with a head, a text and a timer. The text is copied to `to`, which has the size of the runtime's longest row. */
+
+/* The same for a row with a head, a text and a timer. The text is copied to `to`, which has the size of the
+ * runtime's longest row. */
 bool system_row_load(const struct background *b, uint8_t type, struct word key, void *head, size_t head_bytes, char *to,
                      struct word *ret_text);
 void system_row_store(struct background *b, uint8_t type, struct word key, const void *head, size_t head_bytes,
@@ -143,8 +149,10 @@ void system_row_set_timer(struct background *b, uint8_t type, struct word key, u
  * links_at  the offset of the links in each row of the list */
 struct links list_append(struct background *b, struct list *list, uint8_t type, size_t links_at, uint64_t number);
 void list_remove(struct background *b, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Let `add` put the system rows of a list into the reply, until that is full. The links are at offset 0. If the row `from` is gone, the
- * page begins at the first row. Returns the row with which the next page begins; 0 = the list has ended. */
+
+/* Let `add` put the system rows of a list into the reply, until that is full. The links are at offset 0. If the row
+ * `from` is gone, the page begins at the first row. Returns the row with which the next page begins; 0 = the list
+ * has ended. */
 uint64_t list_reply(struct background *b, const struct list *list, uint8_t type, uint64_t from,
                     void (*add)(struct background *b, uint64_t number));
 
@@ -183,18 +191,21 @@ struct job_queue {
     uint32_t padding; /* is not stored */
 };
 
-/* Read a queue by its number, by its name, or by a name that is input. An unknown name gives an empty queue. */
+/* Read a queue by its number, by its name, or by a name that is untrusted. An unknown name gives an empty queue. */
 void queue_load(const struct background *b, uint64_t number, struct job_queue *ret);
 void queue_find(const struct background *b, const char *name, struct job_queue *ret);
 int32_t queue_read(struct background *b, struct word name, struct job_queue *ret);
+
 /* Give a queue a number if it has none. queue_store() must follow. */
 void queue_create(struct background *b, struct job_queue *queue);
+
 /* Write a queue back, or remove it if it has neither jobs nor settings. */
 void queue_store(struct background *b, struct job_queue *queue);
 int32_t queues_configure(struct background *b, const struct pb_queue_settings *wanted);
 int32_t queues_describe(struct background *b, struct word name);
 int32_t queues_list(struct background *b, uint64_t page);
-/* O8: add the figures of the queues, the jobs and the dead letters. */
+
+/* Add the statistics of the queues, the jobs and the dead letters (O8). */
 void queues_report(const struct background *b, struct application *ret);
 
 /* --- jobs.c --- */
@@ -209,7 +220,7 @@ struct job {
         struct links offered; /* in queue.waiting, while the job waits */
         uint64_t queue;
         uint64_t owner;           /* the runtime's own number */
-        uint64_t made_ms;         /* log time; a part of the id */
+        uint64_t made_ms;         /* log time; part of the id */
         uint64_t since_ns;        /* when the job entered queue.open or queue.failed */
         uint32_t attempt;         /* how often the job was taken */
         uint32_t attempts_before; /* the value of `attempt` at the last Retry */
@@ -231,24 +242,32 @@ static inline struct word job_why(const struct job *job)
 }
 
 struct word job_id(const struct job *job, char to[JOB_ID_BYTES]);
+
 /* The number that an id names, if the id has the right form. The number's remainder by BUCKETS is the job's bucket. */
 uint64_t job_number_of(struct word id);
+
 /* Put a new job at the end of a queue, whose name is valid. The text of *ret is `request`. */
 void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t owner, struct word request,
               struct job *ret);
+
 /* A job's timer has fired. resumed_ns  since when its worker could renew the lease. is_blamed  as in do_work() */
 void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool is_blamed);
+
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct background *b, const struct job_queue *queue);
-void jobs_rewind(const struct background *b, char *record,
-                 size_t bytes); /* clamps a job's timestamp after a rewind (Y28) */
-/* For a move: remove a job, write its item to `to`, and return the item's end; NULL = there is no such job.
- * The second function adds such a job, which is input, to the end of its queue. false = the item is wrong. */
+
+/* Clamps a job's timestamp after a rewind (Y28). */
+void jobs_rewind(const struct background *b, char *record, size_t bytes);
+
+/* For a move: remove a job, write its item to `to`, and return the item's end; NULL = there is no such job. The
+ * second function adds such a job, which is untrusted, to the end of its queue. false = the item is wrong. */
 char *jobs_export(struct background *b, uint64_t number, char *to);
 bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct word item, size_t record_bytes_max);
 int32_t jobs_take(struct background *b, const struct pb_take_request *request);
 int32_t jobs_renew(struct background *b, const struct pb_renew_request *request);
-/* Y17: remove the job that a worker answers. The runtime then hands the answer to the machine, or keeps the answer. */
+
+/* Remove the job that a worker answers (Y17). The runtime then hands the answer to the state machine, or keeps the
+ * answer. */
 int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer, struct job *ret);
 int32_t jobs_fail(struct background *b, const struct pb_fail_request *request);
 int32_t jobs_retry_or_discard(struct background *b, const struct pb_job_choice *choice, bool retries);
@@ -256,17 +275,20 @@ int32_t jobs_list(struct background *b, const struct pb_list_jobs_request *reque
 
 /* --- background.c --- */
 
-/* Y40: how long work waits that would add to a state above twice its quota. */
+/* How long work waits that would add to a state above twice its quota (Y40). */
 #define BACKGROUND_RETRY_NS LOCKSTEP_SECONDS(10)
 
 /* Read the request of a method. */
 int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct word bytes,
                                 union pb_any *ret);
+
 /* Serve a method that needs nothing of the runtime but its hooks. */
 int32_t background_serve(struct background *b, enum pb_kind kind, const union pb_any *request);
-/* Y12: do the work that is due. follows_skip  the previous tick has broken the machine */
+
+/* Y12: do the work that is due. follows_skip  the previous tick has crashed the state machine */
 void background_tick(struct background *b, bool follows_skip);
-/* M9: the time to ask for, if the oldest work is due at `due_ns`. */
+
+/* The time to ask for, if the oldest work is due at `due_ns` (M9). */
 static inline uint64_t background_due_ns(const struct background *b, uint64_t due_ns)
 {
     return due_ns > b->tick_ns ? due_ns : b->tick_ns + 1;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dead_letters.c - keeps dead letters until a person sends them again or drops them.
- * A dead letter is a system row: a struct dead_letter_head, and a text that only the runtime reads. A second system row finds
- * the dead letter by the hash of that text, so that equal ones are counted.
- * Rule, worded in README.md: Y14 no-retry. */
+ * A dead letter is a system row: a struct dead_letter_head, and a text that only the runtime reads. A second system
+ * row finds the dead letter by the hash of that text, so that equal ones are counted.
+ * Rule, defined in README.md: Y14 no-retry. */
 #include <inttypes.h>
 #include <xxhash.h>
 

@@ -6,9 +6,10 @@
  *          │           └── pause ends ── PAUSED <── Fail
  *        FAILED <── after the last attempt, unless the machine handles the failure
  *
- * A job is a system row: a struct job_head, the request, which only the runtime reads, and the reason of the last failure.
- * The row's timer ends a lease or a pause. A second system row has the names of the clients that took the job, if any has a name.
- * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y30 own-jobs. */
+ * A job is a system row: a struct job_head, the request, which only the runtime reads, and the reason of the last
+ * failure. The row's timer ends a lease or a pause. A second system row has the names of the clients that took the
+ * job, if any has a name.
+ * Rules, defined in README.md: Y16 a-worker-does; Y17 at-least-once; Y30 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -86,7 +87,7 @@ static struct word job_takers(const struct background *b, const struct job *job,
     return word_of(has_row ? scratch : "\n");
 }
 
-/* Put the present client first among the job's takers. Call this before the attempt is counted. */
+/* Put the current client first among the job's takers. Call this before the attempt is counted. */
 static void job_assign(struct background *b, const struct job *job)
 {
     char scratch[TAKERS_BYTES], takers[2 * TAKERS_BYTES];
@@ -268,7 +269,8 @@ void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool
     queue_store(b, &job.queue);
 }
 
-/* --- for moves: an item is a struct job_head, the queue's name, the takers with a final zero, and the job's text --- */
+/* --- for moves ---
+ * An item is a struct job_head, the queue's name, the takers with a final zero, and the job's text. */
 
 char *jobs_export(struct background *b, uint64_t number, char *to)
 {
@@ -402,7 +404,7 @@ int32_t jobs_fail(struct background *b, const struct pb_fail_request *request)
     return REPLY(b, &(struct pb_fail_response){backoff_ms});
 }
 
-/* Y17: the first answer ends the job, also from a worker whose lease has ended. */
+/* The first answer ends the job, also from a worker whose lease has ended (Y17). */
 int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer, struct job *ret)
 {
     int32_t code = job_find_own(b, answer->queue, answer->id, TAKERS_MAX, ret);

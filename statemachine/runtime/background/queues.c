@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* queues.c - the queues of jobs: their lists and their settings. A queue exists while it has jobs or settings of its own.
- * A queue is a numbered system row, and a second system row finds the number by the name.
- * Rule, worded in README.md: Y16 a-worker-does. */
+/* queues.c - the queues of jobs: their lists and their settings. A queue exists while it has jobs or settings of its
+ * own. A queue is a numbered system row, and a second system row finds the number by the name.
+ * Rule, defined in README.md: Y16 a-worker-does. */
 #include <inttypes.h>
 #include <stdlib.h>
 
@@ -153,7 +153,8 @@ static int report_compare_urgency(const void *left, const void *right)
     return report_compare_names(a, b);
 }
 
-/* Reduce the queues to APPLICATION_QUEUES_MAX, and return their new count. The queue with the oldest job always stays. */
+/* Reduce the queues to APPLICATION_QUEUES_MAX, and return their new count. The queue with the oldest job always
+ * stays. */
 static size_t report_keep_urgent(struct application_queue *queues, size_t count)
 {
     if (count <= APPLICATION_QUEUES_MAX) return count;

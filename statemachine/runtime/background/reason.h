@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* reason.h - the reason of a refusal, and the names that a reason may show unchanged. Pure functions; any thread. */
+/* reason.h - the reason of a rejection, and the names that a reason may show unchanged. Pure functions; any thread. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_BACKGROUND_REASON_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_BACKGROUND_REASON_H
 
@@ -14,7 +14,8 @@ enum { WHY_BYTES = 256 }; /* every `why` of a runtime has this size */
  * state. */
 bool why_say(char *why, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Whether the text may name a type, a phase, a message, a field or a queue. Reads at most LOCKSTEP_WORD_BYTES; takes NULL. */
+/* Whether the text may name a type, a phase, a message, a field or a queue. Reads at most LOCKSTEP_WORD_BYTES;
+ * accepts NULL. */
 bool name_is_valid(const char *text);
 #define NAME_FORM "1 to 31 of a-z A-Z 0-9 _"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* system_rows.c - rows for a runtime's own use, and doubly linked lists of them. As rows they need no code for
- * snapshots. A system row from a snapshot is input: a short record reads as zeros, and a link to a missing row leads
- * nowhere. */
+ * snapshots. A system row from a snapshot is untrusted: a short record reads as zeros, and a link to a missing row
+ * leads nowhere. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/background/background.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entities.c - the machine's table: reads requests, and hands them to the modules.
- * Thread: the machine's. Owns: struct entities. */
+/* entities.c - the state machine's table: reads requests, and hands them to the modules.
+ * Thread: the state machine thread. Owns: struct entities. */
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>

@@ -8,10 +8,10 @@
 #include "statemachine/runtime.h"
 #include "statemachine/records/record.h"
 
-/* Whether the behaviours are sound. Otherwise `why`, of WHY_BYTES, names the first mistake. Any thread. */
+/* Whether the behaviours are valid. Otherwise `why`, of WHY_BYTES, names the first mistake. Any thread. */
 bool entities_check(const struct lockstep_entities *definition, char *why);
 
-/* The machine for behaviours that entities_check() has accepted. They must outlive the machine. */
+/* The state machine for behaviours that entities_check() has accepted. They must outlive the state machine. */
 struct lockstep_machine entities_machine(const struct lockstep_entities *definition);
 
 extern const struct lockstep_runtime entities_runtime;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - the top layer of the runtime: queries, snapshots and figures. */
+/* internal.h - the top layer of the runtime: queries, snapshots and statistics. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* invariants.c - calls the invariants of the behaviours, and lets them read copies of entities. Nothing here changes the state. */
+/* invariants.c - calls the invariants of the behaviours, and lets them read copies of entities. Nothing here changes
+ * the state. */
 #include "base/text.h"
 #include "statemachine/runtime/entities/internal.h"
 

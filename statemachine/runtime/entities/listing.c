@@ -3,9 +3,10 @@
  *
  *   a cursor   in hex: enum cursor_kind · the last place that the page before has looked at · a checksum
  *
- * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is only a bound
- * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
- * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
+ * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is
+ * only a bound within the client's own list. A place in an index is an entry without its phase, because an upgrade
+ * can renumber phases.
+ * Rules, defined in README.md: Y18 listed-once; Y38 order-of-an-index. */
 #include <xxhash.h>
 
 #include "base/text.h"
@@ -15,7 +16,7 @@
 
 enum {
     LIST_ROWS_MAX = 4096,
-    LIST_REQUEST_BYTES_MAX = 2 * REPLY_BYTES_FULL, /* with the page so far; so the request fits into a refusal */
+    LIST_REQUEST_BYTES_MAX = 2 * REPLY_BYTES_FULL, /* with the page so far; so the request fits into a rejection */
     CURSOR_CHECK_BYTES = 4,
     CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
 };
@@ -65,7 +66,7 @@ static bool listing_needs_order(const struct listing *listing)
            listing->bounds[TO].bytes > 0 || listing->request->reverse;
 }
 
-/* Y18: without `by`, only the key may decide the order, because an entity never moves in that order. */
+/* Without `by`, only the key may decide the order, because an entity never moves in that order (Y18). */
 static bool listing_choose_index(struct listing *listing)
 {
     char *why = listing->e->why;
@@ -124,7 +125,7 @@ static char *cursor_format(char *to, const struct listing *listing)
     return text_write_hex(text_write_hex(to, bytes, 1 + listing->cursor.bytes), &sum, sizeof sum);
 }
 
-/* A scan goes on as a scan, also if an upgrade has added an index meanwhile. */
+/* A scan continues as a scan, even if an upgrade has added an index meanwhile. */
 static bool cursor_read(struct listing *listing)
 {
     const char *text = listing->request->page.text;
@@ -199,7 +200,7 @@ static uint32_t listing_bucket(const struct listing *listing)
     return word_before(prefix, '/').bytes < prefix.bytes ? bucket_of_key(prefix.text, prefix.bytes) : BUCKET_NONE;
 }
 
-/* SH11: a page ends before the first bucket that another shard has. */
+/* A page ends before the first bucket that another shard has (SH11). */
 static int32_t listing_scan(struct listing *listing)
 {
     struct entities *e = listing->e;
@@ -223,7 +224,8 @@ static int32_t listing_scan(struct listing *listing)
 
 /* --- a page of an index --- */
 
-/* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such value. */
+/* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such
+ * value. */
 static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
 {
     const char *text = word.text;
@@ -244,7 +246,8 @@ static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
     return index_entry_write_number(to, decimal.is_negative ? -whole : whole, decimal.is_negative && whole != 0);
 }
 
-/* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the index has one. */
+/* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the
+ * index has one. */
 struct bounds {
     uint8_t bytes[BOUNDS][INDEX_ENTRY_BYTES_MAX];
     size_t counts[BOUNDS];
@@ -347,7 +350,7 @@ static bool listing_walk_index(struct listing *listing)
     return true;
 }
 
-/* SH11: one shard's step for a page of an index. */
+/* One shard's step for a page of an index (SH11). */
 static int32_t listing_gather(struct listing *listing)
 {
     struct cursor *cursor = &listing->cursor;

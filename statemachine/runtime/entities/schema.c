@@ -144,8 +144,8 @@ static void schema_put_component(struct schema *schema, struct component compone
     }
     schema_put(schema, "},");
 
-    if (component.is_input ? layout_has_required(layout)
-                           : layout->field_count > 0) { /* OpenAPI forbids an empty list */
+    /* OpenAPI forbids an empty list. */
+    if (component.is_input ? layout_has_required(layout) : layout->field_count > 0) {
         schema_put(schema, "'required':[");
         for (const struct lockstep_field *field = layout->fields; field < end; field++)
             if (field->is_required || !component.is_input) schema_put(schema, "'%s',", field->name);
@@ -156,7 +156,8 @@ static void schema_put_component(struct schema *schema, struct component compone
 
 /* --- paths --- */
 
-/* Whether this is the first rule by which a client reaches its message or query. All those rules declare the same answer. */
+/* Whether this is the first rule by which a client reaches its message or query. All those rules declare the same
+ * answer. */
 static bool rule_begins_path(const struct lockstep_behaviour *behaviour, const struct lockstep_rule *rule)
 {
     if ((rule->kind != LOCKSTEP_MESSAGE && rule->kind != LOCKSTEP_QUERY) || rule->access != LOCKSTEP_PUBLIC)
@@ -321,7 +322,8 @@ static void schema_put_type_components(struct schema *schema, const struct locks
                        "'properties':{'type':{'type':'string','enum':['%s']},'key':{'type':'string'},"
                        "'phase':" SCHEMA("%s.phase") ",'stopped':{'type':'boolean'},"
                        "'ended':{'type':'boolean','description':'Only in the last event of an entity'},"
-                       "'epoch':{'type':'integer','description':'Only in an event; it rises when the entity moves to another shard'},"
+                       "'epoch':{'type':'integer','description':'Only in an event; "
+                       "it rises when the entity moves to another shard'},"
                        "'timer':{'type':'string','format':'date-time','nullable':true},'record':",
                type, type, type);
     schema_put_reference(schema, behaviour->record, false);
@@ -336,8 +338,10 @@ static const struct {
     const char *id, *name, *place, *schema, *description;
 } schema_parameters[] = {
     {"key", "key", "path", "{'type':'string','minLength':1}", "The key of the entity"},
-    {"idempotency-key", "Idempotency-Key", "header", "{'type':'string','minLength':1,'maxLength':128}", "A repeated request is handled once"},
-    {"key-minutes", "Lockstep-Key-Minutes", "header", "{'type':'integer','enum':[1]}", "Keep the idempotency key for only a minute"},
+    {"idempotency-key", "Idempotency-Key", "header", "{'type':'string','minLength':1,'maxLength':128}",
+     "A repeated request is handled once"},
+    {"key-minutes", "Lockstep-Key-Minutes", "header", "{'type':'integer','enum':[1]}",
+     "Keep the idempotency key for only a minute"},
     {"wait", "Lockstep-Wait", "header", "{'type':'string','enum':['no']}", "Answer at once, also without jobs"},
     {"queue", "queue", "path", "{'type':'string','minLength':1}", "The name of the queue"},
     {"id", "id", "path", "{'type':'string','minLength':1}", "The id of the job"},
@@ -362,13 +366,17 @@ static const struct {
 static const struct {
     const char *verb, *description, *request, *required, *response;
 } schema_job_operations[] = {
-    {"take", "The jobs that are now leased; none if the deadline is near", INTEGER("count") INTEGER("lease_ms"), "'jobs'",
-     "'jobs':{'type':'array','items':{'type':'object','required':['id','attempt','origin','message','fields'],'properties':{"
+    {"take", "The jobs that are now leased; none if the deadline is near",
+     INTEGER("count") INTEGER("lease_ms"), "'jobs'",
+     "'jobs':{'type':'array','items':{'type':'object','required':['id','attempt','origin','message','fields'],"
+     "'properties':{"
      STRING("id") INTEGER("attempt") STRING("origin") STRING("message") OBJECT("fields") "}}}"},
     {"renew", "The lease is renewed", INTEGER("attempt") INTEGER("lease_ms"), "", ""},
-    {"finish", "The job has ended; `dead_letter` tells why its answer was not handled", STRING("message") OBJECT("fields") STRING("dead_letter"),
+    {"finish", "The job has ended; `dead_letter` tells why its answer was not handled",
+     STRING("message") OBJECT("fields") STRING("dead_letter"),
      "'dead_letter'", STRING("dead_letter")},
-    {"fail", "The time until the next attempt; 0 after the last attempt", INTEGER("attempt") STRING("why"), "'again_ms'", INTEGER("again_ms")},
+    {"fail", "The time until the next attempt; 0 after the last attempt",
+     INTEGER("attempt") STRING("why"), "'again_ms'", INTEGER("again_ms")},
 };
 
 static void schema_put_job_paths(struct schema *schema)
@@ -379,9 +387,11 @@ static void schema_put_job_paths(struct schema *schema)
 
         schema_put(schema, "'/v1/jobs/{queue}%s/%s':{", has_id ? "/{id}" : "", verb);
         schema_begin_operation(schema, "post", verb, "lockstep.jobs", "");
-        schema_put(schema, PARAMETER("queue") "%s" PARAMETER("timeout") "],", has_id ? PARAMETER("id") : PARAMETER("wait"));
+        schema_put(schema, PARAMETER("queue") "%s" PARAMETER("timeout") "],",
+                   has_id ? PARAMETER("id") : PARAMETER("wait"));
 
-        schema_put(schema, "'requestBody':{" JSON_CONTENT "{'type':'object','additionalProperties':false,'properties':{%s}}}}},",
+        schema_put(schema, "'requestBody':{" JSON_CONTENT
+                           "{'type':'object','additionalProperties':false,'properties':{%s}}}}},",
                    schema_job_operations[i].request);
         schema_put(schema, RESPONSES("%s", JSON_CONTENT) "{'type':'object',", schema_job_operations[i].description);
         if (required[0] != 0) schema_put(schema, "'required':[%s],", required);
@@ -389,7 +399,7 @@ static void schema_put_job_paths(struct schema *schema)
     }
 }
 
-/* All that is the same for every machine. The section `schemas` stays open. */
+/* All that is the same for every state machine. The section `schemas` stays open. */
 static void schema_put_common_components(struct schema *schema)
 {
     schema_put(schema, "'parameters':{");
@@ -399,8 +409,9 @@ static void schema_put_common_components(struct schema *schema)
                    strcmp(schema_parameters[i].place, "path") == 0 ? "'required':true," : "",
                    schema_parameters[i].description, schema_parameters[i].schema);
 
-    schema_put(schema, "},'responses':{'error':{'description':'400 malformed; 403 not allowed; 404 unknown; 409 refused "
-                       "by the entity; 410 ended; 422 idempotency key reused; 429, 507 limit reached; 500 fault; "
+    schema_put(schema, "},'responses':{'error':{'description':'400 malformed; 403 not allowed; 404 unknown; "
+                       "409 refused by the entity; 410 ended; 422 idempotency key reused; "
+                       "429, 507 limit reached; 500 fault; "
                        "503 unavailable; 504 outcome unknown'," JSON_CONTENT SCHEMA("lockstep.error") "}}}},");
 
     schema_put(schema, "'schemas':{'lockstep.error':{'type':'object','required':['message','outcome'],'properties':{"
@@ -410,7 +421,8 @@ static void schema_put_common_components(struct schema *schema)
                        "'code':{'type':'integer','description':'Of a handler: 1 to 999. Of lockstep: from 1000'}}},");
 
     for (int is_signed = 0; is_signed < 2; is_signed++)
-        schema_put(schema, "'lockstep.%sint64':{'description':'A whole number of 64 bits; a string if JavaScript would round it',"
+        schema_put(schema, "'lockstep.%sint64':{'description':'A whole number of 64 bits; "
+                           "a string if JavaScript would round it',"
                            "'oneOf':[{'type':'integer','format':'int64','minimum':%s,'maximum':9007199254740991},"
                            "{'type':'string','pattern':'^%s[0-9]+$'}]},",
                    is_signed ? "" : "u", is_signed ? "-9007199254740991" : "0", is_signed ? "-?" : "");

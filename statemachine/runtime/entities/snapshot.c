@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* snapshot.c - writes snapshots of the entities, and restores them into the same or another version.
- * Thread: the machine's, except entities_snapshot_write().
+ * Thread: the state machine thread, except entities_snapshot_write().
  *
  *   a snapshot   struct state_head · for each type, a struct stored_type and its nested layouts · the entities, the
  *                system rows and the kept replies, each of row_bytes()
  *
- * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
- * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
+ * Every upgrade passes through a restore (U3), so records are converted here, and a running state machine knows a
+ * single version.
+ * Rules, defined in README.md: Y23 equal-snapshots; Y24 by-field-names. */
 #include <stdlib.h>
 
 #include "lockstep/errors.h"
@@ -96,7 +97,7 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
 {
     for (size_t done = 0, count; done < bytes; done += count)
         if (r->reader->read(r->reader, (char *)to + done, bytes - done, &count) != 0 || count == 0)
-            return why_say(e->why, "the state ends too early");
+            return why_say(e->why, "the snapshot is truncated");
     return true;
 }
 
@@ -211,7 +212,7 @@ static bool restore_row(struct entities *e, struct restoring *r)
                                     : why_say(e->why, STATE_CORRUPT);
 }
 
-/* SH7: the entities in chunks are not converted. A receiver that has not yet decided declines the bucket instead. */
+/* The entities in chunks are not converted (SH7). A receiver that has not yet decided declines the bucket instead. */
 static bool restore_shard(struct entities *e)
 {
     if (!shards_restore(e)) return why_say(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);
@@ -231,7 +232,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
 {
     if (!restore_bytes(e, r, &r->head, sizeof r->head) || r->head.magic != STATE_MAGIC ||
         r->head.type_count > LOCKSTEP_TYPES_MAX)
-        return why_say(e->why, "the state is not a state of entities");
+        return why_say(e->why, "the snapshot was not written by the entity runtime");
     if (!runtime_reads_format(&entities_runtime.version, r->head.version)) return why_say(e->why, RUNTIME_OTHER_FORMAT);
     if (r->head.metadata.limits.turns == 0) return why_say(e->why, STATE_CORRUPT);
 
@@ -266,7 +267,7 @@ int entities_restore(void *machine, struct lockstep_reader *reader)
     struct restoring *r = malloc(sizeof *r);
     if (r == NULL) return LOCKSTEP_ENOMEM;
 
-    lk_assert(rows_total(e->rows) == 0 && e->shards == NULL); /* the machine is new */
+    lk_assert(rows_total(e->rows) == 0 && e->shards == NULL); /* the state machine is new */
     r->reader = reader;
     bool is_restored = restore_all(e, r);
     free(r);

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
- * Thread: the machine's. Owns: the trees, and a call's reply, events, scratch memory and replaced pairs.
- * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
- * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS11 long-is-not-hung. */
+ * Thread: the state machine thread. Owns: the trees, and a call's reply, events, scratch memory and replaced pairs.
+ * A change goes into the tree immediately. The pair that it replaces is kept until the call ends, for the undo and
+ * for the author.
+ * Rules, defined in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS11 long-is-not-hung. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -101,7 +102,8 @@ static struct change *managed_changes(struct managed_call *call, size_t *ret_cou
     return (struct change *)(void *)call->changes.memory;
 }
 
-/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of memory. */
+/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of
+ * memory. */
 static bool managed_changes_undo(struct managed_call *call)
 {
     size_t count;
@@ -236,7 +238,8 @@ static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes k
            managed_call_remove(call, call->tree, key);
 }
 
-/* After a failure there is no next pair. So a loop ends even if its deletions do nothing, or its reply is too long already. */
+/* After a failure there is no next pair. So a loop ends even if its deletions do nothing, or its reply is too long
+ * already. */
 static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
 {
     struct managed_call *call = managed_call_of(state);
@@ -362,7 +365,8 @@ static bool managed_call_allows_timer(struct managed_call *call, struct lockstep
     return managed_call_allows_size(call, "the name of a timer", name.count, 1, LOCKSTEP_TIMER_NAME_BYTES_MAX);
 }
 
-/* MS13: a timer is due only after the present command. So no timer that sets itself again can keep the others from firing. */
+/* A timer is due only after the current command (MS13). So no timer that sets itself again can keep the others from
+ * firing. */
 static void managed_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
                               struct lockstep_bytes bytes)
 {

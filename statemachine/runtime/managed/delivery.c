@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* delivery.c - hands timers and the ends of jobs to the author's functions, each as a call of its own.
- * Thread: the machine's.
+ * Thread: the state machine thread.
  *
- * A delivery that cannot be made now stays in the state as text: the name of its client, a zero, and a DeadLetter. That is the
- * form of a dead letter, and of an answer that waits for space.
- * Rules, worded in README.md: MS6 quota; MS13 each-timer-once; MS14 each-answer-once. */
+ * A delivery that cannot be made now stays in the state as text: the name of its client, a zero, and a DeadLetter.
+ * That is the form of a dead letter, and of an answer that waits for space.
+ * Rules, defined in README.md: MS6 quota; MS13 each-timer-once; MS14 each-answer-once. */
 #include <stdio.h>
 #include <sys/param.h>
 #include <xxhash.h>
 
 #include "statemachine/runtime/managed/managed_internal.h"
 
-enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after so many changes */
+enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after this many changes */
 
 struct delivery {
     struct pb_kept_message message; /* of the kind "timer", "answer" or "failure" */
@@ -76,7 +76,7 @@ static int delivery_call_handler(struct managed *managed, const struct pb_kept_m
     return 0;
 }
 
-/* Returns 0; the code of a refusal, with the reason in `why`; or a fault, which also stays in call.failure.
+/* Returns 0; the code of a rejection, with the reason in `why`; or a fault, which also stays in call.failure.
  * before_bytes  the usage before the work was taken out of the state */
 static int delivery_make(struct managed *managed, const struct delivery *delivery, uint64_t before_bytes,
                          enum managed_growth growth)
@@ -206,7 +206,8 @@ static enum job_return managed_return_job(struct background *b, const struct job
     return result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
 }
 
-/* Returns 0 if the machine can get the answer. LOCKSTEP_MALFORMED: only a part is kept, which the machine must never get. */
+/* Returns 0 if the state machine can get the answer. LOCKSTEP_MALFORMED: only a part is kept, which the state
+ * machine must never get. */
 static int32_t answer_check(struct managed *managed, const struct pb_finish_request *answer, struct word *data)
 {
     int32_t code = 0;
@@ -251,8 +252,8 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
 
 /* --- dead letters --- */
 
-/* Y14: the call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails again.
- * MS6: the dead letter's text counts as a saving. */
+/* The call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails
+ * again (Y14). MS6: the dead letter's text counts as a saving. */
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
 {
     struct dead_letter dead_letter;

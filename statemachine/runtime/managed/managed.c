@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* managed.c - the machine's table: hands each command and query to the author's function, as a call.
- * Thread: the machine's. Owns: struct managed. */
+/* managed.c - the state machine's table: hands each command and query to the author's function, as a call.
+ * Thread: the state machine thread. Owns: struct managed. */
 #include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -152,7 +152,7 @@ static int managed_query(void *machine, const uint8_t *query, size_t query_bytes
     else
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, "this machine has no queries; use `lockstep propose`");
 
-    /* A query has changed nothing, so its fault is only a refusal, with the reason. */
+    /* A query has changed nothing, so its fault is only a rejection, with the reason. */
     int result = managed_call_end(&managed->call, returned, NULL);
     managed_answer(&managed->call, result < 0 ? LOCKSTEP_FAULTED : result, replies);
     return 0;

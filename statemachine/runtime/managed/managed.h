@@ -7,8 +7,8 @@
 #include "statemachine/runtime.h"
 
 enum {
-    MANAGED_CODE_MAX = 999,         /* the highest code with which an author may refuse */
-    MANAGED_LISTED_BYTES_MAX = 256, /* ListKeys shows so much of a value */
+    MANAGED_CODE_MAX = 999,         /* the highest code with which an author may reject */
+    MANAGED_LISTED_BYTES_MAX = 256, /* ListKeys shows this much of a value */
 };
 
 /* Whether an author's function may return this number. */
@@ -20,7 +20,7 @@ static inline bool managed_is_result(int returned)
 
 extern const struct lockstep_runtime managed_runtime;
 
-/* The machine for a definition without a mistake, which must outlive the machine. */
+/* The state machine for a definition without a mistake, which must outlive the state machine. */
 struct lockstep_machine managed_machine(const struct lockstep_managed *definition);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* managed_internal.h - the data that the files of this folder share. Thread: the machine's. */
+/* managed_internal.h - the data that the files of this directory share. Thread: the state machine thread. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_MANAGED_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_MANAGED_INTERNAL_H
 
@@ -33,7 +33,8 @@ struct managed_call {
     struct background_state before_jobs; /* if has_jobs: the counters to restore on undo */
     struct lockstep_replies job_events;  /* buffers the events of queues together with the author's */
     struct lockstep_command no_command;
-    /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
+    /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or
+     * LOCKSTEP_ENOMEM. */
     int failure;
     uint64_t progress_left; /* how many more changes count as progress (MS11) */
     uint64_t change_count;  /* since the start; a change counts once more for each KiB */
@@ -49,7 +50,7 @@ struct managed {
     uint64_t quota_bytes;           /* replicated, like the trees. 0 = no operator has set a quota */
     struct background_state counts; /* replicated */
 
-    /* The present command. */
+    /* The current command. */
     const struct lockstep_command *command;
     uint64_t tick_first_change; /* call.change_count when the tick began */
 
@@ -57,7 +58,8 @@ struct managed {
     uint64_t refused_bytes; /* the growth that the quota last rejected; 0 = a later command did grow the state */
     uint64_t peak_bytes;    /* MS12: the highest usage since memory was last given back */
 
-    /* The rest is large, so open does not zero all of it. The members of struct background are members of this struct, too. */
+    /* The rest is large, so open does not zero all of it. The members of struct background are members of this
+     * struct, too. */
     union {
         struct background background;
         struct background;
@@ -85,21 +87,26 @@ void managed_call_close(struct managed_call *call);
 /* Begin a call, and return the argument for the author's function. command: NULL = there is none. */
 struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
                                           bool may_change);
+
 /* Let the call fail with this code and reply, unless it has failed already. */
 __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_call *call, int code, const char *format,
                                                                ...);
-/* MS2: keep or undo the changes. The reply stays in the call.
+
+/* Keep or undo the changes (MS2). The reply stays in the call.
  * returned  the result of the author's function
  * events    takes the events if the changes are kept; NULL = drop them
- * Returns 0, the code of a refusal, or a negative number for a fault. After a fault the state must not be used any more. */
+ * Returns 0, the code of a rejection, or a negative number for a fault. After a fault the state must not be used any
+ * more. */
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events);
 
-/* Change one of the call's trees, without a check of sizes. The value consists of the parts. A lack of memory sets call->failure. */
+/* Change one of the call's trees, without a check of sizes. The value consists of the parts. A lack of memory sets
+ * call->failure. */
 void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
                       const struct lockstep_bytes *parts, size_t part_count);
 bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key);
-void managed_call_progresses(
-    const struct managed_call *call); /* tells the node's watchdog that the call is not hung (MS11) */
+
+/* Tells the node's watchdog that the call is not hung (MS11). */
+void managed_call_progresses(const struct managed_call *call);
 
 /* --- rows.c --- */
 
@@ -114,13 +121,16 @@ bool managed_rows_find(const struct background *b, uint8_t type, struct word key
 void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
                         uint64_t due_ns);
 void managed_rows_remove(struct background *b, uint8_t type, struct word key);
+
 /* The row in a pair of call.rows. false = the pair is NULL, or is no row. */
 bool managed_row_read(const struct pair *pair, struct system_row *ret);
+
 /* Whether a pair with a key may be stored in call.rows. */
 bool managed_row_fits(const struct pair *pair);
 uint64_t managed_rows_count(const struct managed *managed, uint8_t type);
 struct due_row managed_rows_earliest(const struct managed *managed);
-/* Y28: log time has fallen from `old_ns`. O(rows). */
+
+/* Log time has fallen from `old_ns` (Y28). O(rows). */
 void managed_rows_rewind(struct managed *managed, uint64_t old_ns);
 
 /* --- quota.c: usage and quota (MS6) --- */
@@ -130,7 +140,8 @@ enum managed_growth { GROWTH_OF_COMMAND, GROWTH_OF_PROMISED_WORK };
 
 uint64_t managed_usage_bytes(const struct managed *managed);
 uint64_t managed_quota_bytes(const struct managed *managed);
-/* Refuse the open call if the usage has risen from `before_bytes` to more than such growth may reach. */
+
+/* Reject the open call if the usage has risen from `before_bytes` to more than such growth may reach. */
 void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth);
 
 /* --- delivery.c. After a fault of the author's function, call.failure is negative. --- */
@@ -142,7 +153,8 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
 
 /* --- operator.c: the methods of workers and operators (MS8) --- */
 
-/* Serve the request of a method, outside a call. The reply is the response, or an Error. Returns 0, or the code of the refusal. */
+/* Serve the request of a method, outside a call. The reply is the response, or an Error. Returns 0, or the code of
+ * the rejection. */
 int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);
 void managed_report(void *machine, struct application *ret);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* operator.c - serves the methods of workers and operators, and gives the figures for `status`.
- * Thread: the machine's.
- * Rules, worded in README.md: MS8 operator's-methods; MS10 full-before-the-quota. */
+/* operator.c - serves the methods of workers and operators, and gives the statistics for `status`.
+ * Thread: the state machine thread.
+ * Rules, defined in README.md: MS8 operator's-methods; MS10 full-before-the-quota. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/managed/managed_internal.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* quota.c - the size of the state, and how far a call may let the state grow.
- * Thread: the machine's. Rule, worded in README.md: MS6 quota. */
+ * Thread: the state machine thread. Rule, defined in README.md: MS6 quota. */
 #include <inttypes.h>
 
 #include "statemachine/runtime/managed/managed_internal.h"
@@ -16,8 +16,8 @@ uint64_t managed_quota_bytes(const struct managed *managed)
     return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.face.host->first_quota_bytes;
 }
 
-/* Only the end of the call counts, and a call that does not add to the state always passes. Promised work may exceed the quota.
- * Above twice the quota that work waits, rather than use up the memory. */
+/* Only the end of the call counts, and a call that does not add to the state always passes. Promised work may exceed
+ * the quota. Above twice the quota that work waits, rather than use up the memory. */
 void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth)
 {
     const uint64_t bytes = managed_usage_bytes(managed);

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rows.c - the system rows of a managed machine, in a second tree. So they are undone, hashed and written like the map's pairs.
- * Thread: the machine's.
+/* rows.c - the system rows of a managed state machine, in a second tree. So they are undone, hashed and written like
+ * the map's pairs.
+ * Thread: the state machine thread.
  *
  *   a row        key: type, the row's key                        value: due_ns, the record
  *   its timer    key: MANAGED_ROW_DUE, due_ns big-endian, and the key above
  *
- * A row from a snapshot is input. Rule, worded in statemachine/runtime/background/README.md: Y28 rewind. */
+ * A row from a snapshot is untrusted. Rule, defined in statemachine/runtime/background/README.md: Y28 rewind. */
 #include <endian.h>
 
 #include "statemachine/runtime/managed/managed_internal.h"

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshot.c - writes the state of a managed machine, restores it, and lets a new version convert it.
- * Thread: the machine's; managed_snapshot_write() runs on the writer's, and reads only the frozen state.
+/* snapshot.c - writes the state of a managed state machine, restores it, and lets a new version convert it.
+ * Thread: the state machine thread; managed_snapshot_write() runs on the writer thread, and reads only the frozen
+ * state.
  *
  *   a snapshot   struct managed_head, each struct pair of the map, and each struct pair of the system rows
  *   the pairs of a tree are in the order of their keys
  *
- * Rules, worded in README.md: MS5 checked-while-written; MS7 same-map-after-upgrade. */
+ * Rules, defined in README.md: MS5 checked-while-written; MS7 same-map-after-upgrade. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <xxhash.h>

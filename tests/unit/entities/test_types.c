@@ -41,7 +41,7 @@ static const struct {
     {{RULES(LOCKSTEP_AFTER(15, 0, NULL, 0))}, "a timer takes 1 ms"},
     {{.indexes = "key, plans"}, "index `plans`: animal has no such field; write key, phase, FIELD or phase+FIELD; the fields are n, plan"},
     {{.indexes = "n+plan"}, "index `n+plan`: animal has no such field"},
-    {{.indexes = "n.a"}, "index `n.a`: n is no struct"},
+    {{.indexes = "n.a"}, "index `n.a`: n is not a struct"},
     {{.record = &indexed_layout, .indexes = "inner"}, "inner is a struct; name a field of it, as in inner.FIELD"},
     {{.record = &indexed_layout, .indexes = "inner.b"}, "index `inner.b`: sound has no such field"},
     {{.record = &indexed_layout, .indexes = "many.a"}, "many is a list, and an index needs a single value"},
@@ -50,7 +50,7 @@ static const struct {
     {{.indexes = "phase+"}, "index `phase+`: animal has no such field"},
     {{.indexes = "phase, n, phase+key"}, "index `phase+key`: an earlier index is the same"},
     {{.on_fault = LOCKSTEP_ESCALATE}, "need each other"},
-    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "elk"}, "the supervisor elk is no type"},
+    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "elk"}, "the supervisor elk is not a known type"},
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "dog"}, "needs a rule LOCKSTEP_ON_FAULT"},
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "t", RULES(LOCKSTEP_ON_FAULT(0, NULL, 0))}, "form a cycle"},
 };

@@ -692,7 +692,7 @@ TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrote_it)
     rig.machine.hash = hash_of_next_version;
     restore(&first);
     expect_fault(&rig, CAUSE_STATE, LOCKSTEP_ECORRUPT);
-    ck_assert_ptr_nonnull(strstr(rig.channel.board->why, "another hash()"));
+    ck_assert_ptr_nonnull(strstr(rig.channel.board->why, "a different hash()"));
     rig.setup.converts = true;
     ck_assert(restore(&first));
     ck_assert((rig.channel.board->flags & RUNNER_HASH_COMPARED) == 0);

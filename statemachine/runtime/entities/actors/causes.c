@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* causes.c - counts the messages that stem from one command or timer, also across ticks and shards. Owns: e->cause.
- * Rules, worded in README.md: Y39 cycles-end; Y41 runaway-cause. */
+ * Rules, defined in README.md: Y39 cycles-end; Y41 runaway-cause. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/entities/actors/message.h"

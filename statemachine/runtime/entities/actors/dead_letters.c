@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dead_letters.c - turns messages into dead letters, and back. statemachine/runtime/background/ keeps the dead letters.
+/* dead_letters.c - turns messages into dead letters, and back. statemachine/runtime/background/ keeps the dead
+ * letters.
  *
- * The text of a dead letter is that of envelope_format(), a tab and the reason. If the client that caused the dead letter has a
- * name, a zero byte and the name follow. As text, a dead letter needs no layout, and outlives every upgrade. Its owner is the
- * envelope's incarnation.
+ * The text of a dead letter is that of envelope_format(), a tab and the reason. If the client that caused the dead
+ * letter has a name, a zero byte and the name follow. As text, a dead letter needs no layout, and outlives every
+ * upgrade. Its owner is the envelope's incarnation.
  * Rules: Y8 comes-back; Y14 no-retry. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -81,7 +82,7 @@ void dead_letters_unpack(struct entities *e, struct word item)
     e->metadata.caused += head.copies;
 }
 
-/* Y14: the rest of the command runs under the name of the client that caused the dead letter. That client may have
+/* The rest of the command runs under the name of the client that caused the dead letter (Y14). That client may have
  * chosen the text, so the text must not get the operator's name. */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dispatcher.c - delivers the messages of the run queue, or passes them on: to a job, the outbox, the waiting messages or the
- * dead letters. Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y8 comes-back; Y39 cycles-end. */
+/* dispatcher.c - delivers the messages of the run queue, or passes them on: to a job, the outbox, the waiting
+ * messages or the dead letters. Rules, defined in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y8 comes-back;
+ * Y39 cycles-end. */
 #include <inttypes.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
 
-/* Y8: the envelope in which a failed message returns. false = the message cannot return. Only the sender's own shard knows
- * whether the sender has ended since. */
+/* The envelope in which a failed message returns (Y8). false = the message cannot return. Only the sender's own
+ * shard knows whether the sender has ended since. */
 static bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
                                  struct envelope *ret)
 {
@@ -25,7 +26,7 @@ static bool envelope_make_return(const struct entities *e, const struct envelope
     return true;
 }
 
-/* Refuses if the present cause has led to too many messages. */
+/* Fails if the current cause has led to too many messages. */
 static int32_t dispatcher_check_total(struct entities *e)
 {
     if (e->cause->messages >= CAUSE_FILLED_STATE)
@@ -43,7 +44,7 @@ static struct word dispatcher_format(struct entities *e, const struct envelope *
     return message_format(e->scratch.dispatcher, envelope->layout, record);
 }
 
-/* Y8: take a turn. If that fails, the message goes back, or becomes a dead letter. */
+/* Take a turn (Y8). If that fails, the message goes back, or becomes a dead letter. */
 static void dispatcher_deliver(struct entities *e, const struct envelope *envelope, const void *record)
 {
     struct envelope back;
@@ -56,7 +57,7 @@ static void dispatcher_deliver(struct entities *e, const struct envelope *envelo
         dead_letters_add(e, envelope, code, dispatcher_format(e, envelope, record));
 }
 
-/* Y7: keep a message that is not handled now. It leaves for another shard only after its sender's waiting messages. */
+/* Keep a message that is not handled now (Y7). It leaves for another shard only after its sender's waiting messages. */
 static void dispatcher_keep(struct entities *e, const struct envelope *envelope, struct word message)
 {
     if (e->shards != NULL && !sender_has_waiting(e, &envelope->from) && outbox_must_take(e, envelope))

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* jobs.c - turns messages into jobs, and the ends of jobs into messages. statemachine/runtime/background/ keeps the jobs.
- * A job's request is the text "ADDRESS NAME {FIELDS}", and its owner is the incarnation of that entity.
+/* jobs.c - turns messages into jobs, and the ends of jobs into messages. statemachine/runtime/background/ keeps the
+ * jobs. A job's request is the text "ADDRESS NAME {FIELDS}", and its owner is the incarnation of that entity.
  * Rules: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity. */
 #include <sys/param.h>
 

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kept.c - replies that a client may ask for again: the reply for an idempotency key, and the result of a deferred reply.
+/* kept.c - replies that a client may ask for again: the reply for an idempotency key, and the result of a deferred
+ * reply.
  *
- * A kept reply is a row of a store of its own: a struct kept_head and the encoded reply. The row's timer is the time at
- * which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its message for as
- * long as it waits, so the key of a pending reply has no timer until the result has come.
- * Rules, worded in README.md: Y33 kept-replies; Y34 once-by-key. */
+ * A kept reply is a row of a store of its own: a struct kept_head and the encoded reply. The row's timer is the time
+ * at which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its
+ * message for as long as it waits, so the key of a pending reply has no timer until the result has come.
+ * Rules, defined in README.md: Y33 kept-replies; Y34 once-by-key. */
 #include <sys/param.h>
 #include <xxhash.h>
 

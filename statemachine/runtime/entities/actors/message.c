@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.c - reads the addresses and the messages of requests, and writes and reads the text in which a message is kept. */
+/* message.c - reads the addresses and the messages of requests, and writes and reads the text in which a message is
+ * kept. */
 #include "base/text.h"
 #include "statemachine/runtime/entities/actors/message.h"
 
@@ -34,7 +35,7 @@ static void address_join(uint8_t number, struct word type, struct word key, stru
     ret->bytes = (uint8_t)(to - ret->text);
 }
 
-/* An unknown type only has to fit, so that the refusal can name the types that exist. */
+/* An unknown type only has to fit, so that the rejection can name the types that exist. */
 static int32_t address_check_parts(struct entities *e, uint8_t number, struct word type, struct word key)
 {
     const char *flaw = key_flaw(key);

@@ -5,10 +5,10 @@
  *   receiver's shard:                           └─> Deliver ┘
  *
  * Each reply has the next request, so a relay only carries bytes. A *pair* is a sending and a receiving bucket. A
- * system row of the sending bucket counts the pair's sent and confirmed messages, and one of the receiving bucket counts the
- * handled messages. Each unconfirmed message is a system row under its pair and its number.
+ * system row of the sending bucket counts the pair's sent and confirmed messages, and one of the receiving bucket
+ * counts the handled messages. Each unconfirmed message is a system row under its pair and its number.
  * Owns: e->outbox, which follows from the rows.
- * Rules, worded in README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
+ * Rules, defined in README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"

@@ -7,9 +7,9 @@
  *                           v                                v
  *                  the command's reply              a kept reply (kept.c), and the event .reply/NUMBER
  *
- * A handler's reply is an envelope, so it is withdrawn with a failed turn. When the turn is done, the replies for which a
- * client waits leave the queue. The dispatcher makes dead letters of the others.
- * Rule, worded in README.md: Y32 deferred-reply. */
+ * A handler's reply is an envelope, so it is withdrawn with a failed turn. When the turn is done, the replies for
+ * which a client waits leave the queue. The dispatcher makes dead letters of the others.
+ * Rule, defined in README.md: Y32 deferred-reply. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,7 +22,8 @@ static_assert(sizeof(struct pending) == 40, "no padding is stored");
 static_assert(LOCKSTEP_PENDING_REPLIES_MAX * sizeof(struct pending) <= LINE_BYTES_MAX, "a restore takes the row");
 
 struct replies {
-    /* The reply that the present command has deferred; all zero = none. Once it is settled, its result is in e->reply. */
+    /* The reply that the current command has deferred; all zero = none. Once it is settled, its result is in
+     * e->reply. */
     struct pending request;
     const struct address *request_address;
     int32_t request_code;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* run_queue.c - the messages that a command or a tick has still to handle, and its budget. Owns: e->run_queue, which is empty between
- * commands. The queue's memory grows to the largest command so far, and stays.
- * Rules, worded in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y27 work-is-conserved. */
+/* run_queue.c - the messages that a command or a tick has still to handle, and its budget. Owns: e->run_queue, which
+ * is empty between commands. The queue's memory grows to the largest command so far, and stays.
+ * Rules, defined in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y27 work-is-conserved. */
 #include <xxhash.h>
 
 #include "statemachine/runtime/entities/actors/message.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* supervision.c - restarts or stops an entity after a fault, and lets a stopped entity go on.
- * Rules, worded in README.md: Y13 same-key-supervises; Y14 no-retry. */
+/* supervision.c - restarts or stops an entity after a fault, and lets a stopped entity continue.
+ * Rules, defined in README.md: Y13 same-key-supervises; Y14 no-retry. */
 #include <stdio.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tick.c - finds and runs the timers that are due and the messages that wait. While statemachine/runtime/background/ searches for the work
- * that breaks the machine, all messages that follow from a tick's work wait.
+/* tick.c - finds and runs the timers that are due and the messages that wait. While statemachine/runtime/background/
+ * searches for the work that crashes the state machine, all messages that follow from a tick's work wait.
  * Rules: Y11 timer-of-the-phase; Y12 bounded-ticks; Y28 rewind; Y40 three-levels. */
 #include <xxhash.h>
 
@@ -34,7 +34,7 @@ static uint32_t work_bucket(const struct entities *e, struct work work)
                                   : system_row_bucket(row->type, row_key(row), row->key_bytes) % BUCKETS;
 }
 
-/* SH7: while the oldest work is that of a bucket that is being packed or unpacked, all work waits. */
+/* While the oldest work is that of a bucket that is being packed or unpacked, all work waits (SH7). */
 static struct work tick_next(const struct entities *e)
 {
     struct work next = tick_next_timer(e);

@@ -4,9 +4,9 @@
  *   find the entity and the rule ─> copy the record ─> call the handler ─┬─ done: store the copy, the phase and the timer
  *                                                                        └─ refused, or a fault: withdraw its messages
  *
- * The handler's arguments are input. The first wrong call sets turn.code, and later calls do nothing.
- * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase;
- * Y35 internal-rules; Y36 query-rules. */
+ * The handler's arguments are untrusted. The first wrong call sets turn.code, and later calls do nothing.
+ * Rules, defined in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase; Y35
+ * internal-rules; Y36 query-rules. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -15,12 +15,12 @@
 
 enum { LAYOUTS_REMEMBERED = 61 };
 
-/* The present or the last turn, with the effects that its handler has asked for besides messages. */
+/* The current or the last turn, with the effects that its handler has asked for besides messages. */
 struct turn {
     struct lockstep_turn handle; /* must be first: the handler gets a pointer to this member */
     struct entities *e;
-    const struct lockstep_layout
-        *checked_layouts[LAYOUTS_REMEMBERED]; /* a cache of the layouts that passed layout_check() */
+    /* A cache of the layouts that passed layout_check(). */
+    const struct lockstep_layout *checked_layouts[LAYOUTS_REMEMBERED];
     struct record_capacity record, converted, answer_record;
     const struct envelope *envelope;
     size_t queued_count, queued_bytes; /* before the turn */
@@ -52,7 +52,7 @@ static void turn_fail(struct entities *e, const char *why)
     if (e->turn->code == 0) e->turn->code = REFUSE(e, LOCKSTEP_FAULTED, "%s", why);
 }
 
-/* Whether the turn may go on with this message. Most layouts are checked only once. */
+/* Whether the turn may continue with this message. Most layouts are checked only once. */
 static bool turn_accepts(struct entities *e, const struct lockstep_layout *layout, const void *message)
 {
     const struct lockstep_layout **sound = &e->turn->checked_layouts[(uintptr_t)layout % LAYOUTS_REMEMBERED];
@@ -414,7 +414,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
     return code;
 }
 
-/* Y11: the entity's timer after a turn that was done. */
+/* The entity's timer after a turn that was done (Y11). */
 static uint64_t turn_due_ns(const struct entities *e, const struct envelope *envelope, const struct slot *slot)
 {
     if (e->turn->sets_timer) return e->turn->timer_ns;

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* waiting.c - messages beyond the budget of their command wait in the state, oldest first, until a tick delivers them.
+/* waiting.c - messages beyond the budget of their command wait in the state, oldest first, until a tick delivers
+ * them.
  *
  * A waiting message is a system row: a struct waiting_head and the text of envelope_format(). While messages of a
  * command or a timer wait, a second system row holds their struct cause, so that a cycle ends although it is spread
  * over many ticks.
- * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
+ * Rules, defined in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
 #include <stdio.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"

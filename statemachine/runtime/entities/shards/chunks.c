@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* chunks.c - turns the rows of a bucket into chunks and back, in steps of bounded size.
  *
- * A chunk is a system row that holds whole *items*: a struct row, a key and a record, without alignment. Most items are
- * copies of rows. A row that is linked into a list of the shard is packed and unpacked by its own module. Chunks have no timers
- * and are in no list, so a bucket that is packed cannot act. Chunks are input: an item is checked before it is unpacked.
- * Rules, worded in README.md: SH1 bucket-is-the-unit; SH7 move. */
+ * A chunk is a system row that holds whole *items*: a struct row, a key and a record, without alignment. Most items
+ * are copies of rows. A row that is linked into a list of the shard is packed and unpacked by its own module. Chunks
+ * have no timers and are in no list, so a bucket that is packed cannot act. Chunks are untrusted: an item is checked
+ * before it is unpacked.
+ * Rules, defined in README.md: SH1 bucket-is-the-unit; SH7 move. */
 #include <stdlib.h>
 #include <xxhash.h>
 
@@ -135,8 +136,8 @@ static void packing_take(struct packing *packing, struct rows *rows, const struc
 
     memcpy(item, row_record(slot.row), head.record_bytes);
     if (rows == e->rows) indexes_update(e, &slot, NULL, NULL);
-    if (rows == e->kept_rows)
-        head.due_ns = kept_time_left_ns(e, head.due_ns); /* each shard has its own clock for replies */
+    /* Each shard has its own clock for replies. */
+    if (rows == e->kept_rows) head.due_ns = kept_time_left_ns(e, head.due_ns);
 
     rows_remove(rows, &slot);
     item_account(e, &head, chosen->key, item, -1);
@@ -162,8 +163,8 @@ static int chosen_row_compare(const void *left, const void *right)
     return 0;
 }
 
-/* Returns true if the store has no further row of the bucket. Y23: the order of rows with equal hashes differs between
- * replicas, so the rows are sorted. */
+/* Returns true if the store has no further row of the bucket. Y23: the order of rows with equal hashes differs
+ * between replicas, so the rows are sorted. */
 static bool packing_empty(struct packing *packing, struct rows *rows)
 {
     buffer_clear(&packing->chosen);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* delivery.c - handles a batch from another shard's outbox, and replies with the Confirmation.
- * Rules, worded in README.md: SH3 exactly-once-in-order; SH6 full-shard. */
+ * Rules, defined in README.md: SH3 exactly-once-in-order; SH6 full-shard. */
 #include "statemachine/runtime/entities/shards/shards.h"
 
 struct delivery {
@@ -56,7 +56,7 @@ static void delivery_report(struct entities *e, struct bucket_pair pair)
         (void)REPLY(e, &(struct pb_confirmation){.moved = PB_ITEMS(&owner, 1)});
 }
 
-/* A message that cannot be read ends the batch. No machine writes such a message. */
+/* A message that cannot be read ends the batch. No state machine writes such a message. */
 int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch)
 {
     struct delivery delivery = {.is_blamed = batch->broken};

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* gather.c - a page of an ordered list whose entities are on several shards.
  *
- * The query visits the shards in turn. Each shard merges the entities of its own buckets into the page so far, and redirects
- * the query with that page added, until all buckets are covered. So a bucket counts once, also if it moves meanwhile.
- * Rule, worded in README.md: SH11 lists-across-shards. */
+ * The query visits the shards in turn. Each shard merges the entities of its own buckets into the page so far, and
+ * redirects the query with that page added, until all buckets are covered. So a bucket counts once, even if it moves
+ * meanwhile.
+ * Rule, defined in README.md: SH11 lists-across-shards. */
 #include "statemachine/runtime/entities/shards/shards.h"
 #include "statemachine/runtime/tree.h"
 
@@ -38,7 +39,8 @@ static bool gather_is_before(const struct gather *gather, struct word a, struct 
     return gather->request->reverse ? order > 0 : order < 0;
 }
 
-/* Merge both pages into the reply, as a ListResponse if the page is finished, and otherwise as a Gathered. Returns the new bound. */
+/* Merge both pages into the reply, as a ListResponse if the page is finished, and otherwise as a Gathered. Returns
+ * the new bound. */
 static struct word gather_merge(struct entities *e, const struct gather *gather, struct pb_list own,
                                 struct word own_bound)
 {

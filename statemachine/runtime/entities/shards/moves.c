@@ -7,9 +7,9 @@
  *   receiver:   AWAY ─────── Import ──────> RECEIVING ─────┴──┬─ taken ────> UNPACKING ─> SERVED
  *                                                             └─ declined ─> AWAY
  *
- * Each reply has the next request, so a relay only carries bytes. Ticks go on with a step that is too large for
+ * Each reply has the next request, so a relay only carries bytes. Ticks continue with a step that is too large for
  * its command.
- * Rules, worded in README.md: SH2 one-owner; SH7 move; SH9 restore-is-fenced. */
+ * Rules, defined in README.md: SH2 one-owner; SH7 move; SH9 restore-is-fenced. */
 #include <inttypes.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -104,7 +104,7 @@ static int32_t moves_give_one(struct entities *e, struct pb_bucket_owner move)
     return 0;
 }
 
-/* The buckets before a refused one stay given. */
+/* The buckets before a rejected one stay given. */
 int32_t moves_give(struct entities *e, struct pb_list moves)
 {
     if (moves.count > MOVES_AT_ONCE) return REFUSE(e, LOCKSTEP_TOO_MANY, "give fewer buckets at once");
@@ -219,7 +219,7 @@ static void import_raise_numbers(struct entities *e, const struct pb_offer *offe
     e->metadata.last_reply = MAX(e->metadata.last_reply, MIN(offer->replies, highest));
 }
 
-/* SH7: the decision is made once, because the bucket leaves the state RECEIVING, and its epoch stays. */
+/* The decision is made once, because the bucket leaves the state RECEIVING, and its epoch stays (SH7). */
 static int32_t import_decide(struct entities *e, const struct pb_offer *offer, struct bucket *bucket,
                              enum pb_decline decline)
 {
@@ -297,8 +297,8 @@ int32_t moves_import(struct entities *e, const struct pb_offer *offer)
 
 /* --- SH9: an operator names the owner --- */
 
-/* The named shard keeps its copy of the bucket, or begins an empty bucket, and serves nothing of it before Release. Every
- * other shard deletes its copy. */
+/* The named shard keeps its copy of the bucket, or begins an empty bucket, and serves nothing of it before Release.
+ * Every other shard deletes its copy. */
 int32_t moves_assign(struct entities *e, struct pb_bucket_owner wanted)
 {
     const uint32_t number = wanted.bucket;

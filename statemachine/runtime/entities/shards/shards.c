@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shards.c - the map of the shards; joining, marks and fencing. Nothing here runs in a dry run.
- * A cluster that is no shard has none of these rows, and serves all buckets.
- * Rules, worded in README.md: SH2 one-owner; SH9 restore-is-fenced; SH10 restore-point; SH16 removal-or-return; SH17 later-rejoin-wins. */
+ * A cluster that is not a shard has none of these rows, and serves all buckets.
+ * Rules, defined in README.md: SH2 one-owner; SH9 restore-is-fenced; SH10 restore-point; SH16 removal-or-return;
+ * SH17 later-rejoin-wins. */
 #include <inttypes.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -40,7 +41,7 @@ static bool shards_open(struct entities *e)
     return true;
 }
 
-/* Y18: all shards hash addresses with the secret of shard 1, so a scan can go on at another shard. */
+/* All shards hash addresses with the secret of shard 1, so a scan can continue at another shard (Y18). */
 static const uint8_t *shards_secret(const struct entities *e)
 {
     return e->metadata.shard.number > 1 ? e->metadata.shard.secret : e->order_secret;
@@ -105,7 +106,7 @@ int32_t shards_describe_map(struct entities *e)
     return 0;
 }
 
-/* Read a map into *ret, which the caller frees also after a refusal. */
+/* Read a map into *ret, which the caller frees even after a rejection. */
 static int32_t shards_read_map(struct entities *e, const struct pb_shard_map *message, struct shard_map **ret)
 {
     *ret = calloc(1, sizeof **ret);
@@ -136,19 +137,19 @@ static int32_t shards_check_ids(struct entities *e, const struct shard_map *map)
     return 0;
 }
 
-/* SH17: a map from before a rejoin may name moves and shards that the restore has undone. */
+/* A map from before a rejoin may name moves and shards that the restore has undone (SH17). */
 static bool shards_map_is_outdated(const struct entities *e, const struct shard_map *map)
 {
     return shard_map_generation(map) < shard_map_generation(&e->shards->map);
 }
 
-/* SH17: whether this shard was restored from a backup that lacks the writer of the map. */
+/* Whether this shard was restored from a backup that lacks the writer of the map (SH17). */
 static bool shards_meet_stranger(const struct entities *e, const struct shard_map *map)
 {
     return shards_are_fenced(e) && shard_map_has(map, map->self) && shards_find(e, map->self) == NULL;
 }
 
-/* SH16: of a removal and its cancellation, the first one to arrive here counts. */
+/* Of a removal and its cancellation, the first one to arrive here counts (SH16). */
 static int32_t shards_check_removals(struct entities *e, const struct shard_map *map)
 {
     for (uint32_t number = 1; number <= map->last; number++) {
@@ -417,7 +418,7 @@ int32_t shards_hold(struct entities *e)
     return code;
 }
 
-/* SH9: only a command that names the new cluster id lifts a fence. */
+/* Only a command that names the new cluster id lifts a fence (SH9). */
 int32_t shards_release(struct entities *e, uint64_t cluster_id)
 {
     bool is_rejoined = cluster_id == e->cluster_id;

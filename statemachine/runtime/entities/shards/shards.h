@@ -12,8 +12,10 @@ void shards_share_order(struct entities *e);
 bool shards_restore(struct entities *e);
 void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
 struct application_shard shards_report(const struct entities *e);
+
 /* Call this before each command of a fenced shard, while e->position is that of the command before. */
 void shards_note_fence(struct entities *e);
+
 /* The methods of shards.proto. */
 int32_t shards_describe_map(struct entities *e);
 int32_t shards_describe(struct entities *e);
@@ -44,8 +46,10 @@ enum { ITEM_BYTES_MAX = LINE_BYTES_MAX + 8192, CHUNK_BYTES_MAX = 112 << 10 };
 bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket);
+
 /* Empty = there is no such chunk. Valid until the next change of any row. */
 struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index);
+
 /* Whether another shard's chunk can be unpacked into this bucket. */
 bool chunks_are_sound(struct entities *e, uint32_t bucket, struct word chunk);
 void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct word chunk);
@@ -65,7 +69,7 @@ int32_t moves_assign(struct entities *e, struct pb_bucket_owner wanted);
 
 /* A shard's step in gathering a page. */
 struct gather {
-    const struct pb_list_request *request; /* with the page so far, which is input */
+    const struct pb_list_request *request; /* with the page so far, which is untrusted */
     uint8_t covered[BUCKETS / 8];
     bool own[BUCKETS]; /* the buckets that this step covers */
     uint32_t own_count;
@@ -74,10 +78,12 @@ struct gather {
 
 /* false = the request has no valid page. */
 bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request);
-/* The reply is a Gathered with the own entities up to *bound. Merge them into the page. Returns 0 if the reply is now the finished page,
- * whose bound is *bound; or the refusal that sends the request on. */
+
+/* The reply is a Gathered with the own entities up to *bound. Merge them into the page. Returns 0 if the reply is
+ * now the finished page, whose bound is *bound; or the rejection that sends the request on. */
 int32_t gather_end(struct entities *e, struct gather *gather, struct word *bound);
-/* Add the request for the next shard to a refusal LOCKSTEP_MOVED. */
+
+/* Add the request for the next shard to a rejection LOCKSTEP_MOVED. */
 void gather_send_on(struct entities *e, const struct pb_list_request *request);
 
 #endif

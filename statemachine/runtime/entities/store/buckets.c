@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* buckets.c - see buckets.h. Owns: e->shards.
- * Rules, worded in README.md: SH2 one-owner; SH9 restore-is-fenced. */
+ * Rules, defined in README.md: SH2 one-owner; SH9 restore-is-fenced. */
 #include "statemachine/runtime/entities/store/buckets.h"
 
 #include <inttypes.h>

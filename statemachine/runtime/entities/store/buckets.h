@@ -8,7 +8,7 @@
 #include "proto/api/shard_map.h"
 #include "statemachine/runtime/entities/store/store.h"
 
-/* SH2: a shard's record of a bucket, which is a system row. */
+/* A shard's record of a bucket, which is a system row (SH2). */
 struct bucket {
     uint64_t epoch;                  /* the last that this shard has given, taken, declined or begun to receive */
     struct bucket_owner hint;        /* the best known owner, for redirects */
@@ -18,7 +18,8 @@ struct bucket {
     uint32_t chunk_first, chunk_end; /* the chunks that exist */
     uint16_t peer;                   /* the other shard of the last move; 0 = none */
     uint16_t is_pinned;              /* a rebalance leaves the bucket here */
-    /* enum pb_bucket_state, in which a bucket that is deleted is PACKING without a peer. Ticks delete the chunks of a bucket that is AWAY. */
+    /* enum pb_bucket_state, in which a bucket that is deleted is PACKING without a peer. Ticks delete the chunks of
+     * a bucket that is AWAY. */
     uint8_t state;
     uint8_t stage, decline;
     uint8_t is_held; /* SH9: an operator has assigned the bucket, and has not yet released the shard */
@@ -33,7 +34,8 @@ struct shards {
     bool delays_all;     /* for an author's tests */
     uint32_t busy_count; /* of the buckets with work for moves_step() */
 
-    /* A sample of the turns, which is no part of the state. Source: Misra and Gries, "Finding repeated elements" (1982). */
+    /* A sample of the turns, which is not part of the state. Source: Misra and Gries, "Finding repeated elements"
+     * (1982). */
     struct load {
         uint64_t random, halved_ns, samples;
         struct busy_key {
@@ -47,10 +49,11 @@ struct shards {
 
 /* Sample one in 16 turns, to find the busiest partition keys. */
 void load_sample(struct entities *e, const struct address *address);
+
 /* Add the busiest partition keys to a reply that is a ShardState. */
 void load_describe(struct entities *e);
 
-/* SH9: the system row for the newest request that has come from another shard. */
+/* The system row for the newest request that has come from another shard (SH9). */
 struct seen {
     uint64_t cluster_id, position, time_ns;
 };
@@ -70,7 +73,7 @@ static inline bool bucket_is_served(const struct entities *e, uint32_t number)
     return bucket->state == BUCKET_STATE_SERVED && !bucket->is_held && !shards_are_fenced(e);
 }
 
-/* Write the refusal for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
+/* Write the rejection for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
 int32_t shards_refuse_bucket(struct entities *e, uint32_t number);
 
 /* Reject the request unless this shard serves the bucket (SH2). Also works in an unsharded cluster. */
@@ -93,15 +96,20 @@ static inline uint64_t bucket_resumed_ns(const struct entities *e, uint32_t numb
 void bucket_remember(struct shards *shards, uint32_t number, const struct bucket *bucket);
 void bucket_store(struct entities *e, uint32_t number, const struct bucket *bucket);
 uint32_t shards_first_busy(const struct entities *e);
+
 /* Take this hint if its epoch is higher, and its shard is known. */
 void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner);
 const struct shard *shards_find(const struct entities *e, uint64_t number); /* NULL = not known */
 void shards_wake_relay(struct entities *e);
+
 /* Wrap the reply so far into a RelayStep, as the request that the relay carries to the other shard (SH5). */
 int32_t shards_reply_step(struct entities *e, enum pb_kind kind);
-/* SH10: call this before a command changes anything for a request with this mark. */
+
+/* Call this before a command changes anything for a request with this mark (SH10). */
 void shards_raise_mark(struct entities *e, uint64_t mark);
-/* The origin of the requests that this shard writes; and the check of another shard's command, which also records its origin. */
+
+/* The origin of the requests that this shard writes; and the check of another shard's command, which also records
+ * its origin. */
 struct pb_origin shards_origin(const struct entities *e);
 int32_t shards_check_origin(struct entities *e, struct pb_origin origin);
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* hash_table.c - see hash_table.h. An entry lies at its home or after it, with no free entry in between. Nothing wraps around. */
+/* hash_table.c - see hash_table.h. An entry lies at its home or after it, with no free entry in between. Nothing
+ * wraps around. */
 #include "statemachine/runtime/entities/store/hash_table.h"
 
 #include <stdlib.h>
@@ -152,8 +153,8 @@ void hash_table_remove(struct hash_table *table, uint64_t hash, uint64_t place)
     *at = 0;
     subtable->count--;
 
-    if (subtable->count + SPARE_ENTRIES < subtable->homes / 4)
-        (void)subtable_resize(subtable); /* failing to shrink is harmless */
+    /* Failing to shrink is harmless. */
+    if (subtable->count + SPARE_ENTRIES < subtable->homes / 4) (void)subtable_resize(subtable);
 }
 
 void hash_table_close(struct hash_table *table)

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* index_entry.h - writes values and keys as bytes whose order by memcmp is the order of a list. Pure functions; any thread.
+/* index_entry.h - writes values and keys as bytes whose order by memcmp is the order of a list. Pure functions; any
+ * thread.
  *
  *   an entry   [the phase] · [the field's value] · the entity's key
  *
- * No value is a prefix of another value, so entries are ordered by value first. The bytes of a number do not depend on the width
- * or the sign of its field, so a cursor outlives an upgrade that widens the field. Writers return the end of their bytes.
- * Rule, worded in README.md: Y38 order-of-an-index. Source: the tuple layer of FoundationDB. */
+ * No value is a prefix of another value, so entries are ordered by value first. The bytes of a number do not depend
+ * on the width or the sign of its field, so a cursor outlives an upgrade that widens the field. Writers return the
+ * end of their bytes.
+ * Rule, defined in README.md: Y38 order-of-an-index. Source: the tuple layer of FoundationDB. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_INDEX_ENTRY_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_INDEX_ENTRY_H
 
@@ -31,6 +33,7 @@ uint8_t *index_entry_write_prefix(uint8_t *to, struct word prefix, unsigned nth)
 
 /* The size of the value that begins here. */
 size_t index_entry_value_bytes(const uint8_t *value, bool is_text);
+
 /* Read the key between `at` and `end` into `to`. */
 struct word index_entry_read_key(const uint8_t *at, const uint8_t *end, char to[LOCKSTEP_KEY_BYTES_MAX]);
 

@@ -4,7 +4,7 @@
  *
  * - An index is not state. Only its size counts, in the usage, and that size is a sum over the entries.
  * - No list is read during a dry run. So a dry run changes only the size, and leaves the trees alone.
- * Rule, worded in README.md: Y37 index-equals-scan. */
+ * Rule, defined in README.md: Y37 index-equals-scan. */
 #include <endian.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -44,7 +44,7 @@ static bool index_find_field(const struct lockstep_layout *layout, struct word p
         return true;
     }
 
-    if (name.text[name.bytes] == '.') return why_say(why, "%s is no struct", field->name);
+    if (name.text[name.bytes] == '.') return why_say(why, "%s is not a struct", field->name);
     if (field->bytes > INDEX_TEXT_BYTES_MAX)
         return why_say(why, "an indexed text may have %d bytes, and %s has %u", INDEX_TEXT_BYTES_MAX, field->name,
                        field->bytes);
@@ -151,7 +151,7 @@ static void index_end_entry(struct index_entry *entry, struct word key)
     entry->bytes = (size_t)(index_entry_write_key(entry->at + entry->bytes, key) - entry->at);
 }
 
-/* NULL = out of memory, which ends the machine. */
+/* NULL = out of memory, which is fatal. */
 static struct pair *index_allocate_entry(struct entities *e, const struct index_entry *entry)
 {
     struct pair *pair = pair_allocate(entry->bytes, 0);
@@ -160,7 +160,7 @@ static struct pair *index_allocate_entry(struct entities *e, const struct index_
     return pair;
 }
 
-/* Takes NULL. */
+/* Accepts NULL. */
 static void index_insert(struct entities *e, const struct index *index, struct pair *pair)
 {
     struct pair *old = NULL;
@@ -212,8 +212,8 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
 }
 
 /* --- building after a restore ---
- * Rows come in no useful order, and a large tree misses the processor's cache at every level for such an entry. So the entries
- * are sorted first. Each is then added at the tree's end, which also leaves the nodes fuller. */
+ * Rows are in no useful order, and a random insert into a large tree misses the CPU cache at every level. The entries
+ * are therefore sorted first, and then added at the end of the tree, which also leaves the nodes fuller. */
 
 struct sorted_entry {
     uint64_t head; /* 8 bytes of the entry as a big-endian number, so that the sort need not read the entry */
@@ -241,7 +241,8 @@ static int sorted_entry_compare(const void *left, const void *right, void *build
     return (a->head > b->head) - (a->head < b->head);
 }
 
-/* Sort entries whose bytes before `depth` are equal. No entry ends with a 0, so entries differ also when filled up with zeros. */
+/* Sort entries whose bytes before `depth` are equal. No entry ends with a 0, so entries differ also when filled up
+ * with zeros. */
 static void index_build_sort(struct index_build *build, struct sorted_entry *entries, size_t count, size_t depth)
 {
     for (struct sorted_entry *entry = entries; entry < entries + count; entry++) {

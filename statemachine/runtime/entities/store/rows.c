@@ -3,8 +3,9 @@
  * Owns: the pages, the hash table and the timers.
  *
  * - A timer is only a word in its row. Each size class knows the earliest timer of each page.
- * - During a snapshot, each page is copied once, by the thread that needs the page first: the machine's thread before a change,
- *   or the writer's thread. The writer writes and frees the copies. A lock is held only for the time of one copy. */
+ * - During a snapshot, each page is copied once, by the thread that needs the page first: the state machine thread
+ *   before a change, or the writer thread. The writer writes and frees the copies. A lock is held only for the time
+ *   of one copy. */
 #include "statemachine/runtime/entities/store/rows.h"
 
 #include <assert.h>
@@ -128,7 +129,7 @@ static size_t page_bytes(const struct size_class *size_class, uint32_t page, uin
     return count > first ? (size_t)(MIN(count, end) - first) * size_class->row_bytes : 0;
 }
 
-/* Y23: the state's hash is the sum of the rows' hashes. sign: 1 or -1. */
+/* The state's hash is the sum of the rows' hashes (Y23). sign: 1 or -1. */
 static void row_hash_add(struct lockstep_hash *sum, const struct row *row, int sign)
 {
     XXH128_hash_t hash = XXH3_128bits(row, sizeof *row + row->key_bytes + row->record_bytes);
@@ -466,7 +467,7 @@ static void rows_keep_undo(struct rows *rows, const struct slot *slot)
     if (!is_saved) rows->failed = true;
 }
 
-/* Double the capacity for pages. The writer's thread uses the lists, so they move only under all locks. */
+/* Double the capacity for pages. The writer thread uses the lists, so they move only under all locks. */
 static bool size_class_grow(struct rows *rows, struct size_class *size_class)
 {
     uint32_t before = size_class->timers.capacity;

@@ -17,7 +17,8 @@ enum {
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
 
-/* The further types of system rows. These numbers are part of a snapshot. The author's types come before all of them. */
+/* The further types of system rows. These numbers are part of a snapshot. The author's types come before all of
+ * them. */
 enum {
     SYSTEM_ROW_WAITING = SYSTEM_ROW_OWN,
     SYSTEM_ROW_CAUSE,
@@ -52,7 +53,7 @@ struct type {
     const struct lockstep_behaviour *behaviour;
     uint32_t phase_count, index_count;
     const struct lockstep_rule *timers[LOCKSTEP_PHASES_MAX]; /* by phase; NULL = the phase has no timer */
-    uint64_t faults;                                         /* since the machine was opened; not state */
+    uint64_t faults;                                         /* since the state machine was opened; not state */
     uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
     struct index indexes[INDEXES_MAX];
 };
@@ -62,7 +63,7 @@ struct record_capacity {
     uint64_t words[LOCKSTEP_RECORD_BYTES_MAX / 8];
 };
 
-/* Y34: the id of a command's idempotency key. All zero = the command has no key. */
+/* The id of a command's idempotency key (Y34). All zero = the command has no key. */
 struct kept_id {
     uint64_t high, low;
 };
@@ -81,7 +82,7 @@ struct metadata {
     struct list waiting;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
     uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
-    /* All zero = the cluster is no shard. */
+    /* All zero = the cluster is not a shard. */
     struct membership {
         uint64_t number, group;              /* as in struct shard_map */
         uint64_t cluster_id;                 /* SH9: with any other id the shard is fenced */
@@ -98,15 +99,16 @@ struct entities {
     struct type types[LOCKSTEP_TYPES_MAX];
     uint8_t type_count;
 
-    /* The state: the entities, the machine's own data, the kept replies, and the newest command's place in the log. */
+    /* The state: the entities, the state machine's own data, the kept replies, and the newest command's place in the
+     * log. */
     struct rows *rows, *system_rows, *kept_rows;
     struct metadata metadata;
     uint64_t position, resumed_ns;
-    /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
+    /* Log time minus the clock of the kept replies, modulo 2^64 (Y33). Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
 
     uint64_t index_bytes;                        /* usage of the indexes, which are derived from the rows (Y37) */
-    uint64_t cluster_id;                         /* of the present command or query */
+    uint64_t cluster_id;                         /* of the current command or query */
     uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* derived from the cluster's secret, which is never shared (Y18) */
     bool has_failed;                             /* out of memory, outside the rows */
 
@@ -118,13 +120,13 @@ struct entities {
     struct shards *shards;
     struct outbox *outbox;
 
-    /* The present command or query. */
+    /* The current command or query. */
     const struct lockstep_command *command;
     char kept_client[CLIENT_NAME_BYTES]; /* `client` points here while a kept message is delivered */
     bool is_for_operator;                /* the command is KIND_ASK_AS_OPERATOR */
     bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
     bool is_dry_run;                     /* all changes will be undone */
-    bool has_error;                      /* `reply` is the Error of a refusal, in place of `why` */
+    bool has_error;                      /* `reply` is the Error of a rejection, in place of `why` */
 
     /* The members of struct background are members of this struct, too. The memory from `reply` on is not zeroed. */
     union {

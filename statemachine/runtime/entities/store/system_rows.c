@@ -60,7 +60,7 @@ struct slot system_row_find(const struct entities *e, uint8_t type, struct word 
     return rows_find(entities_store_of(e, type), type, key.text, key.bytes);
 }
 
-/* Most machines have no row of many types, so the count saves a search. */
+/* Most state machines have no row of many types, so the count saves a search. */
 bool system_rows_on_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret)
 {
     const struct entities *e = entities_of(b);

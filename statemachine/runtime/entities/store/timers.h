@@ -18,6 +18,7 @@ struct timers {
 /* Grow to `capacity` times, a power of two. The new times are NEVER. false = out of memory. The owner frees `tree`. */
 bool timers_grow(struct timers *timers, uint32_t capacity);
 void timers_set(struct timers *timers, uint32_t number, uint64_t due_ns);
+
 /* The number of the earliest time. */
 uint32_t timers_winner(const struct timers *timers);
 

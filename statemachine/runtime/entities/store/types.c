@@ -50,7 +50,7 @@ static bool rules_answer_alike(const struct lockstep_rule *a, const struct locks
 static bool rule_check(const struct lockstep_behaviour *behaviour, const struct lockstep_rule *rule, char *why)
 {
     uint32_t phases = behaviour_phase_count(behaviour);
-    if (rule->kind > LOCKSTEP_QUERY) return why_say(why, "this is no rule; end the rules with {0}");
+    if (rule->kind > LOCKSTEP_QUERY) return why_say(why, "this is not a valid rule; end the rules with {0}");
     if ((rule->phase >= phases && rule->phase != LOCKSTEP_ANY) || (rule->next >= phases && rule->next != LOCKSTEP_SAME))
         return why_say(why, "it names an unknown phase; `phases` has %u names", phases);
 
@@ -99,14 +99,14 @@ static size_t behaviours_find(const struct lockstep_behaviour *const *all, const
     return i;
 }
 
-/* Y13: the chain of supervisors has an end, and each supervisor can be told of a fault. */
+/* The chain of supervisors has an end, and each supervisor can be told of a fault (Y13). */
 static bool supervisors_check(const struct lockstep_behaviour *const *all, const struct lockstep_behaviour *behaviour,
                               char *why)
 {
     for (unsigned steps = 0; behaviour->supervisor != NULL; steps++) {
         const char *name = behaviour->supervisor;
         behaviour = all[behaviours_find(all, name)];
-        if (behaviour == NULL) return why_say(why, "the supervisor %.40s is no type", name);
+        if (behaviour == NULL) return why_say(why, "the supervisor %.40s is not a known type", name);
         if (steps == LOCKSTEP_TYPES_MAX) return why_say(why, "its supervisors form a cycle");
 
         const struct lockstep_rule *rule = behaviour->rules;

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* usage.c - the size of the state, its quota, and the other limits that an operator can set.
- * Rules, worded in README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
+ * Rules, defined in README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
 #include <inttypes.h>
 #include <sys/param.h>
 
 #include "statemachine/runtime/entities/store/store.h"
 
-enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever its quota */
+enum { BYTES_SMALL = 1 << 20 }; /* every state machine has this much to spare, whatever its quota */
 
 uint64_t usage_bytes(const struct entities *e)
 {
@@ -107,6 +107,6 @@ int32_t usage_set_limits(struct entities *e, const struct pb_limits *wanted)
     if (wanted->turns != 0) limits->turns = wanted->turns;
     if (wanted->messages != 0) limits->messages = wanted->messages;
 
-    e->metadata.waiting_due_ns = 0; /* a message that was held for the old quota is tried at once */
+    e->metadata.waiting_due_ns = 0; /* a message that was held for the old quota is tried immediately */
     return usage_describe(e);
 }
