@@ -7,8 +7,8 @@
  *   NEWEST   the leader's read index ──> committed here ──> answer
  *   others   queue ──> ring [loop], or disk [control] ──> answer
  *
- * A request says where to begin, so the node only pins the snapshot (J10). An answer has about a megabyte, and the control
- * thread reads one at a time, in turns with its work for peers. */
+ * Each request says where to begin, so the only state per backup is a pin on its snapshot (J10). An answer has about
+ * 1 MiB. The control thread reads one answer at a time, alternating with its work for peers. */
 #include <string.h>
 #include <sys/param.h>
 
@@ -24,9 +24,13 @@ enum {
     STALLED_MS = 300000,     /* a continuous backup of this age is a problem, */
     FORGOTTEN_MS = 86400000, /* up to this age */
 };
-#define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)  /* then the client had better ask another member */
+#define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)  /* then the client should ask another member */
 #define BACKUP_KEEP_NS       (30000 * NODE_MS) /* BK6: after a request */
 #define BACKUP_MARK_NS       (60000 * NODE_MS)
+
+#define BACKUP_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; ages are untrusted, and sums must not overflow */
+
+enum { AGE_OF_ANY, AGE_OF_CONTINUOUS, AGE_KINDS };
 
 struct backup_job {
     struct backup_request request;
@@ -50,7 +54,8 @@ struct node_backups {
     uint8_t *buffer; /* allocated at the first request */
     uint64_t keep_until_ns, mark_again_ns;
     bool has_read_mark;
-    struct backup_age own[2], known[2]; /* any backup; a continuous backup */
+    struct backup_age own[AGE_KINDS];   /* reported to this node */
+    struct backup_age known[AGE_KINDS]; /* reported to any member */
 };
 
 /* --- the age of backups --- */
@@ -63,50 +68,56 @@ static uint64_t backup_age_ms(const struct requests *requests, const struct back
 static void backup_age_lower(const struct requests *requests, struct backup_age *age, uint64_t age_ms)
 {
     if (age_ms == 0 || (age->age_ms != 0 && backup_age_ms(requests, age) <= age_ms)) return;
-    *age = (struct backup_age){MIN(age_ms, UINT64_C(1) << 40), requests->now_ns};
+    *age = (struct backup_age){.age_ms = MIN(age_ms, BACKUP_AGE_MS_MAX), .at_ns = requests->now_ns};
 }
 
 struct backup_ages node_backups_own(const struct requests *requests)
 {
-    return (struct backup_ages){backup_age_ms(requests, &requests->backups->own[0]),
-                                backup_age_ms(requests, &requests->backups->own[1])};
+    return (struct backup_ages){backup_age_ms(requests, &requests->backups->own[AGE_OF_ANY]),
+                                backup_age_ms(requests, &requests->backups->own[AGE_OF_CONTINUOUS])};
 }
 
 struct backup_ages node_backups_known(const struct requests *requests)
 {
-    return (struct backup_ages){backup_age_ms(requests, &requests->backups->known[0]),
-                                backup_age_ms(requests, &requests->backups->known[1])};
+    return (struct backup_ages){backup_age_ms(requests, &requests->backups->known[AGE_OF_ANY]),
+                                backup_age_ms(requests, &requests->backups->known[AGE_OF_CONTINUOUS])};
 }
 
 /* An age is never passed on: each trip between two members would make the backup look a little younger. */
 void node_backups_hear(struct requests *requests, struct backup_ages ages)
 {
-    backup_age_lower(requests, &requests->backups->known[0], ages.newest_ms);
-    backup_age_lower(requests, &requests->backups->known[1], ages.continuous_ms);
+    backup_age_lower(requests, &requests->backups->known[AGE_OF_ANY], ages.newest_ms);
+    backup_age_lower(requests, &requests->backups->known[AGE_OF_CONTINUOUS], ages.continuous_ms);
 }
 
 static void backups_note(struct requests *requests, uint64_t age_ms, bool is_continuous)
 {
-    for (unsigned kind = 0; kind <= is_continuous; kind++)
-        backup_age_lower(requests, &requests->backups->own[kind], MAX(age_ms, 1));
+    age_ms = MAX(age_ms, 1); /* 0 would mean no backup */
+    backup_age_lower(requests, &requests->backups->own[AGE_OF_ANY], age_ms);
+    if (is_continuous) backup_age_lower(requests, &requests->backups->own[AGE_OF_CONTINUOUS], age_ms);
+
     node_backups_hear(requests, node_backups_own(requests));
 }
 
-/* Returns whether the mark must be written. */
+/* Records a completed backup. Returns whether to rewrite the marker file, which preserves the age across restarts. */
 static bool backups_done(struct requests *requests, const struct backup_request *request)
 {
     struct node_backups *b = requests->backups;
     if (request->cluster_id != replication_cluster_id(&requests->replication)) return false;
     backups_note(requests, request->age_ms, request->is_continuous);
+
+    /* A continuous backup reports often, so limit the writes. */
     if (request->is_continuous && requests->now_ns < b->mark_again_ns) return false;
     b->mark_again_ns = requests->now_ns + BACKUP_MARK_NS;
     return true;
 }
 
+/* Takes the age of the last backup before this process started from the marker file, once. */
 static void backups_read_mark(struct requests *requests)
 {
     int64_t made_s = requests->host.backup_s;
     if (requests->backups->has_read_mark || made_s <= 0) return;
+
     uint64_t now_ms = requests->env.wall_ns(requests->env.context) / NODE_MS;
     requests->backups->has_read_mark = true;
     if ((uint64_t)made_s <= now_ms / 1000)
@@ -120,6 +131,8 @@ static void backups_write_mark(const struct requests *requests, bool is_continuo
     struct disk_file *file = NULL;
     char path[STORAGE_PATH_BYTES_MAX];
     if (storage_path(path, requests->options.data_directory, BACKUP_MARK) != 0) return;
+
+    /* The file's modification time is the time of the backup, and a non-empty file means a continuous backup. */
     (void)disk->unlink(disk->context, path);
     if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && is_continuous)
         (void)disk->pwritev(file, &(struct iovec){(char[]){'\n'}, 1}, 1, 0);
@@ -131,9 +144,10 @@ static void backups_write_mark(const struct requests *requests, bool is_continuo
 uint64_t node_backups_keep_bytes(const struct requests *requests)
 {
     const struct node_backups *b = requests->backups;
-    uint64_t age_ms = backup_age_ms(requests, &b->known[1]);
+    uint64_t age_ms = backup_age_ms(requests, &b->known[AGE_OF_CONTINUOUS]);
     bool is_wanted = requests->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
     if (!is_wanted || node_retention_is_frugal(&requests->replication)) return 0;
+
     return MIN(KEEP_INTERVALS * requests->options.snapshot_after_bytes,
                requests->options.map_bytes / KEEP_PARTS_OF_MAP);
 }
@@ -146,6 +160,7 @@ static bool backup_put_entry(struct backup_job *job, uint8_t *buffer, const uint
     uint64_t from = job->answer.count == 0 ? job->request.offset : 0;
     if (from >= bytes) job->error = LOCKSTEP_EINVAL;
     if (job->error != 0) return false;
+
     size_t count = MIN(bytes - from, BACKUP_ANSWER_BYTES - job->answer.count);
     memcpy(buffer + job->answer.count, entry + from, count);
     job->answer.count += count;
@@ -164,6 +179,8 @@ static int backup_read_entries(struct requests *requests, struct backup_job *job
         if (rc == 0 && !backup_put_entry(job, buffer, entry, header.bytes)) break;
     }
     storage_read_end(requests->control_reader);
+
+    /* If some entries were read, return them. The client's next request will meet the error. */
     return job->answer.count > 0 || job->error != 0 ? job->error : rc;
 }
 
@@ -175,7 +192,8 @@ static int backup_read_snapshot_head(struct requests *requests, struct backup_jo
     if (rc == 0) head->snapshot = pin->is;
     head->last = head->snapshot.base.index;
     if (rc == 0) rc = storage_configuration_at(requests->control_reader, head->last, &head->configuration);
-    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
+    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc; /* a young cluster has no snapshot yet */
+
     job->answer.count = backup_head_write(head, buffer);
     return 0;
 }
@@ -220,14 +238,19 @@ static void backups_control_work(struct requests *requests)
         [BACKUP_FILE] = backup_read_version,
     };
     struct node_backups *b = requests->backups;
+
     /* acquire and release: pair with those in node_backups_step() */
     if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
+
     int rc = 0;
     if (b->job.request.part == BACKUP_DONE)
         backups_write_mark(requests, b->job.request.is_continuous);
     else
         rc = readers[b->job.request.part](requests, &b->job, b->buffer);
+
+    /* To the client, every other error means that it should ask another member. */
     b->job.error = rc == 0 || rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EINVAL ? rc : LOCKSTEP_EUNAVAILABLE;
+
     atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(requests, NODE_LOOP);
 }
@@ -241,8 +264,10 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
     if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
         return LOCKSTEP_EINVAL;
     if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
+
     if (b->buffer == NULL) b->buffer = node_reserve(&requests->common, BACKUP_BUFFER_BYTES);
     if (b->buffer == NULL || b->job_count == BACKUP_JOBS_MAX) return LOCKSTEP_EFULL;
+
     const struct backup_job job = {.request = *request,
                                    .tag = tag,
                                    .number = ++b->numbered,
@@ -251,6 +276,7 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
                                    .answer.index = raft_commit_index(requests->raft)};
     int rc = job.waits ? node_index_from(requests, NODE_ORIGIN_BACKUPS, job.number) : 0;
     if (rc != 0) return rc;
+
     b->jobs[b->job_count++] = job;
     node_wake(requests, NODE_LOOP);
     return 0;
@@ -258,9 +284,10 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
 
 void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer)
 {
-    for (struct backup_job *job = requests->backups->jobs; job < requests->backups->jobs + requests->backups->job_count;
-         job++) {
+    for (unsigned i = 0; i < requests->backups->job_count; i++) {
+        struct backup_job *job = &requests->backups->jobs[i];
         if (job->number != tag) continue;
+
         job->waits = false;
         job->answer.index = answer->index;
         job->error = answer->error != 0 ? LOCKSTEP_EUNAVAILABLE : 0;
@@ -272,10 +299,11 @@ void node_backups_index(struct requests *requests, uint64_t tag, const struct re
 static void backup_copy_from_ring(struct requests *requests, struct backup_job *job)
 {
     struct ring_slot at;
-    for (raft_index index = job->request.index; index <= job->request.last; index++)
-        if (ring_find(requests->ring, index, &at) != 0 ||
-            !backup_put_entry(job, requests->backups->buffer, ring_at(requests->ring, at.pos), at.bytes))
-            break;
+    for (raft_index index = job->request.index; index <= job->request.last; index++) {
+        if (ring_find(requests->ring, index, &at) != 0) break;
+        if (!backup_put_entry(job, requests->backups->buffer, ring_at(requests->ring, at.pos), at.bytes)) break;
+    }
+
     if (job->answer.count == 0 && job->error == 0) job->error = LOCKSTEP_EUNAVAILABLE;
 }
 
@@ -286,15 +314,18 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
     struct backup_request *request = &job->request;
     if (request->part == BACKUP_DONE) return backups_done(requests, request);
     if (request->part == BACKUP_NEWEST) return false;
-    /* D2: the log of a replica that differs is good, but its snapshot is not. */
+
+    /* A diverged replica has a good log, but its snapshot may be wrong (D2). */
     if ((request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT) && node_state_differs(&requests->apply)) {
         job->error = LOCKSTEP_EUNAVAILABLE;
         return false;
     }
+
     if (request->part == BACKUP_HEAD && node_snapshot_index(&requests->apply) < request->index) {
         job->error = LOCKSTEP_EGONE;
         return false;
     }
+
     b->keep_until_ns = requests->now_ns + BACKUP_KEEP_NS;
     if (request->part == BACKUP_HEAD) {
         b->head =
@@ -302,6 +333,8 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
         memcpy(b->head.node, requests->identity.name, sizeof b->head.node);
     }
     if (request->part != BACKUP_ENTRIES) return true;
+
+    /* A backup contains only committed entries. */
     request->last = MIN(request->last, raft_commit_index(requests->raft));
     if (request->index <= MIN(request->last, storage_stored(requests->storage))) return true;
     backup_copy_from_ring(requests, job);
@@ -328,12 +361,15 @@ static bool backup_is_ready(const struct requests *requests, struct backup_job *
 void node_backups_step(struct requests *requests)
 {
     struct node_backups *b = requests->backups;
+
     /* acquire and release: pair with those in backups_control_work() */
     int state = atomic_load_explicit(&b->state, memory_order_acquire);
     if (state == NODE_LOAD_DONE) {
         backup_answer_send(requests, &b->job);
         atomic_store_explicit(&b->state, NODE_LOAD_IDLE, memory_order_relaxed);
     }
+
+    /* There is a single buffer. Requests that do not need it may overtake those that wait for it. */
     bool has_buffer = state != NODE_LOAD_READING;
     for (unsigned i = 0; i < b->job_count;) {
         struct backup_job job = b->jobs[i];
@@ -341,19 +377,24 @@ void node_backups_step(struct requests *requests)
             i++;
             continue;
         }
-        memmove(&b->jobs[i], &b->jobs[i + 1], (--b->job_count - i) * sizeof job);
+
+        b->job_count--;
+        memmove(&b->jobs[i], &b->jobs[i + 1], (b->job_count - i) * sizeof job);
         if (backup_begin(requests, &job)) {
+            lk_assert(has_buffer);
             b->job = job;
             atomic_store_explicit(&b->state, NODE_LOAD_READING, memory_order_release);
             node_wake(requests, NODE_CONTROL);
             has_buffer = false;
             continue;
         }
+
         backup_answer_send(requests, &job);
         if (job.answer.count == 0) continue;
         has_buffer = false; /* an iteration copies a single answer */
         node_wake(requests, NODE_LOOP);
     }
+
     backups_read_mark(requests);
 }
 

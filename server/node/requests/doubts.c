@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* doubts.c - finds out what has become of a traced command after its leader was lost, by reading this node's own log.
+/* doubts.c - determines the outcome of a traced command after its leader was lost, by reading this node's own log.
  * Thread: loop. Owns: the commands that are in doubt.
  *
  *   in doubt ──┬─ the command is in a committed entry ──> its outcome, from the watchers' history
  *              ├─ an entry of a later term is committed first ──> ENOTLEADER: not appended
  *              └─ the ring or the history has moved on, or the time is over ──> EUNKNOWN
  *
- * Only the node's own ring proves that a command is absent, never anything that the machine has written (X1). The outcome is read
- * as a watcher would, so no skip can take it back (W3).
- * Rule, worded in README.md: M13 traced-in-one-term. */
+ * A traced command can only be appended in the term in which it was sent (M13). Only the node's own ring can prove that
+ * the command is absent, never data written by the state machine (X1). The outcome is read in the same way as a watcher
+ * reads it, so that no skip can take it back (W3). */
 #include <string.h>
 #include <sys/param.h>
 #include <sys/queue.h>
@@ -37,13 +37,18 @@ void node_doubts_add(struct requests *requests, const struct command_trace *trac
 {
     struct node_doubts *d = requests->doubts;
     struct doubt *doubt = &d->table[trace->number % NODE_FORWARDS_MAX];
+
+    /* The slot is taken by another command. "Unknown" is always a correct answer. */
     if (doubt->trace.term != 0) {
         requests->owner.proposed(requests->owner.context, trace->tag, &(struct reply){.error = LOCKSTEP_EUNKNOWN});
         return;
     }
+
     *doubt = (struct doubt){.trace = *trace,
                             .until_ns = requests->now_ns + DOUBT_WAIT_NS +
                                         DOUBT_ELECTIONS * requests->options.election_timeout_ns};
+
+    /* The search may have to go back for the new command. */
     d->next = TAILQ_EMPTY(&d->open) ? trace->first_index : MIN(d->next, trace->first_index);
     d->searched_term = 0;
     TAILQ_INSERT_TAIL(&d->open, doubt, link);
@@ -52,6 +57,8 @@ void node_doubts_add(struct requests *requests, const struct command_trace *trac
 
 static void doubt_settle(struct requests *requests, struct doubt *doubt, const struct reply *outcome)
 {
+    lk_assert(doubt->trace.term != 0); /* each command gets exactly one outcome */
+
     doubt->trace.term = 0;
     TAILQ_REMOVE(&requests->doubts->open, doubt, link);
     requests->owner.proposed(requests->owner.context, doubt->trace.tag, outcome);
@@ -74,13 +81,15 @@ static void doubts_search_entry(struct node_doubts *d, const uint8_t *entry)
     memcpy(&header, entry, sizeof header);
     d->searched_term = header.term;
     if (header.type != ENTRY_COMMANDS) return;
+
     for (struct entry_cursor cursor = entry_cursor(entry, &header); entry_cursor_next(&cursor, &command);) {
+        /* A former leader knows its commands by position. A forwarded command carries the forward's id as its seq. */
         doubts_match(d, header.term, true, command.position, command.position);
         if (command.header.session == 0) doubts_match(d, header.term, false, command.header.seq, command.position);
     }
 }
 
-/* Go on through the committed entries. false = the next entry has left the ring. */
+/* Continues the search through the committed entries. Returns false if the next entry has left the ring. */
 static bool doubts_search(struct requests *requests)
 {
     struct node_doubts *d = requests->doubts;
@@ -90,9 +99,11 @@ static bool doubts_search(struct requests *requests)
             node_wake(requests, NODE_LOOP);
             break;
         }
+
         if (ring_find(requests->ring, d->next, &slot) != 0) return false;
         doubts_search_entry(d, ring_at(requests->ring, slot.pos));
     }
+
     return true;
 }
 
@@ -106,6 +117,7 @@ static bool doubt_answer(struct requests *requests, struct doubt *doubt, struct 
     struct reply outcome = {.error = LOCKSTEP_EUNKNOWN};
     struct fault_text why;
     if (doubt->position > view.last) return false;
+
     if (history_next(topics_history(view.topics), &cursor, doubt->position, &(int64_t){INT64_MAX}, &item) == 1) {
         outcome = (struct reply){.error = item.record.error,
                                  .code = item.record.code,
@@ -116,6 +128,7 @@ static bool doubt_answer(struct requests *requests, struct doubt *doubt, struct 
         node_reply_explain_skip(&outcome, &why);
         requests->counters.doubts_answered++;
     }
+
     doubt_settle(requests, doubt, &outcome);
     return true;
 }
@@ -124,11 +137,16 @@ void node_doubts_step(struct requests *requests)
 {
     struct node_doubts *d = requests->doubts;
     if (TAILQ_EMPTY(&d->open)) return;
+
     const bool has_gap = !doubts_search(requests);
     const struct node_watch_view view = requests_watch_view(requests);
+
     for (struct doubt *next, *doubt = TAILQ_FIRST(&d->open); doubt != NULL; doubt = next) {
         next = TAILQ_NEXT(doubt, link);
         if (doubt->position != 0 && doubt_answer(requests, doubt, view)) continue;
+
+        /* Terms never decrease along the log. Once the search has reached a later term, the command can no longer
+         * appear, so the caller may safely retry. */
         if (doubt->position == 0 && d->searched_term > doubt->trace.term) {
             requests->counters.doubts_not_appended++;
             doubt_settle(requests, doubt, &(struct reply){.error = LOCKSTEP_ENOTLEADER});

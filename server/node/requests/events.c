@@ -18,7 +18,7 @@ enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
 #define EVENTS_ASK_NS   (500 * NODE_MS)
 #define EVENTS_RETRY_NS (20 * NODE_MS)
 #define EVENTS_QUIET_NS NODE_MS          /* W8: under load the commit index moves more often, with the next entries */
-#define EVENTS_FRESH_NS (2000 * NODE_MS) /* for so long a read index counts, and so does a watcher's last call */
+#define EVENTS_FRESH_NS (2000 * NODE_MS) /* how long a read index, or a watcher's last call, remains valid */
 
 struct events_question {
     uint64_t era, asked_ns; /* asked_ns 0 = there is no such question */
@@ -28,7 +28,7 @@ struct events_question {
 struct node_events {
     struct topics *topics;
     bool distrusted;
-    log_position finished;                  /* the history has got all records up to this command */
+    log_position finished;                  /* the history has all records up to this command */
     log_position shown;                     /* watchers may read up to this command */
     struct events_question open, confirmed; /* confirmed: the newest question whose index the machine has applied */
     uint64_t watched_until_ns, retry_ns;
@@ -49,30 +49,36 @@ void node_events_distrust(struct requests *requests)
     requests->events->shown = 0;
 }
 
-/* W4: a machine has started. */
+/* A new process replays the log from its snapshot, and emits those events again. Rewind the history to there (W4). */
 static void events_begin(struct node_events *e, struct child *child)
 {
     log_position first = child->base.index != 0 ? child->base.next_position : 1;
     if (first < child->start.position) first = child->start.position;
+
     if (e->distrusted) topics_rewind(e->topics, 1);
     topics_rewind(e->topics, first);
     e->finished = first - 1;
     if (e->shown > e->finished) e->shown = e->finished;
+
     child->writes_history = true;
     e->distrusted = false;
 }
 
-/* W9. An entry leaves the ring only after it is stored, so one transaction serves all reads until node_events_step(). */
+/* Returns a log entry, from which the history reads the bytes of commands (W9). An entry leaves the ring only after
+ * it is stored, so one read transaction serves all reads until node_events_step(). */
 static const uint8_t *events_log_entry(const void *context, raft_index index, int64_t *budget)
 {
     const struct requests *requests = context;
     struct node_events *e = requests->events;
     struct entry_header header;
     struct ring_slot slot;
+
     if (ring_find(requests->ring, index, &slot) == 0) return ring_at(requests->ring, slot.pos);
     if (index == 0 || index >= ring_first_index(requests->ring)) return NULL;
+
     if (index == e->entry_index) return e->entry;
     if (storage_read(requests->loop_reader, index, &e->entry, &header) != 0) return NULL;
+
     /* W5: the first entry of an iteration is free, so that a watcher gets more than one command of a large entry. */
     if (e->entry_index != 0) *budget -= header.bytes;
     e->entry_index = index;
@@ -85,14 +91,18 @@ static void events_log_release(struct requests *requests)
     requests->events->entry_index = 0;
 }
 
+/* The position of the oldest command that the log still has. */
 static log_position events_log_first_position(const void *context)
 {
     const struct requests *requests = context;
     struct entry_header *first = &requests->events->first;
     struct storage_status status;
     storage_status_read(requests->storage, &status);
+
     const raft_index in_ring = ring_first_index(requests->ring), index = MIN(status.base + 1, in_ring);
     if (first->index == index) return first->first_position;
+
+    /* The first entry may have been compacted just now. Then fall back to the ring. */
     const uint8_t *entry = events_log_entry(requests, index, &(int64_t){0});
     if (entry == NULL) entry = events_log_entry(requests, in_ring, &(int64_t){0});
     if (entry == NULL) return ring_last(requests->ring).next_position;
@@ -106,18 +116,23 @@ static void events_collect(struct requests *requests, struct child *child)
     struct mailbox *box = &child->channel.events;
     struct mailbox_record record;
     size_t bytes = 0;
+
     while (bytes < EVENTS_ITERATION_BYTES_MAX && mailbox_peek(box, &record)) {
         box->broken = !topics_add(e->topics, &record, &bytes);
         bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
         mailbox_pass(box);
     }
+
     if (bytes > 0 && mailbox_release(box)) child->process->wake(child->process, RUNNER_MACHINE);
     if (bytes >= EVENTS_ITERATION_BYTES_MAX || box->broken) node_wake(requests, NODE_LOOP);
     if (box->broken) return;
-    /* W2. The status was read first, so an empty mailbox has given all records up to applied_position. */
-    log_position whole = history_newest(topics_history(e->topics)), applied = child->status.applied_position;
+
+    /* Watchers see only the events of finished commands (W2). The status was read first, so an empty mailbox has
+     * delivered all records up to applied_position. If the limit ended the loop, the newest command may be
+     * incomplete. */
+    log_position whole = history_newest(topics_history(e->topics));
     if (bytes >= EVENTS_ITERATION_BYTES_MAX && whole > 0) whole--;
-    e->finished = applied < whole ? applied : whole;
+    e->finished = MIN(child->status.applied_position, whole);
 }
 
 /* --- from the history to watchers --- */
@@ -139,12 +154,16 @@ static bool events_are_fresh(const struct requests *requests)
     return events_are_confirmed(requests) && requests->now_ns < requests->events->confirmed.asked_ns + EVENTS_FRESH_NS;
 }
 
+/* When to ask the leader for the next read index. */
 static uint64_t events_deadline_ns(const struct requests *requests)
 {
     const struct node_events *e = requests->events;
     if (!events_are_watched(requests) || e->open.asked_ns != 0) return UINT64_MAX;
+
     uint64_t due_ns = events_are_confirmed(requests) ? e->confirmed.asked_ns + EVENTS_ASK_NS : 0;
     if (due_ns < e->retry_ns) due_ns = e->retry_ns;
+
+    /* In an idle cluster a follower would learn of a commit only with the next heartbeat, so ask earlier (W8). */
     bool awaits_commit = !raft_is_leader(requests->raft) && raft_durable_index(requests->raft) > e->commit;
     return awaits_commit && e->quiet_ns < due_ns ? e->quiet_ns : due_ns;
 }
@@ -154,7 +173,9 @@ static void events_ask(struct requests *requests)
     struct node_events *e = requests->events;
     e->retry_ns = e->quiet_ns = requests->now_ns + EVENTS_RETRY_NS;
     if (node_index_from(requests, NODE_ORIGIN_EVENTS, 0) != 0) return;
-    e->open = (struct events_question){node_era(&requests->replication), requests->now_ns, UINT64_MAX};
+
+    e->open = (struct events_question){
+        .era = node_era(&requests->replication), .asked_ns = requests->now_ns, .index = UINT64_MAX};
     node_wake(requests, NODE_LOOP);
 }
 
@@ -170,24 +191,31 @@ void node_events_step(struct requests *requests)
     struct node_events *e = requests->events;
     struct child *child = requests->machine->child;
     events_log_release(requests);
+
     if (e->commit != raft_commit_index(requests->raft)) e->quiet_ns = requests->now_ns + EVENTS_QUIET_NS;
     e->commit = raft_commit_index(requests->raft);
     if (requests->now_ns >= events_deadline_ns(requests)) events_ask(requests);
+
     if (requests->was_watched) (void)topics_expect_subscribers(e->topics); /* the next iteration tries again */
     topics_expire(e->topics, requests->now_ns);
     if (node_state_differs(&requests->apply)) node_events_distrust(requests);
     if (!child_runs(child)) return;
+
     if (!child->writes_history) events_begin(e, child);
     if (child->channel.board->watched != events_are_watched(requests)) {
         child->channel.board->watched = events_are_watched(requests);
-        node_wake(requests, NODE_LOOP); /* the machine may have finished a command without seeing the word */
+        node_wake(requests, NODE_LOOP); /* the child may have finished a command before seeing the flag */
     }
+
     events_collect(requests, child);
     events_log_release(requests);
+
+    /* With the read index applied, this node knows every skip that could take back an event (W3). */
     if (e->open.asked_ns != 0 && child->status.applied_index >= e->open.index) {
         e->confirmed = e->open;
         e->open.asked_ns = 0;
-        if (events_are_confirmed(requests)) e->shown = e->finished; /* a machine that lags is never fresh */
+        if (events_are_confirmed(requests))
+            e->shown = e->finished; /* even on a lagging replica, which is never fresh */
     }
     if (events_are_fresh(requests)) e->shown = e->finished;
 }
@@ -196,10 +224,12 @@ struct node_watch_view requests_watch_view(struct requests *requests)
 {
     struct node_events *e = requests->events;
     if (!node_is_operational(requests)) return (struct node_watch_view){.topics = e->topics};
+
     if (!events_are_watched(requests)) node_wake(requests, NODE_LOOP);
     if (!requests->was_watched) node_reports_soon(&requests->apply);
     requests->was_watched = true;
     e->watched_until_ns = node_clock_ns(requests) + EVENTS_FRESH_NS;
+
     return (struct node_watch_view){
         .topics = e->topics,
         .last = e->shown,

@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* forwards.c - what a follower asks of the leader over the peer link: it forwards commands and queries, and asks
- * for the index that its own reads have to wait for.
+/* forwards.c - a follower's requests to the leader: forwarded commands and queries, and requests for a read index.
  * Thread: loop. Owns: the table of forwards that wait for the leader's answer, and the leader's answers that wait for
  * space in the transport.
+ *
  *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64,
  *             min_index or term u64}, the client's name as in an entry, and the payload
  *   reply    {id u64, error i16, is_repeated u16, code i32, index u64, position u64} and the machine's reply; for
  *             FORWARD_INDEX, `position` holds the leader's term
- * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.
- * If no answer can come any more, a command's outcome is unknown, or doubts.c looks for it; a query ends with an error and may be repeated, since reading
- * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
- * leader. If a connection was replaced, it happens an election timeout later. Otherwise the request is only slow, and
- * is kept for as long as its caller waits. */
+ *
+ * The leader answers every request except a cancellation, and never forwards a request further.
+ *
+ * When no answer can arrive any more, a query fails and may be retried. A command's outcome is unknown, unless doubts.c
+ * finds it in the log. This happens immediately when the connection closes or the leader changes, and an election
+ * timeout after a connection was replaced. Otherwise the request is merely slow, and is kept while its caller waits. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -94,22 +95,29 @@ struct node_forwards {
     struct forward_backlog backlogs[RAFT_MEMBERS_MAX];
 };
 
-/* Take a free slot. Ids count up, and a slot's place is its id modulo the table's size, so that a reply finds it at
- * once. Places still used by older forwards are skipped. */
+/* Finds a free slot, and advances forwards->id to match. A slot's index is its id modulo the table size, so a reply
+ * needs no search. Ids are skipped if their slot is still in use. */
 static struct node_forward_slot *forward_slot_take(struct requests *requests)
 {
     if (requests->forwards->count == NODE_FORWARDS_MAX) return NULL;
+
     for (;;) {
-        struct node_forward_slot *slot = &requests->forwards->table[++requests->forwards->id % NODE_FORWARDS_MAX];
+        requests->forwards->id++;
+        struct node_forward_slot *slot = &requests->forwards->table[requests->forwards->id % NODE_FORWARDS_MAX];
         if (slot->id == 0 && requests->forwards->id != 0) return slot;
     }
 }
 
+/* Frees the slot, and delivers the request's only outcome. */
 static void forward_settle(struct requests *requests, struct node_forward_slot *slot, const struct reply *reply)
 {
+    lk_assert(slot->id != 0);
+    lk_assert(requests->forwards->count > 0);
+
     struct node_forward_slot done = *slot;
     slot->id = 0;
     requests->forwards->count--;
+
     if (done.term != 0 && reply->error == LOCKSTEP_EUNKNOWN)
         node_doubts_add(
             requests, &(struct command_trace){
@@ -123,7 +131,7 @@ static void forward_settle(struct requests *requests, struct node_forward_slot *
 }
 
 /* End a forward that will get no answer. query_error: the error for a query; ECLOSED if the query itself may have
- * ended the leader. */
+ * crashed the leader. */
 static void forward_give_up(struct requests *requests, struct node_forward_slot *slot, int query_error)
 {
     struct reply reply = {.error = LOCKSTEP_EUNAVAILABLE};
@@ -138,13 +146,16 @@ static int forward_send(struct requests *requests, struct forward_request *reque
 {
     unsigned peer = node_peer_of(&requests->replication, requests->leader);
     if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
+
     struct node_forward_slot *slot = forward_slot_take(requests);
     if (slot == NULL) return LOCKSTEP_EFULL;
+
     request->id = requests->forwards->id;
     int rc = node_send(&requests->replication, peer, MESSAGE_FORWARD, request, sizeof *request + request->client_bytes,
                        payload, bytes);
     if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
     if (rc != 0) return rc;
+
     *slot = (struct node_forward_slot){.id = request->id,
                                        .tag = tag,
                                        .give_up_ns = requests->now_ns + timeout_ns + NODE_FORWARD_TIMEOUT_NS,
@@ -158,6 +169,7 @@ static int forward_send(struct requests *requests, struct forward_request *reque
 static void forward_name(struct forward_named *named, const char *client)
 {
     if (client == NULL) return;
+
     size_t bytes = strlen(client) + 1;
     lk_assert(bytes <= sizeof named->client);
     memcpy(named->client, client, bytes);
@@ -175,8 +187,12 @@ int node_forward_command(struct requests *requests, const struct node_command *c
         .term = command->is_traced ? raft_current_term(requests->raft) : 0,
     };
     forward_name(&named, command->client);
+
     int rc = forward_send(requests, &named.request, command->payload, command->payload_bytes, command->timeout_ns, tag);
     if (rc != 0 || !command->is_traced) return rc;
+
+    /* In case the answer is lost, remember where the command can be: in this term, after the current commit index
+     * (M13). */
     struct node_forward_slot *slot = &requests->forwards->table[named.request.id % NODE_FORWARDS_MAX];
     slot->term = named.request.term;
     slot->commit_index = raft_commit_index(requests->raft);
@@ -199,9 +215,11 @@ bool node_forward_cancel(struct requests *requests, uint32_t place)
 {
     struct node_forward_slot *slot = &requests->forwards->table[place];
     lk_assert(slot->id != 0 && slot->kind == FORWARD_QUERY);
+
     struct forward_request request = {.id = slot->id, .kind = FORWARD_CANCEL};
     if (node_send(&requests->replication, slot->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0)
         return false;
+
     slot->id = 0;
     requests->forwards->count--;
     return true;
@@ -228,6 +246,7 @@ static bool forward_backlog_add(struct forward_backlog *backlog, size_t bytes_ma
     const size_t bytes = sizeof(struct forward_unsent) + body_bytes;
     struct forward_unsent *unsent = backlog->bytes + bytes <= bytes_max ? malloc(bytes) : NULL;
     if (unsent == NULL) return false;
+
     *unsent = (struct forward_unsent){.head = *head, .body_bytes = body_bytes};
     if (body_bytes > 0) memcpy(unsent->body, body, body_bytes);
     STAILQ_INSERT_TAIL(&backlog->answers, unsent, link);
@@ -238,6 +257,8 @@ static bool forward_backlog_add(struct forward_backlog *backlog, size_t bytes_ma
 static void forward_backlog_pop(struct forward_backlog *backlog)
 {
     struct forward_unsent *unsent = STAILQ_FIRST(&backlog->answers);
+    lk_assert(unsent != NULL);
+
     STAILQ_REMOVE_HEAD(&backlog->answers, link);
     backlog->bytes -= sizeof *unsent + unsent->body_bytes;
     free(unsent);
@@ -246,15 +267,18 @@ static void forward_backlog_pop(struct forward_backlog *backlog)
 static void forward_backlog_send(struct requests *requests, unsigned peer)
 {
     struct forward_backlog *backlog = &requests->forwards->backlogs[peer];
-    for (const struct forward_unsent *unsent;
-         (unsent = STAILQ_FIRST(&backlog->answers)) != NULL &&
-         forward_answer_send(requests, peer, &unsent->head, unsent->body, unsent->body_bytes);)
+    while (!STAILQ_EMPTY(&backlog->answers)) {
+        const struct forward_unsent *unsent = STAILQ_FIRST(&backlog->answers);
+        if (!forward_answer_send(requests, peer, &unsent->head, unsent->body, unsent->body_bytes)) return;
         forward_backlog_pop(backlog);
+    }
 }
 
 void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
                          const struct reply *answer)
 {
+    lk_assert(origin < RAFT_MEMBERS_MAX);
+
     struct forward_backlog *backlog = &requests->forwards->backlogs[origin];
     struct forward_reply head = {.id = id,
                                  .error = (int16_t)answer->error,
@@ -262,22 +286,32 @@ void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id,
                                  .code = answer->code,
                                  .index = answer->index,
                                  .position = answer->position};
+
+    /* An answer must not overtake the backlog. */
     if (backlog->bytes == 0 && forward_answer_send(requests, origin, &head, answer->body, answer->body_bytes)) return;
 
     size_t bytes_max = requests->options.forward_backlog_bytes;
     if (bytes_max == 0) bytes_max = NODE_FORWARD_BACKLOG_BYTES_MAX;
     if (forward_backlog_add(backlog, bytes_max, &head, answer->body, answer->body_bytes)) return;
-    if (head.error == 0 && answer->body_bytes > 0 && is_command) head.error = LOCKSTEP_EREPLIED;
-    if (head.error == 0 && answer->body_bytes > 0) head = (struct forward_reply){.id = id, .error = LOCKSTEP_EFULL};
+
+    /* The backlog is full, so drop the body and use the reserve for the header. A command has been applied, and must
+     * not get EFULL, which would invite a retry. */
+    if (head.error == 0 && answer->body_bytes > 0) {
+        if (is_command)
+            head.error = LOCKSTEP_EREPLIED;
+        else
+            head = (struct forward_reply){.id = id, .error = LOCKSTEP_EFULL};
+    }
     (void)forward_backlog_add(backlog, 2 * bytes_max, &head, NULL, 0);
 }
 
-/* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */
+/* Copies a request and its client's name. Returns false if the request is malformed, or uses unknown fields. */
 static bool forward_request_read(const struct transport_message *message, struct forward_request *ret,
                                  char ret_client[COMMAND_CLIENT_BYTES_MAX])
 {
     if (message->body_bytes < sizeof *ret) return false;
     memcpy(ret, message->body, sizeof *ret);
+
     if (ret->client_bytes > COMMAND_CLIENT_BYTES_MAX || ret->client_bytes > message->body_bytes - sizeof *ret)
         return false;
     memcpy(ret_client, message->body + sizeof *ret, ret->client_bytes);
@@ -292,6 +326,7 @@ void node_forward_request_message(struct requests *requests, const struct transp
         requests->counters.frames_refused++;
         return;
     }
+
     const uint8_t *payload = message->body + sizeof request + request.client_bytes;
     size_t bytes = message->body_bytes - sizeof request - request.client_bytes;
     int rc;
@@ -305,7 +340,7 @@ void node_forward_request_message(struct requests *requests, const struct transp
             .kind = request.command_kind,
             .client = request.client_bytes != 0 ? client : NULL,
             .session = request.session,
-            .seq = request.term != 0 ? request.id : request.seq,
+            .seq = request.term != 0 ? request.id : request.seq, /* lets doubts.c recognize the command */
             .is_traced = request.term != 0,
             .payload = payload,
             .payload_bytes = (uint32_t)bytes,
@@ -331,6 +366,7 @@ void node_forward_request_message(struct requests *requests, const struct transp
         requests->counters.frames_refused++;
         return;
     }
+
     if (rc != 0)
         node_forward_answer(requests, (uint8_t)message->peer, request.id, request.kind == FORWARD_COMMAND,
                             &(struct reply){.error = rc});
@@ -343,10 +379,13 @@ void node_forward_reply_message(struct requests *requests, const struct transpor
         requests->counters.frames_refused++;
         return;
     }
+
     memcpy(&head, message->body, sizeof head);
     struct node_forward_slot *slot = &requests->forwards->table[head.id % NODE_FORWARDS_MAX];
-    /* this forward has ended already */
+
+    /* Ignore a late answer to a request that was cancelled or given up. */
     if (head.id == 0 || slot->id != head.id || slot->peer != message->peer) return;
+
     const struct reply reply = {.error = head.error,
                                 .is_repeated = head.is_repeated != 0,
                                 .code = head.code,
@@ -383,6 +422,7 @@ void node_forwards_reconnected(struct requests *requests, unsigned peer)
 void node_forwards_step(struct requests *requests)
 {
     for (unsigned peer = 0; peer < requests->peers_used; peer++) forward_backlog_send(requests, peer);
+
     if (requests->now_ns < requests->forwards->sweep_ns) return;
     requests->forwards->sweep_ns = requests->now_ns + NODE_FORWARD_SWEEP_NS;
     for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
@@ -413,6 +453,7 @@ static uint64_t forwards_deadline_ns(const struct requests *requests)
 static int forwards_open(struct requests *requests)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) STAILQ_INIT(&requests->forwards->backlogs[peer].answers);
+
     /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
      * not match (T59). */
     requests->forwards->id = requests->env.random(requests->env.context);
@@ -421,9 +462,10 @@ static int forwards_open(struct requests *requests)
 
 static void forwards_close(struct requests *requests)
 {
-    for (struct forward_backlog *backlog = requests->forwards->backlogs;
-         backlog < requests->forwards->backlogs + RAFT_MEMBERS_MAX; backlog++)
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct forward_backlog *backlog = &requests->forwards->backlogs[peer];
         while (backlog->bytes > 0) forward_backlog_pop(backlog);
+    }
 }
 
 const struct requests_module node_forwards_module = {NODE_STATE(forwards), .open = forwards_open,

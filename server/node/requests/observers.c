@@ -5,9 +5,8 @@
  *
  *   IDLE -> READING [observer_read_begin] -> DONE [observers_control_work] -> IDLE [node_observers_step: answered]
  *
- * - Only one question of all observers is answered at a time, in turns, with one packet of at most 64 KiB. The control thread
- *   first reads for lagging peers, and interrupts a search for a position after SEARCH_READS_MAX reads. So observers mostly delay
- *   each other, and hardly the control thread.
+ * - Observers take turns: one request is served at a time, with one packet of at most 64 KiB. The control thread serves
+ *   lagging peers first, and interrupts a search after SEARCH_READS_MAX reads. So observers mostly delay each other.
  * - The node keeps no state for an observer: each question says where to begin, even in the middle of a large entry.
  * - The transport disconnects observers that do not read their answers. */
 #include <string.h>
@@ -32,6 +31,8 @@ enum { SEARCH_READS_MAX = 4, CAPACITY = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BY
 static void answer_send(struct requests *requests)
 {
     struct node_observers *o = requests->observers;
+    lk_assert(o->ret_bytes <= CAPACITY);
+
     local_answer_write(&o->answer, o->packet);
     requests->counters.observer_entries += o->ret_entries;
     requests->transport->ops->answer(requests->transport, o->question.ticket, o->packet,
@@ -56,9 +57,12 @@ static bool needs_log(struct requests *requests)
     struct node_observers *o = requests->observers;
     const struct local_ask *ask = &o->question.ask;
     if (o->base < o->stored && ask->index <= o->stored) return true;
+
     o->answer.error = LOCKSTEP_ENOTFOUND;
     o->answer.index = o->stored;
     if (o->base < o->stored) return false;
+
+    /* The log on disk is empty. Distinguish compacted entries from those that are not stored yet. */
     log_position oldest = oldest_of_empty(requests);
     bool gone = ask->position != 0 ? ask->position < oldest : ask->index <= o->base;
     if (gone) o->answer = (struct local_answer){.number = ask->number, .error = LOCKSTEP_EGONE, .oldest = oldest};
@@ -70,6 +74,7 @@ static void observer_read_begin(struct requests *requests)
     struct node_observers *o = requests->observers;
     struct storage_status status;
     if (!requests->transport->ops->asked(requests->transport, &o->question)) return;
+
     storage_status_read(requests->storage, &status);
     o->base = status.base;
     o->stored = status.stored;
@@ -78,11 +83,13 @@ static void observer_read_begin(struct requests *requests)
     o->ret_bytes = o->ret_entries = 0;
     o->answer = (struct local_answer){
         .number = o->question.ask.number, .index = o->question.ask.index, .offset = o->question.ask.offset};
+
     if (!needs_log(requests)) {
         answer_send(requests);
         node_wake(requests, NODE_LOOP); /* other observers may wait */
         return;
     }
+
     /* release: pairs with the acquire load in observers_control_work; the question must be visible before the
      * state. */
     atomic_store_explicit(&o->state, NODE_LOAD_READING, memory_order_release);
@@ -93,6 +100,7 @@ void node_observers_step(struct requests *requests)
 {
     struct node_observers *o = requests->observers;
     if (requests->transport->ops->asked == NULL) return;
+
     int state = atomic_load_explicit(&o->state, memory_order_acquire); /* pairs with control's release */
     if (state == NODE_LOAD_DONE) {
         atomic_store_explicit(&o->state, NODE_LOAD_IDLE, memory_order_relaxed);
@@ -109,6 +117,7 @@ static bool observer_read_entry(struct requests *requests, raft_index index, con
 {
     struct node_observers *o = requests->observers;
     if (storage_read(requests->control_reader, index, ret_entry, ret) == 0) return true;
+
     /* The observer asks again. The entry was compacted just now, memory was short, or the entry is corrupt and will be
      * removed (J7). */
     o->answer.error = LOCKSTEP_EUNAVAILABLE;
@@ -129,9 +138,11 @@ static bool observer_search(struct requests *requests)
     const log_position wanted = o->question.ask.position;
     const uint8_t *entry;
     struct entry_header header;
+
     for (unsigned reads = 0; reads < SEARCH_READS_MAX; reads++) {
         raft_index middle = o->low + (o->high - o->low + 1) / 2;
         if (!observer_read_entry(requests, middle, &entry, &header)) return true;
+
         if (header.first_position > wanted && o->low == o->high) { /* even the oldest entry begins after the position */
             say_gone(o, &header);
             return true;
@@ -148,6 +159,7 @@ static bool observer_search(struct requests *requests)
             return true;
         }
     }
+
     return false;
 }
 
@@ -158,25 +170,31 @@ static void observer_answer(struct requests *requests)
     const uint8_t *entry;
     struct entry_header header;
     uint8_t *to = o->packet + LOCAL_ANSWER_BYTES;
+
     if (o->answer.index <= o->base) {
         if (observer_read_entry(requests, o->base + 1, &entry, &header)) say_gone(o, &header);
         return;
     }
+
     for (raft_index index = o->answer.index; index <= o->stored; index++) {
-        uint32_t from = index == o->answer.index ? o->answer.offset : 0, capacity = CAPACITY - o->ret_bytes;
+        uint32_t from = index == o->answer.index ? o->answer.offset : 0;
+        uint32_t capacity = CAPACITY - o->ret_bytes;
         if (!observer_read_entry(requests, index, &entry, &header)) break;
         if (from >= header.bytes) {
             o->answer.error = LOCKSTEP_EINVAL;
             break;
         }
+
+        /* An entry is split only if it does not fit into an empty packet. */
         uint32_t bytes = header.bytes - from;
         if (bytes > capacity && o->ret_bytes > 0) break;
         if (bytes > capacity) bytes = capacity;
         memcpy(to + o->ret_bytes, entry + from, bytes);
         o->ret_bytes += bytes;
-        o->ret_entries += from + bytes == header.bytes;
+        if (from + bytes == header.bytes) o->ret_entries++;
         if (from + bytes < header.bytes || from > 0) break;
     }
+
     if (o->ret_bytes > 0) o->answer.error = 0; /* the observer asks again for what failed after these bytes */
 }
 
@@ -185,13 +203,16 @@ static void observers_control_work(struct requests *requests)
     struct node_observers *o = requests->observers;
     /* acquire: pairs with observer_read_begin()'s release */
     if (atomic_load_explicit(&o->state, memory_order_acquire) != NODE_LOAD_READING) return;
+
     bool found = o->answer.index != 0 || observer_search(requests);
     if (found && o->answer.error == 0) observer_answer(requests);
     storage_read_end(requests->control_reader);
+
     if (!found) {
-        node_wake(requests, NODE_CONTROL);
+        node_wake(requests, NODE_CONTROL); /* continue the search after the thread's other work */
         return;
     }
+
     /* release: pairs with the acquire load in node_observers_step(); the answer must be visible before the state. */
     atomic_store_explicit(&o->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(requests, NODE_LOOP);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* operator.c - the operator's requests about the machine. Thread: loop.
- * The caller repeats a request until it is done, so a skip and a raise need no state: each call looks at the log. */
+/* operator.c - the operator's requests about the state machine and the format level. Thread: loop.
+ * The caller repeats a request until it is done. So skipping and finalizing keep no state: each call checks the log. */
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -15,6 +15,7 @@ __attribute__((format(printf, 3, 4))) static void request_end(struct node_machin
     va_start(arguments, format);
     vsnprintf(ret->text, sizeof ret->text, format, arguments);
     va_end(arguments);
+
     ret->error = error;
     ret->done = error == 0;
 }
@@ -24,19 +25,24 @@ static bool request_may_change_machine(const struct requests *requests, struct n
 {
     if (!raft_is_leader(requests->raft))
         ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+
     snprintf(ret->text, sizeof ret->text, "waiting for the other members");
     return ret->error == 0 && !node_machine_change_is_pending(&requests->apply);
 }
 
+/* Handles `machine skip`. A skip that could erase an acknowledged command needs the operator's confirmation (X5). */
 static void request_skip(struct requests *requests, const struct node_machine_request *request,
                          struct node_machine_result *ret)
 {
     const struct machine_record *record = node_record(&requests->apply);
     const struct machine_halt *halt = &requests->machine->halt;
+
+    /* The request is done once the committed record lists the command. */
     for (unsigned i = 0; i < machine_record_skipped(record); i++)
         if (record->skipped[i].position == request->position)
             request_end(ret, 0, "%s", skipped_text(&record->skipped[i]).text);
     if (ret->done || !request_may_change_machine(requests, ret)) return;
+
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
     if (halt->at.index == 0 || halt->at.position != request->position || halt->fault.call != CALL_APPLY) {
@@ -66,7 +72,8 @@ static void request_skip(struct requests *requests, const struct node_machine_re
     }
 }
 
-/* The leader may be the one member that still runs the old build, and must not say then that nothing is left to do. */
+/* The highest format level that any member supports. The leader may be the only member on the old build, and must
+ * not report then that nothing is left to do. */
 static uint32_t request_newest_level(const struct requests *requests, const struct configuration *c)
 {
     uint32_t level = requests->options.build.levels.max;
@@ -77,13 +84,14 @@ static uint32_t request_newest_level(const struct requests *requests, const stru
     return level;
 }
 
-/* U10: every member must read the new level. */
+/* Raises the format level, once every member is known to support the new level (U10). */
 static void request_finalize_upgrade(struct requests *requests, const struct node_machine_request *request,
                                      bool members_change, struct node_machine_result *ret)
 {
     const struct configuration *c = &node_configuration(&requests->replication)->configuration;
     const uint32_t level = request_newest_level(requests, c);
     struct configuration next;
+
     if (requests->machine->is_shard && !request->is_of_shard)
         request_end(
             ret, LOCKSTEP_EINVAL,
@@ -91,13 +99,17 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
             "give --shard N to finalize it alone");
     else if (node_configuration_committed(&requests->replication)->configuration.format_level >= level)
         request_end(ret, 0, "the cluster writes format level %u", level);
-    if (ret->error != 0 || ret->done || !request_may_change_machine(requests, ret) || c->format_level >= level) return;
+    if (ret->error != 0 || ret->done || !request_may_change_machine(requests, ret)) return;
+    if (c->format_level >= level) return; /* appended, but not committed yet */
+
+    /* A node that is just joining has not been checked. */
     if (members_change) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
         const char *name = c->members[i].name;
         const unsigned peer = node_peer_of(&requests->replication, c->members[i].id);
         if (node_report_is_awaited(&requests->apply, c->members[i].id)) return;
+
         /* A report outlives its process, which may have stopped in order to go back to the old release. */
         if (report == NULL ||
             (peer != requests->options.self && !node_peer_link(&requests->replication, peer).connected_in))
@@ -108,8 +120,10 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
                         "%s runs a build that cannot read format level %u; restart it with lockstep %s", name, level,
                         format_release(level).text);
     }
+
     if (ret->error == 0 && request->is_dry_run) request_end(ret, 0, "all members read format level %u", level);
     if (ret->error != 0 || ret->done || node_configuration_prepare(requests, &next) != 0) return;
+
     next.format_level = level;
     (void)node_propose_configuration(requests, &next);
 }
@@ -120,6 +134,7 @@ void requests_machine_request(struct requests *requests, const struct node_machi
     lk_assert(!requests->in_iteration);
     *ret = (struct node_machine_result){.error = 0};
     node_wake(requests, NODE_LOOP);
+
     if (!node_is_operational(requests) || requests->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)

@@ -2,15 +2,17 @@
 /* proposals.c - collect commands in the open entry, seal entries, and report the outcome of every proposal.
  * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
  *   - A proposed command is copied once, into the open entry. Consensus begins when the entry is sealed.
- *   - A full entry is sealed at once. Any other entry is sealed at the end of an iteration if fewer than
+ *   - A full entry is sealed immediately. Any other entry is sealed once per iteration if fewer than
  *     NODE_SEALED_MAX sealed entries are neither committed nor durable here; else it stays open and grows. So at low
  *     load a command does not wait, and under load the entries become larger.
  *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
  *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log
  *     time past the end of a session, so that the session can end. After an outage, no command is sealed until the
  *     majority's time is known.
- *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown, or
- *     doubts.c looks for it; commands in the open entry were certainly not appended. */
+ *   - Every accepted proposal gets exactly one outcome. When leadership ends, commands in the open entry were definitely
+ *     not appended. The outcome of sealed commands is unknown, unless doubts.c finds it.
+ *
+ * By position:   ... has its outcome | answered ... sealed | open_first ... in the open entry | next */
 #include <string.h>
 #include <sys/param.h>
 
@@ -49,7 +51,7 @@ struct node_proposals {
     bool log_resumes;        /* log time has leapt since the last entry */
     raft_index commit_index; /* as log_time_pass() last saw it, */
     uint64_t committed_ns;   /* and when it last moved or had no entry to wait for */
-    uint64_t rewind_ns;      /* M12: the open entry sets log time back by so much */
+    uint64_t rewind_ns;      /* M12: the open entry sets log time back by this much */
 };
 
 uint64_t node_proposals_waiting(const struct requests *requests)
@@ -74,7 +76,8 @@ static uint64_t log_time_gap_ns(const struct requests *requests)
     return MAX(requests->options.election_timeout_ns, 2 * raft_commit_latency_ns(requests->raft));
 }
 
-/* M8: whether commands enter the log, but get no answers. A machine that works through a queue does not count as stopped. */
+/* Whether commands enter the log but get no answers, because commits or the state machine have stalled (M8). A state
+ * machine that is working through a backlog does not count. */
 static bool log_time_is_stopped(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -82,24 +85,31 @@ static bool log_time_is_stopped(struct requests *requests)
     if (commit_index != p->commit_index || commit_index == raft_last_index(requests->raft))
         p->committed_ns = p->log_at_ns;
     p->commit_index = commit_index;
+
     if (p->log_at_ns - p->committed_ns > 2 * log_time_gap_ns(requests)) return true;
+    if (!node_machine_is_late(&requests->apply)) return false;
+    if (node_machine_is_starting(&requests->apply)) return true;
+
     const struct child *child = requests->machine->child;
-    return node_machine_is_late(&requests->apply) &&
-           (node_machine_is_starting(&requests->apply) || child->stuck_ns > requests->options.election_timeout_ns ||
-            child->channel.board->paused_index != 0);
+    return child->stuck_ns > requests->options.election_timeout_ns || child->channel.board->paused_index != 0;
 }
 
-/* M11: log time runs a tenth slower while it is ahead of the majority's clocks. Running faster shortens every timer. So log time
- * does that only just before it would leap: a slow monotonic clock then causes no leaps, each of which would renew all leases. */
+/* Returns how far log time advances in passed_ns, adjusted by up to 10 % towards the majority's time (M11). */
 static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct majority_time time)
 {
-    if (log_ns + passed_ns > time.limit_ns) return passed_ns - MIN(passed_ns / 10, log_ns + passed_ns - time.limit_ns);
-    return log_ns + passed_ns + NODE_LOG_LATE_NS / 10 * 9 < time.reached_ns ? passed_ns + passed_ns / 10 : passed_ns;
+    uint64_t next_ns = log_ns + passed_ns;
+    if (next_ns > time.limit_ns) return passed_ns - MIN(passed_ns / 10, next_ns - time.limit_ns);
+
+    /* Running faster shortens every timer, so do that only just before log time would leap. A slow monotonic clock then
+ * causes no leaps, each of which would renew all leases. */
+    bool is_about_to_leap = next_ns + NODE_LOG_LATE_NS / 10 * 9 < time.reached_ns;
+    return is_about_to_leap ? passed_ns + passed_ns / 10 : passed_ns;
 }
 
-/* M8: advance log time to now. Called whenever a command can be taken. A time in which no command could be taken for
- * log_time_gap_ns() or longer is a gap, because no client could renew a lease. Log time leaps over every gap at once: a later
- * leap would shorten the timers that were set meanwhile. */
+/* Advances log time to now (M8). Called whenever a command could be accepted.
+ *
+ * A period of log_time_gap_ns() or more without that is a gap, in which no client could renew a lease. Log time
+ * leaps over a gap immediately, because a later leap would shorten the timers that were set in the meantime. */
 static void log_time_pass(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -107,10 +117,15 @@ static void log_time_pass(struct requests *requests)
     uint64_t passed_ns = node_clock_ns(requests) - p->log_at_ns;
     p->log_at_ns += passed_ns;
     const bool is_gap = log_time_is_stopped(requests) || passed_ns >= log_time_gap_ns(requests);
-    /* Without the majority's time, this node's own measure of a gap is the best for an entry that is being sealed. */
+
+    /* Without the majority's time, this node's own measurement of the gap is the best estimate. */
     if (!is_gap || !time.is_known) p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
     if (is_gap) p->log_was_stopped = p->log_resumes = true;
-    if (!time.is_known || (!p->log_was_stopped && time.reached_ns <= p->log_ns + NODE_LOG_LATE_NS)) return;
+
+    if (!time.is_known) return;
+    if (!p->log_was_stopped && time.reached_ns <= p->log_ns + NODE_LOG_LATE_NS) return;
+
+    /* Leap forward, never back. The next entry carries ENTRY_RESUMES, which renews all sessions and leases. */
     p->log_ns = MAX(p->log_ns, time.reached_ns);
     p->log_was_stopped = false;
     p->log_resumes = true;
@@ -132,6 +147,7 @@ static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
     log_time_pass(requests);
     const bool resumes = p->log_resumes || type == ENTRY_TERM;
     p->log_resumes = false;
+
     if (p->rewind_ns != 0) {
         node_log(requests, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
                  text_about_duration(p->rewind_ns / NODE_MS).text);
@@ -139,16 +155,19 @@ static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
         p->rewind_ns = 0;
         return ENTRY_RESUMES | ENTRY_REWINDS;
     }
+
     return resumes ? ENTRY_RESUMES : 0;
 }
 
 /* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
 static uint64_t log_time_excess_ns(const struct requests *requests)
 {
-    uint64_t log_ns = requests->proposals->log_ns, limit_ns = node_majority_time(&requests->replication).limit_ns;
+    uint64_t log_ns = requests->proposals->log_ns;
+    uint64_t limit_ns = node_majority_time(&requests->replication).limit_ns;
     return log_ns > limit_ns && log_ns - limit_ns > CLOCKS_APART_NS ? log_ns - limit_ns : 0;
 }
 
+/* Delivers a proposal's outcome to its origin. */
 static void proposal_settle(struct requests *requests, const struct node_pending *pending, const struct reply *outcome)
 {
     if (pending->origin == NODE_ORIGIN_HERE || pending->origin == NODE_ORIGIN_TRACED)
@@ -182,11 +201,14 @@ static void proposals_publish(struct requests *requests, uint8_t *entry, enum en
         .previous_crc = last.crc,
     };
     lk_assert(header.index == raft_last_index(requests->raft) + 1);
+
     entry_seal(entry, &header);
     ring_publish(requests->ring, &header);
+
     requests->counters.entries_appended++;
     requests->counters.bytes_appended += bytes;
     requests->counters.commands_appended += count;
+
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
                                .as.propose = {.index = header.index, .bytes = bytes, .configuration = configuration}};
     const struct raft_result result = node_step(&requests->replication, event);
@@ -200,46 +222,58 @@ static void proposals_seal(struct requests *requests)
     uint8_t *entry = p->open;
     lk_assert(entry != NULL);
     lk_assert(p->open_first == ring_last(requests->ring).next_position);
+
     p->open = NULL;
     proposals_publish(requests, entry, ENTRY_COMMANDS, p->open_bytes, p->open_count, NULL);
     if (p->open_count > 0)
         node_stages_begin(&requests->common, ring_last(requests->ring), p->open_count, p->open_came_ns);
 }
 
+/* Whether the core and the journal can take the open entry now. Sealing cannot fail afterwards. */
 static bool may_seal(const struct requests *requests)
 {
-    return raft_persist_capacity(requests->raft) > NODE_PERSIST_CAPACITY_TO_SEAL &&
-           storage_persist_fits(requests->storage, requests->proposals->open_bytes) &&
-           raft_may_propose(requests->raft, requests->proposals->open_bytes) && !log_time_is_in_doubt(requests);
+    uint32_t bytes = requests->proposals->open_bytes;
+    if (raft_persist_capacity(requests->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL) return false;
+    if (!storage_persist_fits(requests->storage, bytes)) return false;
+
+    return raft_may_propose(requests->raft, bytes) && !log_time_is_in_doubt(requests);
 }
 
-/* Make space in the open entry for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG
- * or EFULL. A full open entry is sealed at once, perhaps in the middle of an iteration's input. This is safe: the core
- * has not changed since the last iteration, so the commands count as earlier than all input that still waits. */
+/* Makes space in the open entry for a command. payload_bytes includes the client's name. Returns 0, EUNAVAILABLE,
+ * ETOOBIG or EFULL.
+ *
+ * A full entry is sealed immediately, even if received messages are still waiting. That is safe: the core has not
+ * seen those messages, so the commands simply count as earlier. */
 static int command_capacity(struct requests *requests, uint32_t payload_bytes)
 {
     struct node_proposals *p = requests->proposals;
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
+
     if (p->term_entry_due || raft_is_transferring(requests->raft) || apply_machine_refuses(&requests->apply))
         return LOCKSTEP_EUNAVAILABLE;
     if (requests->holds_commands) return LOCKSTEP_EUNAVAILABLE;
     if (p->next - p->answered >= requests->options.proposals_max || node_disk_refuses(&requests->replication))
         return LOCKSTEP_EFULL;
+
     uint32_t entry_bytes_max = node_entry_bytes_max(&requests->replication);
     if (ENTRY_HEADER_BYTES + bytes > entry_bytes_max) return LOCKSTEP_ETOOBIG;
     if (p->open != NULL && p->open_bytes + bytes > entry_bytes_max) {
         if (!may_seal(requests)) return LOCKSTEP_EFULL;
         proposals_seal(requests);
     }
+
+    /* Claim the maximum size, because commands are written in place and the final size is not known yet. */
     if (p->open == NULL) {
         if (!raft_may_propose(requests->raft, ENTRY_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
         if (!storage_persist_fits(requests->storage, entry_bytes_max)) return LOCKSTEP_EFULL;
         int rc = ring_claim(requests->ring, entry_bytes_max, &p->open);
         if (rc != 0) return rc;
+
         p->open_bytes = ENTRY_HEADER_BYTES;
         p->open_count = 0;
         p->open_first = ring_last(requests->ring).next_position;
     }
+
     return raft_may_propose(requests->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
 }
 
@@ -249,12 +283,18 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(requests->raft)) return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (requests->options.is_read_only) return LOCKSTEP_EUNAVAILABLE;
+
     if (command->payload_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
+
+    /* Only the leader itself, or an operator's rewind, may append a tick. */
     if (command->kind > COMMAND_SESSION_CLOSE && !command_is_for_machine(command->kind) &&
         origin != NODE_ORIGIN_TICKS && !command->rewinds)
         return LOCKSTEP_EINVAL;
+
+    /* Session and seq come together. The exception is a traced command, which uses seq for its id. */
     if (command_is_for_machine(command->kind) && (command->session == 0) != (command->seq == 0) && !command->is_traced)
         return LOCKSTEP_EINVAL;
+
     if (node_command_is_quarantined(&requests->apply, command)) return LOCKSTEP_EQUARANTINED;
     struct command_header header = {
         .bytes = command->payload_bytes,
@@ -265,17 +305,23 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     };
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
         return LOCKSTEP_EINVAL;
+
     int rc = command_capacity(requests, header.bytes + header.client_bytes);
     if (rc == LOCKSTEP_EFULL && !command->waits) requests->counters.rejected_full++;
     if (rc != 0) return rc;
+
     if (command->rewinds) {
         if (!node_majority_time(&requests->replication).is_known) return LOCKSTEP_EUNAVAILABLE;
         uint64_t excess_ns = log_time_excess_ns(requests);
         if (excess_ns == 0) return LOCKSTEP_EEXIST;
         p->rewind_ns = excess_ns;
     }
+
+    /* The command's position makes the session id unique. */
     if (command->kind == COMMAND_SESSION_OPEN)
         header.session = session_id(replication_cluster_id(&requests->replication), p->next);
+
+    /* Nothing can fail from here on: the command is accepted, and will get exactly one outcome. */
     p->open_bytes += (uint32_t)command_write(p->open + p->open_bytes, &header, command->payload, command->client);
     lk_assert(p->open_bytes <= node_entry_bytes_max(&requests->replication));
     lk_assert(p->next == p->open_first + p->open_count);
@@ -299,12 +345,14 @@ void node_propose_marker(struct requests *requests, enum entry_type type)
     requests->proposals->markers_due |= 1u << type;
 }
 
+/* Appends one of the requested marker entries, if there is space. */
 static void marker_append(struct requests *requests)
 {
-    if (raft_is_transferring(requests->raft) || node_proposals_clear(requests) != 0 ||
-        raft_persist_capacity(requests->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL ||
-        !raft_may_propose(requests->raft, ENTRY_HEADER_BYTES))
-        return;
+    lk_assert(requests->proposals->markers_due != 0);
+    if (raft_is_transferring(requests->raft) || node_proposals_clear(requests) != 0) return;
+    if (raft_persist_capacity(requests->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL) return;
+    if (!raft_may_propose(requests->raft, ENTRY_HEADER_BYTES)) return;
+
     uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
     if (entry == NULL) return;
 
@@ -313,17 +361,26 @@ static void marker_append(struct requests *requests)
     proposals_publish(requests, entry, type, ENTRY_HEADER_BYTES, 0, NULL);
 }
 
+/* Appends the term's first entry, the no-op of the Raft paper (section 8). Committing it also commits the entries of
+ * earlier leaders (R4). */
 static void term_begin(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
+    lk_assert(p->open == NULL);
+
+    /* Continue from the last entry's time, and treat the election as a gap (M8). */
     p->log_ns = ring_last(requests->ring).time_ns;
     p->log_at_ns = p->committed_ns = node_clock_ns(requests);
     p->log_was_stopped = true;
     if (p->log_ns == 0 && log_time_is_in_doubt(requests)) return; /* a new log has no time to continue from */
+
     uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
     if (entry == NULL) return; /* the next iteration tries again */
+
     p->term_entry_due = false;
     proposals_publish(requests, entry, ENTRY_TERM, ENTRY_HEADER_BYTES, 0, NULL);
+
+    /* No client waits here for the commands of earlier leaders. */
     p->answered = p->next = ring_last(requests->ring).next_position;
     node_machine_answer_from(&requests->apply, &p->answered);
 }
@@ -336,20 +393,26 @@ void node_proposals_step(struct requests *requests)
         term_begin(requests);
         return;
     }
+
+    /* Group commit: while enough entries are in flight, let the open entry grow. */
     raft_index settled = MAX(raft_commit_index(requests->raft), raft_durable_index(requests->raft));
     if (raft_last_index(requests->raft) - settled >= NODE_SEALED_MAX) return;
     if (p->open != NULL && p->open_count > 0) {
         if (!may_seal(requests)) return;
         proposals_seal(requests);
     }
+
     if (p->markers_due != 0 && !requests->stopping) marker_append(requests);
-    /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
+
+    /* M8: log time may advance only if a keep-alive that arrived now would enter the log immediately. */
     if (requests->stopping || command_capacity(requests, 0) != 0 || !may_seal(requests)) return;
     log_time_pass(requests);
     if (log_time_is_stopped(requests)) return;
+
+    /* Replicas learn the time only from entries. Seal an empty one to publish a leap, or to let a session expire. */
     uint64_t session_due_ns = node_machine_status(&requests->apply)->session_due_ns;
-    if (p->log_resumes || (session_due_ns <= p->log_ns && ring_last(requests->ring).time_ns < session_due_ns))
-        proposals_seal(requests);
+    bool expires_session = session_due_ns <= p->log_ns && ring_last(requests->ring).time_ns < session_due_ns;
+    if (p->log_resumes || expires_session) proposals_seal(requests);
 }
 
 /* Whether the state machine will still answer sealed commands. Those of the open entry are in no log. */
@@ -360,6 +423,7 @@ static bool proposals_await_answers(const struct requests *requests)
     return p->answered < sealed_end && !apply_machine_refuses(&requests->apply);
 }
 
+/* Delays a leadership transfer until the sealed commands are answered. Their outcome would otherwise be unknown. */
 void node_proposals_drain_step(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -382,11 +446,13 @@ int node_proposals_clear(struct requests *requests)
     struct node_proposals *p = requests->proposals;
     if (p->term_entry_due) return LOCKSTEP_EUNAVAILABLE;
     if (p->open == NULL) return 0;
+
     if (p->open_count > 0) {
         if (!may_seal(requests)) return LOCKSTEP_EFULL;
         proposals_seal(requests);
         return 0;
     }
+
     ring_abandon(requests->ring);
     p->open = NULL;
     return 0;
@@ -398,8 +464,10 @@ int node_configuration_prepare(struct requests *requests, struct configuration *
     raft_member about;
     int rc = node_proposals_clear(requests);
     if (rc != 0) return rc;
+
     *ret = node_configuration(&requests->replication)->configuration;
     node_configuration_core(ret, &now);
+
     /* SAME: this leader may change the configuration now, and no other change is under way. */
     return raft_change_plan(requests->raft, &now, false, &plan, &about) == RAFT_CHANGE_SAME ? 0 : LOCKSTEP_EUNAVAILABLE;
 }
@@ -408,17 +476,23 @@ int node_propose_configuration(struct requests *requests, const struct configura
 {
     uint8_t body[CONFIGURATION_BYTES_MAX];
     struct raft_configuration core;
-    uint32_t body_bytes = configuration_write(configuration, body), bytes = ENTRY_HEADER_BYTES + body_bytes;
+    uint32_t body_bytes = configuration_write(configuration, body);
+    uint32_t bytes = ENTRY_HEADER_BYTES + body_bytes;
     lk_assert(requests->proposals->open == NULL && raft_is_leader(requests->raft));
+
     if (raft_is_transferring(requests->raft))
         return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
+
     uint8_t *entry = proposals_claim(requests, bytes);
     if (entry == NULL) return LOCKSTEP_EFULL;
+
+    /* Record the configuration first, because that can fail and publishing cannot be undone. */
     int rc = node_configuration_push(&requests->replication, ring_last(requests->ring).index + 1, configuration);
     if (rc != 0) {
         ring_abandon(requests->ring);
         return rc;
     }
+
     memcpy(entry + ENTRY_HEADER_BYTES, body, body_bytes);
     node_configuration_core(configuration, &core);
     proposals_publish(requests, entry, ENTRY_CONFIGURATION, bytes, 0, &core);
@@ -429,8 +503,10 @@ bool node_propose_silence(struct requests *requests, raft_member id)
 {
     uint32_t bytes = ENTRY_HEADER_BYTES + sizeof id;
     if (node_proposals_clear(requests) != 0 || !raft_may_propose(requests->raft, bytes)) return false;
+
     uint8_t *entry = proposals_claim(requests, bytes);
     if (entry == NULL) return false;
+
     memcpy(entry + ENTRY_HEADER_BYTES, &id, sizeof id);
     proposals_publish(requests, entry, ENTRY_SILENCE, bytes, 0, NULL);
     node_wake(requests, NODE_LOOP);
@@ -449,7 +525,8 @@ void node_proposals_lead(struct requests *requests)
     p->term_entry_due = true;
 }
 
-/* M13: the log still ends with this leader's entries, so the newest has the term of all waiting proposals. */
+/* Ends the wait of all sealed proposals when leadership is lost. The next leader may or may not commit them. The log
+ * still ends with this leader's entries, so the last entry has the term of all these proposals (M13). */
 static void proposals_doubt_sealed(struct requests *requests, log_position sealed_end)
 {
     struct node_proposals *p = requests->proposals;
@@ -457,12 +534,16 @@ static void proposals_doubt_sealed(struct requests *requests, log_position seale
                                   .first_index =
                                       MIN(ring_last(requests->ring).index, raft_commit_index(requests->raft) + 1),
                                   .is_position = true};
-    for (struct ring_slot slot; p->answered < sealed_end && ring_find(requests->ring, trace.first_index, &slot) == 0;
-         trace.first_index--) {
+
+    /* Find the entry with the oldest unanswered command, which may be committed already. */
+    struct ring_slot slot;
+    while (p->answered < sealed_end && ring_find(requests->ring, trace.first_index, &slot) == 0) {
         struct entry_header header;
         memcpy(&header, ring_at(requests->ring, slot.pos), sizeof header);
         if (header.first_position <= p->answered) break;
+        trace.first_index--;
     }
+
     while (p->answered < sealed_end) {
         const struct node_pending *pending = pending_at(requests, p->answered);
         trace.tag = pending->tag;
@@ -477,17 +558,23 @@ static void proposals_doubt_sealed(struct requests *requests, log_position seale
 void node_proposals_lose(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
+    lk_assert(p->answered <= p->next);
+
     log_position sealed_end = p->next;
     if (p->open != NULL) {
         sealed_end = p->open_first;
         ring_abandon(requests->ring);
         p->open = NULL;
     }
+
     node_stages_forget(&requests->common);
     node_machine_answer_from(&requests->apply, NULL);
     proposals_doubt_sealed(requests, sealed_end);
+
+    /* The rest were in the open entry, which never left this node. Clients can safely retry them. */
     while (p->answered != p->next)
         proposal_settle(requests, pending_at(requests, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
+
     p->term_entry_due = false;
     p->markers_due = 0;
     p->rewind_ns = 0;
@@ -508,9 +595,12 @@ void node_proposals_give_up(struct requests *requests, log_position position)
 void node_proposals_answer(struct requests *requests, log_position position, const struct reply *reply)
 {
     struct node_proposals *p = requests->proposals;
-    /* the answer belongs to an earlier leadership */
+
+    /* Nobody waits for commands from an earlier term of leadership, or for those that a restarted child replays. */
     if (position < p->answered || position >= p->next) return;
-    node_proposals_give_up(requests, position); /* the machine has started again from a snapshot that contains those */
+
+    /* Answers are missing if the state machine has restarted from a snapshot that contains those commands. */
+    node_proposals_give_up(requests, position);
     proposal_settle(requests, pending_at(requests, p->answered++), reply);
 }
 
@@ -518,6 +608,7 @@ static void proposals_status(const struct requests *requests, struct node_status
 {
     if (requests->options.is_read_only)
         node_warn(ret, PROBLEM_READ_ONLY, "this node is read-only: it takes no command, and fires no timer");
+
     if (!node_is_operational(requests) || !raft_is_leader(requests->raft) || requests->proposals->term_entry_due)
         return;
     uint64_t excess_ns = log_time_excess_ns(requests);

@@ -11,10 +11,12 @@
  * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of an
  *     iteration share one ticket, requested after the iteration's messages were stepped. A read runs once its index is
  *     applied.
- * An index includes everything that was acknowledged before the index was asked for. So BOUNDED_STALE needs only this node's
- * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
- * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
- * other queries. */
+ *
+ * A read index covers everything that was acknowledged before the index was requested. So BOUNDED_STALE needs only this
+ * node's clock: an index's age counts from the request, never from the answer.
+ *
+ * A query is "parked" if its index is not committed here yet. Such queries have their own queue, because they may wait
+ * for a long time and must not delay the others. */
 #include <string.h>
 
 #include "server/node/requests/requests.h"
@@ -66,10 +68,10 @@ struct node_reads {
     uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
     /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
     uint64_t parked_bytes;
-    uint64_t serves_until_ns[RAFT_MEMBERS_MAX]; /* by peer: for so long its last request for an index counts */
+    uint64_t serves_until_ns[RAFT_MEMBERS_MAX]; /* by peer: until when its last request for an index counts */
 };
 
-enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
+enum { INDEX_HEARTBEATS = 2 }; /* heartbeats without an answer before the leader is asked again */
 
 static uint64_t reads_capacity(const struct requests *requests)
 {
@@ -85,6 +87,8 @@ static uint32_t read_slot_take(struct requests *requests, uint8_t origin, uint64
 {
     struct node_reads *r = requests->reads;
     uint32_t query = r->free;
+    lk_assert(query < requests->options.queries_max);
+
     r->free = r->table[query].next_free;
     r->taken++;
     r->table[query] = (struct node_query_slot){.tag = tag,
@@ -97,16 +101,20 @@ static uint32_t read_slot_take(struct requests *requests, uint8_t origin, uint64
 
 static void read_slot_free(struct requests *requests, uint32_t query)
 {
+    lk_assert(requests->reads->table[query].state != NODE_QUERY_FREE); /* each query is answered only once */
+
     requests->reads->table[query].state = NODE_QUERY_FREE;
     requests->reads->table[query].next_free = requests->reads->free;
     requests->reads->free = query;
     requests->reads->taken--;
 }
 
+/* Frees the query's slot, and delivers the answer to its origin. */
 static void read_settle(struct requests *requests, uint32_t query, const struct reply *answer)
 {
     struct node_query_slot slot = requests->reads->table[query];
     read_slot_free(requests, query);
+
     if (slot.origin == NODE_ORIGIN_HERE)
         requests->owner.queried(requests->owner.context, slot.tag, answer);
     else if (slot.origin == NODE_ORIGIN_EVENTS)
@@ -119,6 +127,7 @@ static void read_settle(struct requests *requests, uint32_t query, const struct 
 
 /* --- the queues --- */
 
+/* The size of a record in a queue, padded so that the next record is aligned. */
 static uint64_t read_record_bytes(uint32_t bytes)
 {
     return (sizeof(struct node_read) + bytes + 7) & ~UINT64_C(7);
@@ -129,16 +138,20 @@ static uint64_t read_record_bytes(uint32_t bytes)
 static bool read_put(struct requests *requests, struct node_read_queue *q, const struct node_read *read,
                      const uint8_t *query)
 {
-    uint64_t capacity = reads_capacity(requests), needed = read_record_bytes(read->bytes);
+    uint64_t capacity = reads_capacity(requests);
+    uint64_t needed = read_record_bytes(read->bytes);
     uint64_t to_end = capacity - (q->tail & (capacity - 1));
     uint64_t skip = to_end < needed ? to_end : 0;
     if (needed > capacity || q->tail + skip + needed - q->head > capacity) return false;
+
     if (skip >= sizeof(struct node_read)) {
         struct node_read filler = {.query = UINT32_MAX, .bytes = (uint32_t)(skip - sizeof(struct node_read))};
         memcpy(q->bytes + (q->tail & (capacity - 1)), &filler, sizeof filler);
     }
+
     uint8_t *at = q->bytes + ((q->tail + skip) & (capacity - 1));
     memcpy(at, read, sizeof *read);
+
     /* memmove: parked_compact() moves records within the queue */
     if (read->bytes > 0) memmove(at + sizeof *read, query, read->bytes);
     q->tail += skip + needed;
@@ -160,6 +173,7 @@ static struct node_read *read_queue_at(struct requests *requests, struct node_re
         else
             return read;
     }
+
     return NULL;
 }
 
@@ -178,35 +192,42 @@ static raft_index reads_limit(const struct requests *requests)
 static int read_run(struct requests *requests, const struct node_read *read, const uint8_t *query)
 {
     struct node_reads *r = requests->reads;
-    int rc;
+
     if (read->record.min_index <= reads_limit(requests)) {
-        rc = node_queries_add(&requests->apply, read->query, &read->record, query, read->bytes);
+        int rc = node_queries_add(&requests->apply, read->query, &read->record, query, read->bytes);
         if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
-    } else {
-        rc = read_put(requests, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
-        if (rc == 0) r->parked_bytes += read_record_bytes(read->bytes);
-        if (rc == 0 && read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
+        return rc;
     }
-    return rc;
+
+    if (!read_put(requests, &r->queues[NODE_READS_PARKED], read, query)) return LOCKSTEP_EFULL;
+    r->parked_bytes += read_record_bytes(read->bytes);
+    if (read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
+    return 0;
 }
 
 /* Continue a read with the index that the leader gave for the time read->asked_ns, or end it with an error. */
 static void read_release(struct requests *requests, struct node_read *read, int error, raft_index index)
 {
     struct node_reads *r = requests->reads;
+
+    /* Remember the freshest index for BOUNDED_STALE queries, even if this query was cancelled. */
     if (error == 0 && read->asked_ns > r->known_ns) {
         r->known_ns = read->asked_ns;
         r->known_index = index;
     }
+
     if (r->table[read->query].state == NODE_QUERY_CANCELLED) {
         read_slot_free(requests, read->query);
         return;
     }
+
     if (error == 0 && read->index_only) {
         read_settle(requests, read->query,
                     &(struct reply){.index = index, .position = raft_current_term(requests->raft)});
         return;
     }
+
+    /* If the era ends before the answer, only entries up to the read index are safe from a skip; see node_era(). */
     r->table[read->query].shows_max = r->table[read->query].era == node_era(&requests->replication) ? index : 0;
     if (read->record.min_index < index) read->record.min_index = index;
     if (error == 0) error = read_run(requests, read, (const uint8_t *)(read + 1));
@@ -214,20 +235,29 @@ static void read_release(struct requests *requests, struct node_read *read, int 
     if (error != 0) read_settle(requests, read->query, &(struct reply){.error = error});
 }
 
+/* Continues the queued reads up to ready_ticket with this index, and fails the others up to failed_ticket. */
 static void queue_release(struct requests *requests, struct node_read_queue *q, uint64_t ready_ticket,
                           uint64_t failed_ticket, raft_index index)
 {
     while (q->head != q->ticketed) {
         struct node_read *read = read_queue_at(requests, q, &q->head);
         if (read == NULL || q->head >= q->ticketed) break;
+
         bool ready = read->ticket != 0 && read->ticket <= ready_ticket;
         if (!ready && read->ticket > failed_ticket) break;
-        /* For a linearizable query the caller is told to ask the leader; a follower read may be repeated at this node. */
-        bool other_leads = requests->leader != 0 && requests->leader != requests->identity.member_id;
-        bool go_there = other_leads && q == &requests->reads->queues[NODE_READS_ROUNDS];
+
+        int error = 0;
+        if (!ready) {
+            /* Redirect a linearizable query to the new leader. A follower read can be retried on this node. */
+            bool other_leads = requests->leader != 0 && requests->leader != requests->identity.member_id;
+            bool redirects = other_leads && q == &requests->reads->queues[NODE_READS_ROUNDS];
+            error = redirects ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+        }
+
         q->head += read_record_bytes(read->bytes);
-        read_release(requests, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
+        read_release(requests, read, error, index);
     }
+
     if (q->head == q->tail) q->head = q->tail = q->ticketed = 0; /* so that few pages of the queue are used */
     node_queries_give(&requests->apply);
 }
@@ -241,6 +271,7 @@ static int queue_choose(const struct requests *requests, const struct node_query
     bool leads = raft_is_leader(requests->raft);
     *ret_queue = leads ? NODE_READS_ROUNDS : NODE_READS_INDEXES;
     *ret_index = 0;
+
     switch (query->consistency) {
     case NODE_LINEARIZABLE:
         if (leads) return 0;
@@ -258,25 +289,31 @@ static int queue_choose(const struct requests *requests, const struct node_query
     return leads || requests->leader != 0 ? 0 : LOCKSTEP_EUNAVAILABLE;
 }
 
+/* Accepts a query, or with index_only a request for a read index. After an error, no answer will follow. */
 static int query_take(struct requests *requests, const struct node_query *query, bool index_only, uint8_t origin,
                       uint64_t tag)
 {
     struct node_reads *r = requests->reads;
     if (!node_is_operational(requests)) return LOCKSTEP_EUNAVAILABLE;
     if (query->query_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
+
+    /* An index from another cluster, or from before a restore, means nothing in this log. */
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
     if (checks_cluster && query->cluster_id != replication_cluster_id(&requests->replication))
         return LOCKSTEP_ENOTFOUND;
+
     uint64_t now_ns = node_clock_ns(requests);
     unsigned queue;
     raft_index index;
     int rc = queue_choose(requests, query, now_ns, &queue, &index);
     if (rc != 0) return rc;
     if (apply_machine_refuses(&requests->apply)) return LOCKSTEP_EUNAVAILABLE; /* X4: a follower gets no index either */
+
     if (r->free == UINT32_MAX) {
         requests->counters.rejected_full++;
         return LOCKSTEP_EFULL;
     }
+
     struct node_read read = {
         .record = {.kind = query->kind, .min_index = query->min_index > index ? query->min_index : index},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
@@ -286,11 +323,13 @@ static int query_take(struct requests *requests, const struct node_query *query,
     };
     if (query->client != NULL)
         memcpy(read.record.client, query->client, strnlen(query->client, sizeof read.record.client - 1));
+
     if (queue == NODE_READ_QUEUES) {
         rc = read_run(requests, &read, query->query);
     } else if (!read_put(requests, &r->queues[queue], &read, query->query)) {
         rc = LOCKSTEP_EFULL;
     }
+
     if (rc == LOCKSTEP_EFULL) requests->counters.rejected_full++;
     if (rc != 0)
         read_slot_free(requests, read.query);
@@ -306,6 +345,7 @@ int node_query_from(struct requests *requests, const struct node_query *query, u
 
 int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag)
 {
+    /* A peer's request must be served by the leader itself, and is never passed on. */
     const struct node_query query = {.consistency = origin < RAFT_MEMBERS_MAX ? NODE_LINEARIZABLE : NODE_FOLLOWER};
     if (origin < RAFT_MEMBERS_MAX) requests->reads->serves_until_ns[origin] = requests->now_ns + NODE_SERVES_NS;
     return query_take(requests, &query, true, origin, tag);
@@ -318,21 +358,25 @@ bool node_peer_serves_reads(const struct requests *requests, unsigned peer)
 
 /* --- the step --- */
 
+/* Requests one ticket from the core for all linearizable reads that have arrived since the last iteration. */
 void node_read_round_step(struct requests *requests)
 {
     struct node_read_queue *q = &requests->reads->queues[NODE_READS_ROUNDS];
     struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL) return;
+
     /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
     struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(requests)};
     const struct raft_result result = node_step(&requests->replication, event);
     if (result.error == LOCKSTEP_EFULL) return; /* the next iteration asks again */
+
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
         /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
         read->ticket = result.error == 0 ? result.read_ticket : 0;
         read->asked_ns = event.now_ns;
         q->ticketed += read_record_bytes(read->bytes);
     }
+
     if (result.error != 0) queue_release(requests, q, 0, UINT64_MAX, 0);
 }
 
@@ -350,12 +394,17 @@ static void ask_index(struct requests *requests)
         r->index_due_ns = requests->now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
         (void)node_forward_index(requests, r->index_ticket);
     }
+
     struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL || r->index_due_ns != UINT64_MAX) return;
-    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(requests);
+
+    /* New reads cannot use an open request, which was sent before they arrived (R5). */
+    uint64_t ticket = r->index_ticket + 1;
+    uint64_t now_ns = node_clock_ns(requests);
     bool may_ask = !raft_is_leader(requests->raft) && !requests->stopping;
     int rc = may_ask ? node_forward_index(requests, ticket) : LOCKSTEP_EUNAVAILABLE;
     if (rc == LOCKSTEP_EFULL) return; /* the next iteration tries again */
+
     r->index_ticket = ticket;
     if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
@@ -363,6 +412,7 @@ static void ask_index(struct requests *requests)
         read->asked_ns = now_ns;
         q->ticketed += read_record_bytes(read->bytes);
     }
+
     if (rc != 0) queue_release(requests, q, 0, ticket, 0);
 }
 
@@ -371,6 +421,8 @@ void node_reads_index(struct requests *requests, uint64_t ticket, int error, raf
     struct node_reads *r = requests->reads;
     if (ticket != r->index_ticket || r->index_due_ns == UINT64_MAX) return; /* answered before */
     r->index_due_ns = UINT64_MAX;
+
+    /* The answer also tells us the commit index, so the reads need not wait for the next heartbeat. */
     const struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .as.committed = {.index = index, .term = term}};
     if (error == 0) node_step(&requests->replication, event);
     queue_release(requests, &r->queues[NODE_READS_INDEXES], error == 0 ? ticket : 0, ticket, index);
@@ -379,9 +431,14 @@ void node_reads_index(struct requests *requests, uint64_t ticket, int error, raf
 /* Close the gaps of reads that ended before older ones, so that a read that waits long occupies only its own bytes. */
 static void parked_compact(struct requests *requests)
 {
-    struct node_read_queue *q = &requests->reads->queues[NODE_READS_PARKED], old = *q;
+    struct node_read_queue *q = &requests->reads->queues[NODE_READS_PARKED];
+    struct node_read_queue old = *q;
     q->tail = q->head;
-    for (struct node_read *read; (read = read_queue_at(requests, &old, &old.head)) != NULL;) {
+
+    for (;;) {
+        struct node_read *read = read_queue_at(requests, &old, &old.head);
+        if (read == NULL) return;
+
         const struct node_read kept = *read;
         bool put = read_put(requests, q, &kept, (const uint8_t *)(read + 1)); /* a record only moves towards the head */
         lk_assert(put);
@@ -398,32 +455,46 @@ static void reads_unpark(struct requests *requests)
     raft_index commit = reads_limit(requests);
     bool too_late = requests->now_ns >= r->parked_due_ns;
     if (commit == r->parked_commit && !too_late && !requests->stopping) return;
+
     r->parked_commit = commit;
     r->parked_due_ns = UINT64_MAX;
-    struct node_read *read;
-    for (uint64_t at = q->head; (read = read_queue_at(requests, q, &at)) != NULL;
-         at += read_record_bytes(read->bytes)) {
-        int error = requests->stopping                      ? LOCKSTEP_EUNAVAILABLE
-                    : requests->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT
-                                                            : 0;
+
+    uint64_t at = q->head;
+    for (;;) {
+        struct node_read *read = read_queue_at(requests, q, &at);
+        if (read == NULL) break;
+        at += read_record_bytes(read->bytes);
+
+        int error = 0;
+        if (requests->stopping)
+            error = LOCKSTEP_EUNAVAILABLE;
+        else if (requests->now_ns >= read->deadline_ns)
+            error = LOCKSTEP_ETIMEDOUT;
+
         bool cancelled = r->table[read->query].state == NODE_QUERY_CANCELLED;
         if (!cancelled && error == 0 && read->record.min_index > commit) {
             if (read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
             continue;
         }
+
         if (!cancelled && error == 0) error = read_run(requests, read, (const uint8_t *)(read + 1));
         if (error == LOCKSTEP_EFULL) { /* the mailbox is full: the machine's next answers start an iteration */
-            r->parked_commit = 0;
+            r->parked_commit = 0;      /* forces another pass */
             r->parked_due_ns = read->deadline_ns < r->parked_due_ns ? read->deadline_ns : r->parked_due_ns;
             break;
         }
+
         if (cancelled)
             read_slot_free(requests, read->query);
         else if (error != 0)
             read_settle(requests, read->query, &(struct reply){.error = error});
+
         read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
+        lk_assert(r->parked_bytes >= read_record_bytes(read->bytes));
         r->parked_bytes -= read_record_bytes(read->bytes);
     }
+
+    /* Drop finished records at the head, and compact once the gaps take up half of the queue. */
     (void)read_queue_at(requests, q, &q->head);
     if (q->tail - q->head > r->parked_bytes + reads_capacity(requests) / 2) parked_compact(requests);
     node_queries_give(&requests->apply);
@@ -446,11 +517,15 @@ void node_reads_answer(struct requests *requests, uint32_t tag, const struct rep
     lk_assert(tag < requests->options.queries_max);
     const struct node_query_slot *slot = &requests->reads->table[tag];
     lk_assert(slot->state == NODE_QUERY_RUNNING);
+
     if (answer->is_partial) {
         if (slot->origin == NODE_ORIGIN_HERE && requests->owner.query_chunk != NULL)
             requests->owner.query_chunk(requests->owner.context, slot->tag, answer);
         return;
     }
+
+    /* In a new era, this replica may have applied a command that the leader has skipped without our promise (X5).
+     * The answer must not reveal that command. */
     bool shows_too_much = slot->era != node_era(&requests->replication) && answer->index > slot->shows_max;
     read_settle(requests, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }
@@ -460,8 +535,10 @@ bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin
     struct node_reads *r = requests->reads;
     struct node_query_slot *slot = &r->table[place];
     if (slot->origin != origin || slot->tag != tag) return false;
+
     if (slot->state == NODE_QUERY_RUNNING) node_queries_abandon(&requests->apply, place);
     if (slot->state != NODE_QUERY_WAITING) return false;
+
     slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next iteration */
     r->parked_due_ns = 0;
     return true;
@@ -472,9 +549,11 @@ static int reads_open(struct requests *requests)
     struct node_reads *r = requests->reads;
     r->table = node_alloc(&requests->common, requests->options.queries_max * sizeof *r->table);
     if (r->table == NULL) return LOCKSTEP_ENOMEM;
+
     for (uint32_t i = 0; i < requests->options.queries_max; i++)
         r->table[i].next_free = i + 1 < requests->options.queries_max ? i + 1 : UINT32_MAX;
     r->parked_due_ns = r->index_due_ns = UINT64_MAX;
+
     uint8_t *bytes = node_reserve(&requests->common, NODE_READ_QUEUES * reads_capacity(requests));
     if (bytes == NULL) return LOCKSTEP_ENOMEM;
     for (unsigned i = 0; i < NODE_READ_QUEUES; i++) r->queues[i].bytes = bytes + i * reads_capacity(requests);

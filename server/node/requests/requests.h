@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* requests.h - the layer that handles the requests of clients and of the operator. It has the leader's way into the
- * log.
+/* requests.h - the layer that handles the requests of clients and operators. Only this layer appends new entries.
  * Thread: loop, unless a comment names another thread. */
 #ifndef LOCKSTEP_SERVER_NODE_REQUESTS_REQUESTS_H
 #define LOCKSTEP_SERVER_NODE_REQUESTS_REQUESTS_H
@@ -8,6 +7,7 @@
 #include "server/node/apply/apply.h"
 #include "server/node/common/telemetry.h"
 
+/* The origin of a request says where its answer goes: a peer number, or one of these values. */
 enum {
     NODE_ORIGIN_HERE = 0xff,    /* the request came from a client of this node, not from a peer */
     NODE_ORIGIN_TICKS = 0xfe,   /* the command is this leader's own tick */
@@ -61,7 +61,7 @@ struct backup_ages node_backups_known(const struct requests *requests);
 /* Another member has reported its own backups. */
 void node_backups_hear(struct requests *requests, struct backup_ages ages);
 
-/* --- doubts.c: finds out what has become of a traced command after its leader was lost. */
+/* --- doubts.c: determines the outcome of a traced command after its leader was lost. */
 /* M13: how to recognise a command in the log. */
 struct command_trace {
     uint64_t tag;           /* for the owner */
@@ -70,7 +70,8 @@ struct command_trace {
     bool is_position;       /* this node has appended the command itself */
     uint64_t number;        /* the command's position then; otherwise its seq, which is the id of the forward */
 };
-/* Take over a command whose outcome is unknown. The owner gets exactly one outcome, perhaps at once. */
+
+/* Take over a command with an unknown outcome. The owner gets exactly one outcome, possibly from within this call. */
 void node_doubts_add(struct requests *requests, const struct command_trace *trace);
 
 /* --- events.c: keeps the machine's newest events, and decides how far watchers may read them. */
@@ -85,11 +86,13 @@ void node_events_index(struct requests *requests, const struct reply *answer);
 int node_forward_command(struct requests *requests, const struct node_command *command, uint64_t tag);
 int node_forward_query(struct requests *requests, const struct node_query *query, uint64_t tag);
 int node_forward_index(struct requests *requests, uint64_t ticket);
+
 /* Cancel a query of this node that was forwarded. place: its slot in the table. Returns false if the leader cannot
  * be told now. */
 bool node_forward_cancel(struct requests *requests, uint32_t place);
 /* Whether no request waits for the leader, and no answer for the transport. */
 bool node_forwards_idle(const struct requests *requests);
+
 /* End all requests that wait for the previous leader. */
 void node_forwards_leader_changed(struct requests *requests);
 /* The connection has ended, so no answer will come from this peer. */
@@ -99,37 +102,44 @@ void node_forwards_reconnected(struct requests *requests, unsigned peer);
 
 void node_forward_request_message(struct requests *requests, const struct transport_message *message);
 void node_forward_reply_message(struct requests *requests, const struct transport_message *message);
+
 /* At the leader: answer the request `id` of the peer `origin`. The answer is copied, and waits while the transport is
  * full. If that backlog is full, too, a command gets EREPLIED instead of its reply, and a query EFULL. */
 void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
                          const struct reply *answer);
 
-/* --- proposals.c: the leader's way into the log. */
+/* --- proposals.c: appends entries on the leader. */
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag);
+
 /* Seal the open entry, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
  * not possible in this iteration. */
 int node_proposals_clear(struct requests *requests);
 /* As node_proposals_clear(), and copy the newest configuration for a change that keeps the members. */
 int node_configuration_prepare(struct requests *requests, struct configuration *ret);
+
 /* Append a configuration as an entry of its own. No entry may be open. After an error nothing has changed: EFULL,
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct requests *requests, const struct configuration *configuration);
+
 /* As the leader, append an ENTRY_SNAPSHOT (N1) or an ENTRY_REPLY_RESET (D6) as soon as there is space. */
 void node_propose_marker(struct requests *requests, enum entry_type type);
 /* X5: append the log entry that names a silent member. Returns false if that is not possible in this iteration. */
 bool node_propose_silence(struct requests *requests, raft_member id);
+
 /* The log was opened, or replaced by a snapshot. The next command has this position. */
 void node_proposals_begin_at(struct requests *requests, log_position next);
 void node_proposals_lead(struct requests *requests); /* leadership has begun */
 /* Leadership has ended: report an outcome for every waiting proposal. */
 void node_proposals_lose(struct requests *requests);
+
 /* The machine has applied a command: report the outcome. */
 void node_proposals_answer(struct requests *requests, log_position position, const struct reply *reply);
 /* The position of the oldest proposal that waits for its outcome, or of the next proposal. */
 log_position node_proposals_unanswered(const struct requests *requests);
 /* The machine will not answer the committed proposals before this position: their outcome is unknown. */
 void node_proposals_give_up(struct requests *requests, log_position position);
+
 /* M8: a leader's log time. No later entry has an earlier time, unless it rewinds (M12). */
 uint64_t node_proposals_log_ns(const struct requests *requests);
 /* When log time last advanced, by the monotonic clock. It does not advance while no command can enter the log. */
@@ -142,15 +152,17 @@ uint64_t node_proposals_waiting(const struct requests *requests);
 int node_query_from(struct requests *requests, const struct node_query *query, uint8_t origin, uint64_t tag);
 /* Whether this peer has asked for an index within the last second, so it has readers or watchers of its own. */
 bool node_peer_serves_reads(const struct requests *requests, unsigned peer);
-/* A follower, events.c or backups.c asks for the index that the leader has committed. The answer's index is the result. */
+
+/* Request a read index, for a follower, events.c or backups.c. The result is the answer's index. */
 int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag);
 /* The leader's answer to the request with this ticket, or an error. term: the leader's term when it answered. */
 void node_reads_index(struct requests *requests, uint64_t ticket, int error, raft_index index, raft_term term);
 /* The core has confirmed the rounds up to ready_ticket with this index, and given up those up to failed_ticket. */
 void node_reads_release(struct requests *requests, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
-/* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its place by now. */
+
+/* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its slot by now. */
 bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin, uint64_t tag);
-/* How many of the queries_max places are taken. */
+/* How many of the queries_max slots are taken. */
 uint32_t node_reads_waiting(const struct requests *requests);
 /* The machine has answered a query. */
 void node_reads_answer(struct requests *requests, uint32_t tag, const struct reply *answer);
@@ -186,6 +198,7 @@ bool node_upgrade_has_priority(const struct requests *requests);
 /* Make the next configuration: the same members, and a new machine change. */
 int node_machine_change_begin(struct requests *requests, enum machine_change_kind kind, struct log_point at,
                               struct configuration *ret);
+
 /* Append a machine-change entry, as the leader.
  * at    index 0 = the machine change counts from its own entry on
  * from  the first command of the version; ignored if at.index is 0

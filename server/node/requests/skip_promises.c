@@ -21,10 +21,11 @@
 #include "server/node/requests/requests.h"
 
 #define SKIP_PROMISES_LOOK_NS   (100 * NODE_MS)
-#define SKIP_PROMISES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
+#define SKIP_PROMISES_ALONE_NS  (5000 * NODE_MS) /* without a majority for this long, the operator may decide */
 #define SKIP_PROMISES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader promises within this time */
 #define SKIP_PROMISES_SILENT_NS (2000 * NODE_MS) /* a member that runs sends at least a report a second */
 
+/* Which entries a member may have received from this leader. Only members that may have the command must promise. */
 struct exposure {
     raft_member id;
     bool connected;   /* at the last look */
@@ -56,13 +57,18 @@ static bool reach_passes(struct log_point reached, struct log_point at)
     return log_point_is_passed(at, reached.index, reached.position);
 }
 
+/* Gives a promise, or with at.index 0 withdraws one. */
 static void skip_promise_set(struct requests *requests, struct skip_promise promise)
 {
     const struct child *child = requests->machine->child;
+
     /* A machine that already has the entry could apply the command at any moment. */
     if (promise.at.index != 0 && child != NULL && child->granted >= promise.at.index &&
         !reach_passes(requests->machine->reached, promise.at))
         node_machine_end(&requests->apply);
+
+    /* Check only now: ending the process has updated how far it got. A node that has passed the place cannot
+     * promise. */
     if (reach_passes(requests->machine->reached, promise.at)) promise.at = (struct log_point){0, 0};
     requests->skip_promise = promise;
     if (promise.at.index != 0) requests->skip_promises->own_ns = requests->now_ns;
@@ -70,25 +76,31 @@ static void skip_promise_set(struct requests *requests, struct skip_promise prom
     node_reports_soon(&requests->apply);
 }
 
+/* Ends the promise once the skip is committed, or can never be committed. */
 static void skip_promise_expire(struct requests *requests)
 {
     struct node_skip_promises *p = requests->skip_promises;
     if (requests->skip_promise.at.index == 0) return;
-    if (p->change_index != node_machine_change_index(&requests->apply) ||
-        raft_term_at(requests->raft, requests->effects.commit) > requests->skip_promise.term)
+
+    bool is_decided = p->change_index != node_machine_change_index(&requests->apply);
+    if (is_decided || raft_term_at(requests->raft, requests->effects.commit) > requests->skip_promise.term)
         skip_promise_set(requests, (struct skip_promise){.term = requests->skip_promise.term,
                                                          .round = requests->skip_promise.round});
 }
 
+/* On a follower, copies the request in the leader's report. */
 static void skip_promise_follow_leader(struct requests *requests)
 {
     const struct skip_promise *own = &requests->skip_promise;
     const struct report *leader = node_report_of(&requests->apply, requests->leader);
-    if (leader == NULL || leader->skip_promise.term != raft_current_term(requests->raft) ||
-        leader->change_index != node_machine_change_index(&requests->apply))
-        return;
-    if (leader->skip_promise.term == own->term ? leader->skip_promise.round > own->round : own->at.index == 0)
-        skip_promise_set(requests, leader->skip_promise);
+    if (leader == NULL || leader->skip_promise.term != raft_current_term(requests->raft)) return;
+    if (leader->change_index != node_machine_change_index(&requests->apply)) return;
+
+    /* Only the leader that asked can replace a promise. A new leader must wait for it to expire, because the old
+ * leader's skip may still be committed. */
+    bool is_same_leader = leader->skip_promise.term == own->term;
+    bool may_replace = is_same_leader ? leader->skip_promise.round > own->round : own->at.index == 0;
+    if (may_replace) skip_promise_set(requests, leader->skip_promise);
 }
 
 /* --- the leader ------------------------------------------------------------------------------------------------- */
@@ -99,29 +111,38 @@ void node_member_heard(struct requests *requests, unsigned peer)
     requests->silent_terms[peer] = 0;
 }
 
+/* Updates the exposures. They may be too high, which only causes doubt, but must never be too low. */
 static void exposures_update(struct requests *requests)
 {
     struct node_skip_promises *p = requests->skip_promises;
     bool is_due = requests->now_ns >= p->look_ns;
     if (is_due) p->look_ns = requests->now_ns + SKIP_PROMISES_LOOK_NS;
+
     for (unsigned peer = 0; peer < requests->peers_used; peer++) {
         struct exposure *e = &p->exposures[peer];
         const struct node_peer *known = node_peer_at(&requests->replication, peer);
         raft_member id = known->kind == NODE_PEER_MEMBER ? known->id : 0;
         bool is_silent = node_member_is_silent(&requests->replication, peer);
         if (e->connected && !is_silent) e->index = raft_last_index(requests->raft);
+
+        /* The peer number has changed hands. A removed member can no longer promise, but may have the command. */
         if (e->id != id) {
             if (p->removed_index < e->index) p->removed_index = e->index;
             *e = (struct exposure){.id = id, .heard_ns = requests->now_ns};
             requests->silent_terms[peer] = 0;
         }
-        /* A new connection must be noticed at once; its end may be noticed later. */
+
+        /* A new connection must be noticed immediately. Noticing a disconnection late is safe. */
         if (id == 0 || peer == requests->options.self || (e->connected && !is_silent && !is_due)) continue;
         const struct transport_peer_status status = node_peer_link(&requests->replication, peer);
         e->connected = status.connected_in || status.connected_out || status.shared_memory;
+
+        /* A member on this host reads the ring directly, without being sent anything. */
         bool has_read = is_silent && status.read_to != e->read_to;
         if (has_read) node_member_heard(requests, peer);
         if (!has_read && (!e->connected || node_member_is_silent(&requests->replication, peer))) continue;
+
+        /* Stop sending to a frozen member, so that it does not block the skip of every later command. */
         if (requests->now_ns - e->heard_ns > SKIP_PROMISES_SILENT_NS && node_propose_silence(requests, id)) {
             requests->silent_terms[peer] = raft_current_term(requests->raft);
             e->read_to = status.read_to;
@@ -153,6 +174,7 @@ static bool report_is_halted_here(const void *context, const struct report *repo
            log_point_compare(report->halted_at, requests->machine->halt.at) == 0;
 }
 
+/* Adds a reason why the leader cannot skip automatically. */
 static void skip_promises_doubt(struct node_skip_promises *p, const char *name, const char *reason)
 {
     text_append(p->why, sizeof p->why, "%s%s %s", p->why[0] != 0 ? ", " : "", name, reason);
@@ -162,26 +184,33 @@ static void skip_promises_doubt(struct node_skip_promises *p, const char *name, 
 static bool skip_promises_collect(struct requests *requests, struct log_point at)
 {
     struct node_skip_promises *p = requests->skip_promises;
+
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
     bool is_overdue = requests->skip_promise.term == raft_current_term(requests->raft) &&
                       requests->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
     bool complete = requests->skip_promise.term == raft_current_term(requests->raft) &&
                     log_point_compare(requests->skip_promise.at, at) == 0;
+
     /* The skip of an earlier command has taken all results of this command back. A new result needs that skip. */
     const struct machine_change *d = &node_record(&requests->apply)->newest;
     bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
     log_position unanswered = follows_skip && p->unanswered > at.position ? p->unanswered : at.position;
+
+    /* Exposures and answers are known only for the current term. */
     if (raft_term_at(requests->raft, since) != raft_current_term(requests->raft))
         skip_promises_doubt(p, "a leader of an earlier term", "accepted the command");
     else if (reach_passes(requests->machine->reached, at) ||
              (at.position != 0 && node_proposals_unanswered(requests) > unanswered))
         skip_promises_doubt(p, requests->identity.name, "has applied it before");
     if (p->removed_index >= since) skip_promises_doubt(p, "a member", "was removed since");
+
+    /* A member that cannot vouch for its past causes doubt. A member that has merely not promised yet is waited for. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct exposure *e = &p->exposures[peer];
         const char *name = requests->options.members[peer].name;
         if (e->index < since) continue;
+
         const struct report *report = node_report_of(&requests->apply, e->id);
         if (report == NULL)
             skip_promises_doubt(p, name, "does not answer");
@@ -195,6 +224,7 @@ static bool skip_promises_collect(struct requests *requests, struct log_point at
         else if (memcmp(&report->skip_promise, &requests->skip_promise, sizeof requests->skip_promise) != 0)
             complete = false;
     }
+
     return complete;
 }
 
@@ -206,39 +236,54 @@ int node_skip_halting_command(struct requests *requests)
     struct machine_record *record = &next.machine;
     int rc = node_machine_change_begin(requests, MACHINE_CHANGE_SKIP, halt->at, &next);
     if (rc != 0) return rc;
+
     memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
+
     /* X7: another version gets its own chance with the same bytes. */
     log_position end =
         record->active_from > halt->at.position ? record->active_from : ring_last(requests->ring).next_position;
     record->skipped[0] =
         (struct skipped_command){halt->at.position, halt->mark, halt->shown_fault, end - 1, halt->backtrace};
     record->skipped_count++;
+
     rc = node_propose_configuration(requests, &next);
     if (rc == 0) requests->skip_promises->unanswered = node_proposals_unanswered(requests);
     return rc;
 }
 
+/* On the leader, asks for promises when a majority is halted at the same place. Once that is safe, skips the command
+ * or rolls back the version that does not start. */
 static void skip_promises_lead(struct requests *requests)
 {
     struct node_skip_promises *p = requests->skip_promises;
     const struct machine_halt *halt = &requests->machine->halt;
     struct skip_promise wanted = {.term = raft_current_term(requests->raft), .round = requests->skip_promise.round + 1};
-    if (node_machine_change_is_pending(&requests->apply) ||
-        (requests->skip_promise.at.index != 0 && requests->skip_promise.term != wanted.term))
-        return;
+
+    /* A promise must stand while a change is pending, or while an earlier leader's change may still be committed. */
+    if (node_machine_change_is_pending(&requests->apply)) return;
+    if (requests->skip_promise.at.index != 0 && requests->skip_promise.term != wanted.term) return;
+
     if (halt->at.index != 0 && (halt->fault.call == CALL_APPLY || skip_promises_halted_at_version(requests))) {
         bool complete = skip_promises_collect(requests, halt->at);
         bool has_majority = node_reports_majority(&requests->apply, report_is_halted_here, requests);
-        /* Without a skip promise the members keep trying, so they go on when memory is free again. */
+
+        /* Without a skip promise the members keep trying, so they continue when memory is free again. */
         if (node_machine_lacks_memory(&requests->apply) && skip_promises_are_for_skip(requests))
             skip_promises_doubt(p, requests->identity.name, "only lacks memory");
         else if (!has_majority && requests->now_ns - p->halted_ns > SKIP_PROMISES_ALONE_NS)
             skip_promises_doubt(p, "most voters", "have not failed there yet");
+
         if (p->why[0] == 0 && has_majority) wanted.at = halt->at;
-        p->safety = p->why[0] != 0 ? SKIP_IN_DOUBT : complete && wanted.at.index != 0 ? SKIP_SAFE : SKIP_PENDING;
+        if (p->why[0] != 0)
+            p->safety = SKIP_IN_DOUBT;
+        else
+            p->safety = complete && wanted.at.index != 0 ? SKIP_SAFE : SKIP_PENDING;
     }
+
     if (log_point_compare(wanted.at, requests->skip_promise.at) != 0) skip_promise_set(requests, wanted);
     if (p->safety != SKIP_SAFE || requests->options.stops_on_fault || node_upgrade_has_priority(requests)) return;
+
+    lk_assert(halt->at.index != 0);
     if (halt->fault.call == CALL_APPLY)
         (void)node_skip_halting_command(requests); /* if this fails, the next iteration tries again */
     else
@@ -251,6 +296,7 @@ void node_skip_promises_step(struct requests *requests)
     if (requests->skip_promises->safety == SKIP_NOT_NEEDED) requests->skip_promises->halted_ns = requests->now_ns;
     requests->skip_promises->safety = SKIP_NOT_NEEDED;
     requests->skip_promises->why[0] = 0;
+
     skip_promise_expire(requests);
     if (raft_is_leader(requests->raft)) {
         exposures_update(requests);

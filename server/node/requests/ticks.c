@@ -22,11 +22,15 @@ struct node_ticks {
 static uint64_t ticks_wait_ns(const struct requests *requests)
 {
     const struct node_ticks *t = requests->ticks;
-    uint64_t due_ns = node_machine_status(&requests->apply)->tick_due_ns, log_ns = node_proposals_log_ns(requests);
-    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(requests->raft) || requests->options.is_read_only ||
-        node_machine_is_starting(&requests->apply))
-        return UINT64_MAX;
+    uint64_t due_ns = node_machine_status(&requests->apply)->tick_due_ns;
+    if (due_ns > INT64_MAX || t->is_open) return UINT64_MAX;
+    if (!raft_is_leader(requests->raft) || requests->options.is_read_only) return UINT64_MAX;
+    if (node_machine_is_starting(&requests->apply)) return UINT64_MAX; /* a replay shows outdated timers */
+
+    /* If the last tick has not moved the due time, repeat slowly instead of flooding the log. */
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
+
+    uint64_t log_ns = node_proposals_log_ns(requests);
     if (due_ns > log_ns) return due_ns - log_ns;
     return t->resume_ns > requests->now_ns ? t->resume_ns - requests->now_ns : 0;
 }
@@ -39,12 +43,15 @@ static bool ticks_follow_skip(const struct requests *requests)
 void node_ticks_step(struct requests *requests)
 {
     struct node_ticks *t = requests->ticks;
+
     /* The next term's log time may be lower, and so is log time that was rewound. */
     if (!raft_is_leader(requests->raft) || t->proposed_ns > node_proposals_log_ns(requests)) t->proposed_ns = 0;
     if (ticks_wait_ns(requests) != 0) return;
+
     struct node_command tick = {.kind = ticks_follow_skip(requests) ? COMMAND_TICK_AFTER_SKIP : COMMAND_TICK,
                                 .waits = true};
     if (node_propose_from(requests, &tick, NODE_ORIGIN_TICKS, 0) != 0) return;
+
     t->is_open = true;
     t->proposed_ns = node_proposals_log_ns(requests);
     t->resume_ns = requests->now_ns + TICKS_GAP_NS;
@@ -54,9 +61,13 @@ void node_ticks_step(struct requests *requests)
 void node_ticks_answer(struct requests *requests, const struct reply *outcome)
 {
     struct node_ticks *t = requests->ticks;
+    lk_assert(t->is_open);
+
     t->is_open = false;
     t->skipped_term = outcome->error == LOCKSTEP_ESKIPPED ? raft_current_term(requests->raft) : 0;
     if (t->skipped_term == 0) return;
+
+    /* The next tick will probably fail too, and each skip stalls all clients. So back off exponentially. */
     if (t->pause_ns == 0 || requests->now_ns - t->skipped_ns > TICKS_FORGET_NS)
         t->pause_ns = TICKS_PAUSE_NS_MIN;
     else if (t->pause_ns < TICKS_PAUSE_NS_MAX)
@@ -70,8 +81,8 @@ void node_ticks_forget_skips(struct requests *requests)
     *requests->ticks = (struct node_ticks){.is_open = requests->ticks->is_open};
 }
 
-/* A tick that is due here was refused in this iteration. A tick that would be due, had log time advanced, would be refused too.
- * The event that makes space for the tick causes the next iteration. */
+/* A tick that is still due here was rejected in this iteration, and so would be one that only waits for stopped log
+ * time. Neither needs a deadline: the event that makes space for the tick starts the next iteration. */
 static uint64_t ticks_deadline_ns(const struct requests *requests)
 {
     uint64_t wait_ns = ticks_wait_ns(requests);

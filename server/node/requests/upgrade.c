@@ -47,9 +47,12 @@ static bool upgrade_is_blocked(const struct requests *requests)
 int node_machine_change_begin(struct requests *requests, enum machine_change_kind kind, struct log_point at,
                               struct configuration *ret)
 {
-    int rc = node_machine_change_is_pending(&requests->apply) ? LOCKSTEP_EUNAVAILABLE
-                                                              : node_configuration_prepare(requests, ret);
+    if (node_machine_change_is_pending(&requests->apply)) return LOCKSTEP_EUNAVAILABLE;
+
+    int rc = node_configuration_prepare(requests, ret);
     if (rc != 0) return rc;
+
+    /* No entry is open now, so the caller's configuration will be the next entry. */
     raft_index index = ring_last(requests->ring).index + 1;
     if (at.index == 0) at.index = index;
     ret->machine.newest = (struct machine_change){
@@ -65,13 +68,15 @@ int node_append_version_change(struct requests *requests, enum machine_change_ki
     struct machine_record *record = &next.machine;
     int rc = node_machine_change_begin(requests, kind, at, &next);
     if (rc != 0) return rc;
-    /* Nothing may return to a version that has never run: one that was to begin after the command before which
-     * the machine is halted, or one that is replaced at its own beginning. */
+
+    /* `previous` is the target of a rollback, so it must be a version that has actually run. The active version has
+     * not if it begins after the halting command, or is being replaced at its very first command. */
     const struct machine_halt *halt = &requests->machine->halt;
     if (halt->at.index != 0 && halt->fault.call == CALL_APPLY)
         record->previous = halt->version;
     else if (!node_upgrade_begins_at(&requests->apply, at))
         record->previous = record->active;
+
     record->active = version;
     record->active_index = record->newest.index;
     record->active_from = at.index != 0 ? from : ring_last(requests->ring).next_position;
@@ -95,8 +100,10 @@ __attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *r
     va_start(arguments, format);
     vsnprintf(u->result.text, sizeof u->result.text, format, arguments);
     va_end(arguments);
+
     u->result.error = error;
     u->result.done = error == 0;
+
     if (u->step == UPGRADE_DRY_RUN) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_NONE;
     node_log(requests, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s",
@@ -106,6 +113,8 @@ __attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *r
 static void upgrade_begin(struct requests *requests, const struct node_machine_request *request)
 {
     struct node_upgrade *u = requests->upgrade;
+    lk_assert(u->step == UPGRADE_WAIT);
+
     const struct machine_record *newest = &node_configuration(&requests->replication)->configuration.machine;
     *u = (struct node_upgrade){.step = UPGRADE_SWITCH,
                                .request = *request,
@@ -114,7 +123,11 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
                                .confirmed_at = u->confirmed_at,
                                .has_used_configured = u->has_used_configured,
                                .index = newest->active_index};
+
+    /* The log may name this version already, for example if an earlier leader began the upgrade. Then just await the
+     * result. */
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
+
     u->step = UPGRADE_DRY_RUN;
     node_dry_run_begin(&requests->apply, &request->id);
 }
@@ -135,24 +148,30 @@ static bool upgrade_collect(struct requests *requests)
     uint64_t start_ns = 0, resident_bytes = 0;
     char names[512] = "";
     u->warning[0] = 0;
+
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(&requests->apply, member->id);
         if (report == NULL) continue;
+
         /* Over a link that works one way, a member reports but never learns of the dry run. */
         if (report->dry_run.number != own->number && requests->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
+
         if (report->dry_run.number == own->number && report->dry_run.state == DRY_RUN_FAILED) {
             upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s", member->name,
                         report->dry_run.why);
             return false;
         }
+
         snprintf(u->result.text, sizeof u->result.text, "trying the new version on %s", member->name);
         if (!report_passed_dry_run(requests, report)) return false;
+
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", member->name);
         if (u->warning[0] == 0 && report->dry_run.why[0] != 0)
             text_append(u->warning, sizeof u->warning, "\nwarning: on %s, %s", member->name, report->dry_run.why);
         if (start_ns < report->dry_run.start_ns) start_ns = report->dry_run.start_ns;
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
+
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
              start_ns / NODE_MS, (resident_bytes + (1 << 20) - 1) >> 20, (own->state_bytes + 1023) >> 10);
@@ -164,11 +183,14 @@ static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at
 {
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
+
     /* D3: another member has come further, and this node is about to take its state. */
     if (node_member_past(&requests->apply, at) != 0) return false;
+
     bool is_confirmed =
         requests->upgrade->request.confirmed && log_point_compare(requests->upgrade->confirmed_at, at) == 0;
     if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;
+
     requests->upgrade->result.needs_confirmation = safety == SKIP_IN_DOUBT;
     if (safety == SKIP_IN_DOUBT)
         upgrade_end(requests, LOCKSTEP_EINVAL,
@@ -189,13 +211,19 @@ static bool upgrade_leaves_shards_out(const struct requests *requests)
     return requests->machine->is_shard && !requests->upgrade->request.is_of_shard;
 }
 
+/* The dry run has passed. Appends the change when that is safe; otherwise the next iteration tries again. */
 static void upgrade_append_change(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
+    lk_assert(u->step == UPGRADE_DRY_RUN);
+
     struct log_point at = requests->machine->halt.at;
     log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
-    if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
+
+    /* A majority must have stored the plugin before the log names it, or the plugin could be lost (U2). */
+    if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return;
+
     /* A halted shard can name the other shards only after its repair. */
     if (at.index == 0 && upgrade_leaves_shards_out(requests)) {
         upgrade_end(requests, LOCKSTEP_EINVAL,
@@ -203,25 +231,31 @@ static void upgrade_append_change(struct requests *requests)
                     "command when it serves, or give --shard N to upgrade it alone");
         return;
     }
+
     if (u->request.is_dry_run) {
         upgrade_end(requests, 0, "%s %s (%.12s) %snothing has changed yet%s", requests->options.plugin->name,
                     node_dry_run_version(&requests->apply).text, version_hex(&u->request.id).text, u->tried,
                     u->warning);
         return;
     }
+
     if (at.index != 0 && !upgrade_may_pass_halt(requests, at)) return;
+
     /* The version before must have started here, or a fault of that version would be blamed on this one. */
     if (at.index == 0 &&
         node_machine_status(&requests->apply)->applied_index < node_machine_change_index(&requests->apply))
         return;
+
     if (node_append_version_change(requests, MACHINE_CHANGE_VERSION, node_dry_run_version(&requests->apply), at,
                                    from) != 0)
         return;
+
     node_dry_run_end(&requests->apply);
     u->index = raft_last_index(requests->raft);
     u->step = UPGRADE_SWITCH;
 }
 
+/* Waits for the outcome of the appended change. This continues after a loss of leadership. */
 static void upgrade_switch(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -231,6 +265,7 @@ static void upgrade_switch(struct requests *requests)
     snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s", halt->at.index != 0 ? ": " : "",
              halt->at.index != 0 ? halt->why : "");
     if (requests->effects.commit < u->index) return;
+
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(&requests->apply)->applied_index >= record->active_index)
             upgrade_end(requests, is_partial ? LOCKSTEP_EINVAL : 0,
@@ -269,22 +304,23 @@ static const struct configuration_member *upgrade_member_without_file(const stru
     const struct configuration *c = &node_configuration(&requests->replication)->configuration;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
-        if (report != NULL ? !version_same(&report->configured, &requests->options.plugin->file.id)
-                           : !upgrade_configured_is_active(requests))
-            return &c->members[i];
+        bool has_file = report != NULL ? version_same(&report->configured, &requests->options.plugin->file.id)
+                                       : upgrade_configured_is_active(requests);
+        if (!has_file) return &c->members[i];
     }
     return NULL;
 }
 
-/* Whether the machine is in a condition that says how an upgrade must be made. */
+/* Whether the state machine is clearly either halted or healthy. That decides where the new version begins. */
 static bool upgrade_may_begin(const struct requests *requests)
 {
+    if (!raft_is_leader(requests->raft) || node_machine_change_is_pending(&requests->apply)) return false;
+    if (raft_term_at(requests->raft, requests->effects.commit) != raft_current_term(requests->raft)) return false;
+    if (requests->machine->halt.at.index != 0) return true;
+
     const struct runner_status *status = node_machine_status(&requests->apply);
-    return raft_is_leader(requests->raft) && !node_machine_change_is_pending(&requests->apply) &&
-           raft_term_at(requests->raft, requests->effects.commit) == raft_current_term(requests->raft) &&
-           (requests->machine->halt.at.index != 0 ||
-            (status->started && status->applied_index >= node_machine_change_index(&requests->apply) &&
-             !node_machine_fails(&requests->apply)));
+    return status->started && status->applied_index >= node_machine_change_index(&requests->apply) &&
+           !node_machine_fails(&requests->apply);
 }
 
 void node_upgrade_step(struct requests *requests)
@@ -296,15 +332,18 @@ void node_upgrade_step(struct requests *requests)
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
         upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
                     requests->identity.name, node_dry_run_report(&requests->apply)->why);
+
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(requests)) upgrade_begin(requests, &u->request);
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_PASSED &&
         upgrade_collect(requests))
         upgrade_append_change(requests);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(requests);
+
     if (node_is_operational(requests)) u->has_used_configured |= upgrade_configured_is_active(requests);
 }
 
-/* X5: a confirmation is about the place where the machine is halted when it comes, however often it is repeated. */
+/* Adopts a request. A confirmation covers only the place where the state machine was halted when it first arrived,
+ * even if the request is repeated after a halt elsewhere (X5). */
 static void upgrade_take(struct requests *requests, const struct node_machine_request *request)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -319,6 +358,8 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
     bool is_configured = request.action == NODE_MACHINE_CONFIGURED;
     const struct configuration_member *other = is_configured ? upgrade_member_without_file(requests) : NULL;
     if (is_configured) request.id = requests->options.plugin->file.id;
+
+    /* A request for the version that is being installed joins that upgrade. A known ticket polls for the result. */
     bool is_same = version_same(&u->request.id, &request.id);
     if (is_same && u->step != UPGRADE_NONE) upgrade_take(requests, &request);
     if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
@@ -345,12 +386,15 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
 static void upgrade_status(const struct requests *requests, struct node_status *ret)
 {
     if (!node_is_operational(requests)) return;
+
     if (node_format_level(&requests->replication) < requests->options.build.levels.max &&
         raft_is_leader(requests->raft))
         node_warn(ret, PROBLEM_UPGRADE_OPEN,
                   "the cluster writes format level %u; when all members will stay on this build, run `lockstep cluster "
                   "finalize-upgrade`",
                   node_format_level(&requests->replication));
+
+    /* Do not suggest an upgrade to the configured plugin if the cluster has deliberately moved on from it. */
     bool is_rollback = requests->upgrade->has_used_configured ||
                        version_same(&requests->options.plugin->file.id, &node_record(&requests->apply)->previous.id);
     ret->may_upgrade =
