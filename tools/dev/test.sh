@@ -36,9 +36,10 @@ test_sanitized() {
 }
 
 test_all() {
-    ensure build fmt fmt13 test sanitize typescript node system
+    ensure build fmt fmt13 test sanitize typescript node system docs
     lint_all
     built || return
+    check "documentation site" build_site
     test_system
     check "build/O2: gcc" compile_optimised cost kit/sim/lockstep-sim && suites build/O2 1 cost
     test_sanitized build/asan address,undefined 1 --no-suite slow --no-suite explore &&

@@ -1,0 +1,199 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Builds the documentation site in BUILD/site/html, and fails on any broken link. Usage: build.py BUILD
+
+The pages are written for the repository. MkDocs gets a copy in which docs/ is the root, and every other file that a page
+links to is a page under source/.
+"""
+
+import html.parser
+import json
+import pathlib
+import posixpath
+import re
+import shutil
+import subprocess
+import sys
+import urllib.parse
+
+import reference
+
+HERE = pathlib.Path(__file__).resolve().parent
+ROOT = HERE.parent
+INDEX = "docs/README.md"
+PICTURES = (".png", ".svg")
+
+# Code is matched too, so that `handlers[0](x)` in an example is not taken for a link.
+CODE_OR_LINK = re.compile(r"^ *```.*?^ *```|`[^`]*`|\]\((?![a-z]+:)(?P<target>[^)#\s]+)", re.MULTILINE | re.DOTALL)
+
+
+def resolve(path, target):
+    """The file that a link in `path` means, relative to the root. A directory stands for its README, if it has one."""
+    resolved = posixpath.normpath(posixpath.join(posixpath.dirname(path), target))
+    if not (ROOT / resolved).exists():
+        sys.exit(f"{path}: broken link to {target}")
+
+    readme = posixpath.normpath(f"{resolved}/README.md")
+    return readme if (ROOT / readme).exists() else resolved
+
+
+def page_of(path):
+    """Where a file of the repository appears in the site."""
+    if path.startswith("docs/"):
+        return path.removeprefix("docs/")
+
+    page = f"source/{path}".replace("/.", "/_")  # MkDocs ignores hidden files
+    return page if path.endswith((".md", *PICTURES)) else f"{page}.source.md"
+
+
+def as_markdown(path):
+    file = ROOT / path
+    if file.is_dir():
+        names = sorted(child.name for child in file.iterdir() if child.is_file())
+        return f"# {path}\n\n" + "".join(f"- [{name}]({file.name}/{name})\n" for name in names)
+
+    text = file.read_text(encoding="utf-8")
+    if file.suffix == ".md":
+        return text
+    return f"# {path}\n\n````{file.suffix.lstrip('.')}\n{text}````\n"
+
+
+def relink(path, text):
+    """Returns the text with the links that the site needs, and the files that it links to."""
+    targets = []
+
+    def replace(match):
+        if match["target"] is None:
+            return match[0]
+        targets.append(resolve(path, match["target"]))
+        return "](" + posixpath.relpath(page_of(targets[-1]), posixpath.dirname(page_of(path)) or ".")
+
+    return CODE_OR_LINK.sub(replace, text), targets
+
+
+def collect_pages():
+    """Returns {page: bytes} for everything that can be reached from the index."""
+    pages = {}
+    pending = [INDEX]
+
+    while pending:
+        path = pending.pop()
+        if page_of(path) in pages:
+            continue
+        if path.endswith(PICTURES):
+            pages[page_of(path)] = (ROOT / path).read_bytes()
+            continue
+
+        text = as_markdown(path)
+        if path.endswith(".md") or (ROOT / path).is_dir():
+            text, targets = relink(path, text)
+            pending += targets
+        pages[page_of(path)] = text.encode()
+
+    return pages
+
+
+def add_reference(pages, binary):
+    """Adds the generated pages, and lists them in the index."""
+    listing = ""
+    for page, title, description, text in reference.generate(binary):
+        pages[page] = text.encode()
+        listing += f"- [{title}]({page}): {description}\n"
+
+    before, heading, after = pages["README.md"].partition(b"## Reference\n\n")
+    pages["README.md"] = before + heading + listing.encode() + after
+
+
+def navigation(index):
+    """A section for each heading of the index, with the pages that are listed under it."""
+    sections = [{"Home": "README.md"}]
+    for section in index.split("\n## ")[1:]:
+        heading, _, body = section.partition("\n")
+        links = re.findall(r"^- +\[(.+?)\]\((.+?)\)", body, re.MULTILINE)
+        sections.append({heading: [{title: page} for title, page in links]})
+    return sections
+
+
+def limit_search(site):
+    """Source listings and notes on the tests would crowd the guides out of the search results."""
+    file = site / "search/search_index.json"
+    index = json.loads(file.read_text(encoding="utf-8"))
+    index["docs"] = [doc for doc in index["docs"] if not re.search(r"\.source\.html|^source/tests/", doc["location"])]
+    file.write_text(json.dumps(index), encoding="utf-8")
+
+
+class Page(html.parser.HTMLParser):
+    """The anchors and the links of an HTML page."""
+
+    def __init__(self, text):
+        super().__init__()
+        self.anchors = {""}
+        self.links = set()
+        self.feed(text)
+
+    def handle_starttag(self, tag, attrs):
+        for name, value in attrs:
+            if name == "id":
+                self.anchors.add(value)
+            elif name in ("href", "src"):
+                self.links.add(value)
+
+
+def broken_links(site):
+    """Yields each link whose file or anchor is missing. site: {path: Page}. Debian 12's MkDocs ignores anchors."""
+    for path, page in site.items():
+        for link in sorted(page.links):
+            url = urllib.parse.urlsplit(urllib.parse.unquote(link))
+            if url.scheme:
+                continue
+
+            target = posixpath.normpath(posixpath.join("/", posixpath.dirname(path), url.path)) if url.path else path
+            found = site.get(target.lstrip("/") or "index.html")
+            if found is None or url.fragment not in found.anchors:
+                yield f"{path}: broken link to {link}"
+
+
+def check_links(directory):
+    planted = {"a.html": Page('<a id="x" href="#x"><a href="a.html#y"><img src="b.png">')}
+    assert len(list(broken_links(planted))) == 2
+
+    site = {}
+    for file in directory.rglob("*"):
+        text = file.read_text(encoding="utf-8") if file.suffix == ".html" else ""
+        site[file.relative_to(directory).as_posix()] = Page(text)
+
+    if broken := list(broken_links(site)):
+        sys.exit("\n".join(broken))
+
+
+def main():
+    build = pathlib.Path(sys.argv[1]).resolve()
+    output = build / "site"
+
+    pages = collect_pages()
+    add_reference(pages, build / "lockstep")
+    pages["site.css"] = (HERE / "site.css").read_bytes()
+
+    shutil.rmtree(output, ignore_errors=True)
+    for page, content in pages.items():
+        file = output / "pages" / page
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(content)
+
+    # JSON is valid YAML.
+    config = {
+        "INHERIT": str(HERE / "mkdocs.yml"),
+        "docs_dir": "pages",
+        "site_dir": "html",
+        "nav": navigation(pages["README.md"].decode()),
+    }
+    (output / "mkdocs.yml").write_text(json.dumps(config))
+    if subprocess.run([sys.executable, "-m", "mkdocs", "build"], cwd=output, check=False).returncode != 0:
+        sys.exit(1)
+
+    limit_search(output / "html")
+    check_links(output / "html")
+
+
+if __name__ == "__main__":
+    main()
