@@ -66,22 +66,28 @@ static bool member_valid(const struct configuration_member *m)
 
 bool configuration_valid(const struct configuration *c)
 {
-    unsigned before = 0, after = 0;
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
     if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_OS) return false;
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
+
     for (uint32_t i = 0; i < c->removed_count; i++)
         if (!configuration_text_valid(c->removed[i], sizeof c->removed[i])) return false;
+
+    /* Both majorities of a joint configuration need at least one voter. Outside a membership change, the two counts
+     * are equal. */
+    unsigned voters_before = 0, voters_after = 0;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         if (!member_valid(m)) return false;
         for (uint32_t k = 0; k < i; k++)
             if (c->members[k].id == m->id) return false;
-        if (m->role != CONFIGURATION_LEARNER && m->role != CONFIGURATION_INCOMING) before++;
-        if (m->role == CONFIGURATION_VOTER || m->role == CONFIGURATION_INCOMING) after++;
+
+        if (m->role != CONFIGURATION_LEARNER && m->role != CONFIGURATION_INCOMING) voters_before++;
+        if (m->role == CONFIGURATION_VOTER || m->role == CONFIGURATION_INCOMING) voters_after++;
     }
-    return before > 0 && after > 0;
+
+    return voters_before > 0 && voters_after > 0;
 }
 
 bool configuration_is_joint(const struct configuration *c)
@@ -104,10 +110,11 @@ void configuration_end_joint(struct configuration *joint)
     for (uint32_t i = 0; i < joint->member_count; i++) {
         uint8_t role = joint->members[i].role;
         if (role == CONFIGURATION_LEAVING) continue;
+
         struct configuration_member *to = &joint->members[count++];
         *to = joint->members[i];
-        to->role =
-            role == CONFIGURATION_VOTER || role == CONFIGURATION_INCOMING ? CONFIGURATION_VOTER : CONFIGURATION_LEARNER;
+        bool is_voter = role == CONFIGURATION_VOTER || role == CONFIGURATION_INCOMING;
+        to->role = is_voter ? CONFIGURATION_VOTER : CONFIGURATION_LEARNER;
     }
     joint->member_count = count;
 }
@@ -143,8 +150,11 @@ static void configuration_removed_add(struct configuration *c, const char name[C
 void configuration_removed_update(struct configuration *next, const struct configuration *before)
 {
     lk_assert(next != before);
+
     next->removed_count = 0;
     memset(next->removed, 0, sizeof next->removed);
+
+    /* Add the newly removed names first, so that a full list drops the oldest. */
     for (uint32_t i = 0; i < before->member_count; i++) configuration_removed_add(next, before->members[i].name);
     for (uint32_t i = 0; i < before->removed_count; i++) configuration_removed_add(next, before->removed[i]);
 }
@@ -152,6 +162,7 @@ void configuration_removed_update(struct configuration *next, const struct confi
 uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURATION_BYTES_MAX])
 {
     lk_assert(configuration_valid(c));
+
     struct head_bytes head = {
         .magic = MAGIC,
         .version = FORMAT_WRITTEN(CONFIGURATION, c->format_level),
@@ -170,6 +181,8 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .constants = c->constants,
         .keys_max = c->keys_max,
     };
+
+    /* Copy only each string, not the whole array: readers require zeros after the terminator. */
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         struct member_bytes bytes = {.id = m->id, .role = m->role, .priority = m->priority};
@@ -178,12 +191,17 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         memcpy(bytes.peer, m->peer, strlen(m->peer));
         memcpy(to + sizeof head + i * sizeof bytes, &bytes, sizeof bytes);
     }
-    for (uint32_t i = 0; i < c->removed_count; i++, head.bytes += CONFIGURATION_NAME_BYTES_MAX) {
+
+    for (uint32_t i = 0; i < c->removed_count; i++) {
         memset(to + head.bytes, 0, CONFIGURATION_NAME_BYTES_MAX);
         memcpy(to + head.bytes, c->removed[i], strlen(c->removed[i]));
+        head.bytes += CONFIGURATION_NAME_BYTES_MAX;
     }
+
     memcpy(to + head.bytes, &c->machine, machine_record_bytes(&c->machine));
     head.bytes += machine_record_bytes(&c->machine);
+
+    /* The checksum covers most of the header, so the header is written once before and once after computing the CRC. */
     memcpy(to, &head, sizeof head);
     head.crc = crc32c(to + CRC_FROM, head.bytes - CRC_FROM);
     memcpy(to, &head, sizeof head);
@@ -204,6 +222,7 @@ bool configuration_text_read(const void *at, size_t capacity, char *to)
     size_t bytes = strnlen(from, capacity);
     for (size_t i = bytes; i < capacity; i++)
         if (from[i] != 0) return false;
+
     memcpy(to, from, capacity);
     return bytes < capacity;
 }
@@ -213,6 +232,7 @@ static bool member_read(const uint8_t *at, struct configuration_member *ret)
     static const uint8_t zero[sizeof((struct member_bytes *)0)->zero];
     struct member_bytes bytes;
     memcpy(&bytes, at, sizeof bytes);
+
     *ret = (struct configuration_member){.id = bytes.id, .role = bytes.role, .priority = bytes.priority};
     return memcmp(bytes.zero, zero, sizeof zero) == 0 &&
            configuration_text_read(bytes.name, sizeof bytes.name, ret->name) &&
@@ -225,15 +245,19 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     struct head_bytes head;
     if (bytes < sizeof head) return LOCKSTEP_ECORRUPT;
     memcpy(&head, at, sizeof head);
+
+    /* Verify the checksum before the version, so that corruption is not reported as a newer format. */
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (configuration_unread_version(at) != 0) return LOCKSTEP_EVERSION;
+
     if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX ||
         head.keys_max > UINT32_MAX)
         return LOCKSTEP_ECORRUPT;
     const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
     const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];
     if (bytes < members_end || bytes - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
+
     struct configuration c = {
         .uncommitted_bytes_max = head.uncommitted_bytes_max,
         .level = head.level,
@@ -249,13 +273,17 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .constants = head.constants,
         .keys_max = (uint32_t)head.keys_max,
     };
+
+    /* The machine record takes the remaining bytes. Their number must agree with the record's own count of skips. */
     memcpy(&c.machine, at + members_end, bytes - members_end);
     if (bytes - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;
+
     for (uint32_t i = 0; i < head.member_count; i++)
         if (!member_read(at + sizeof head + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;
     for (uint32_t i = 0; i < head.removed_count; i++)
         if (!configuration_text_read(at + removed_at + i * sizeof c.removed[i], sizeof c.removed[i], c.removed[i]))
             return LOCKSTEP_ECORRUPT;
+
     if (!configuration_valid(&c)) return LOCKSTEP_ECORRUPT;
     *ret = c;
     return 0;

@@ -41,12 +41,12 @@ struct configuration_member {
     raft_member id;
     uint8_t role;                                 /* enum configuration_role */
     uint8_t priority;                             /* members with a higher priority are preferred as leader */
-    char name[CONFIGURATION_NAME_BYTES_MAX];      /* for people; members are told apart by id */
+    char name[CONFIGURATION_NAME_BYTES_MAX];      /* for display; members are told apart by id */
     char client[CONFIGURATION_ADDRESS_BYTES_MAX]; /* HOST:PORT, as told to clients */
     char peer[CONFIGURATION_ADDRESS_BYTES_MAX];   /* HOST:PORT */
 };
 
-/* M10: the values that a machine gets from its cluster (struct lockstep_host). They never change. */
+/* The values that a state machine gets from the cluster (struct lockstep_host). They never change (M10). */
 struct machine_constants {
     uint64_t first_quota_bytes;
     uint8_t secret[CONFIGURATION_SECRET_BYTES]; /* never shown; independent of the cluster's id */
@@ -54,7 +54,7 @@ struct machine_constants {
 
 struct configuration {
     /* R10: a leader appends no larger entry, and no more uncommitted bytes in total. The ring of each member is at
-     * least four times as large. This limit never falls. */
+     * least four times as large. This limit never decreases. */
     uint64_t uncommitted_bytes_max;
     uint32_t level; /* enum durability_level */
     /* M1: limits of sessions and idempotency keys. They never change in a group, so all replicas decide alike. */
@@ -64,10 +64,10 @@ struct configuration {
      * new cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
     uint64_t cluster_id;
     uint32_t incarnation;
-    uint32_t format_level; /* U9 */
+    uint32_t format_level; /* selects the formats that members write (U9) */
     uint32_t member_count;
     struct configuration_member members[RAFT_MEMBERS_MAX];
-    /* I4: the names that members once had and no member has now, the newest first. */
+    /* Names of former members that no current member uses, newest first (I4). */
     uint32_t removed_count;
     char removed[CONFIGURATION_REMOVED_MAX][CONFIGURATION_NAME_BYTES_MAX];
     struct machine_record machine;

@@ -24,6 +24,7 @@ struct disk_file;
 
 struct disk {
     void *context;
+
     int (*open)(void *context, const char *path, int flags, struct disk_file **ret);
     void (*close)(struct disk_file *file); /* takes NULL; releases the lock */
     int (*size)(struct disk_file *file, uint64_t *ret);
@@ -33,12 +34,13 @@ struct disk {
     int (*pwritev)(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset);
     int (*flush)(struct disk_file *file, bool metadata); /* fdatasync, or fsync with metadata */
     int (*drop_cache)(struct disk_file *file);           /* of clean pages: the next read uses the disk */
-    /* From now on, the caller only writes and flushes, in whole pages of 4 KiB. The writes may then go past the page
-     * cache, which makes a flush cheaper. They still need the flush. */
+    /* Declare that the caller will only write and flush from now on, in whole 4 KiB pages. Writes may then bypass
+     * the page cache, which makes a flush cheaper. They still need the flush. */
     void (*bypass_cache)(struct disk_file *file);
     /* Allocate space for the file's first `bytes`, so that writes there never run out of space. Size and content do not
      * change. ENOSPC. Returns 0 also if the file system cannot allocate ahead. */
     int (*reserve)(struct disk_file *file, uint64_t bytes);
+
     int (*rename)(void *context, const char *from, const char *to);
     int (*unlink)(void *context, const char *path);         /* a file, or an empty directory */
     int (*make_directory)(void *context, const char *path); /* 0 also if the directory exists */
@@ -47,14 +49,16 @@ struct disk {
     /* Call `each` with every name in a directory, in any order. Nobody may change the directory meanwhile. */
     int (*list)(void *context, const char *path, void (*each)(void *each_context, const char *name),
                 void *each_context);
+
     /* A number that changes when the host restarts. Then written but unflushed data may be lost. */
     int (*host_boot)(void *context, uint64_t *ret);
-    /* The type of the file system, such as "ext4" or "tmpfs". For messages, and to refuse tmpfs. */
+    /* The type of the file system, such as "ext4" or "tmpfs". For messages, and to reject tmpfs. */
     int (*file_system)(void *context, const char *path, char *ret, size_t capacity);
 };
 
 /* The real disk. Static. */
 const struct disk *disk_posix(void);
+
 /* Switch off copy-on-write (btrfs) for this empty file. Then overwriting needs no new space, unless a snapshot or a
  * copy shares the old bytes. Other file systems overwrite in place anyway, or have no such attribute. */
 void disk_posix_overwrite(int descriptor);

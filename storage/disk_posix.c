@@ -57,6 +57,7 @@ void disk_posix_overwrite(int descriptor)
 {
     int flags = 0;
     if (ioctl(descriptor, FS_IOC_GETFLAGS, &flags) != 0) return;
+
     flags |= FS_NOCOW_FL;
     (void)ioctl(descriptor, FS_IOC_SETFLAGS, &flags);
 }
@@ -67,16 +68,19 @@ static int posix_disk_open(void *context, const char *path, int flags, struct di
     int mode = O_CLOEXEC | ((flags & DISK_READ_ONLY) != 0 ? O_RDONLY : O_RDWR);
     if ((flags & DISK_CREATE) != 0) mode |= O_CREAT;
     if ((flags & DISK_EXCLUSIVE) != 0) mode |= O_EXCL;
+
     struct disk_file *file = calloc(1, sizeof *file);
     if (file == NULL) return LOCKSTEP_ENOMEM;
     file->fd = open(path, mode, 0600);
-    /* A flock belongs to the open file, so another open in the same process is refused, too. */
+
+    /* A flock belongs to the open file, so another open in the same process is rejected, too. */
     if (file->fd < 0 || ((flags & DISK_LOCK) != 0 && flock(file->fd, LOCK_EX | LOCK_NB) != 0)) {
         int rc = from_errno(errno);
         if (file->fd >= 0) close(file->fd);
         free(file);
         return rc;
     }
+
     if ((flags & DISK_OVERWRITTEN) != 0) disk_posix_overwrite(file->fd);
     *ret = file;
     return 0;
@@ -94,6 +98,7 @@ static int posix_disk_size(struct disk_file *file, uint64_t *ret)
 {
     struct stat status;
     if (fstat(file->fd, &status) != 0) return from_errno(errno);
+
     *ret = (uint64_t)status.st_size;
     return 0;
 }
@@ -108,15 +113,18 @@ static int posix_disk_pread(struct disk_file *file, void *to, size_t bytes, uint
         if (n == 0) break;
         done += (size_t)n;
     }
+
     *ret_bytes = done;
     return 0;
 }
 
+/* Write all parts, continuing after short writes. */
 static int write_all(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
 {
-    enum { PARTS_A_CALL = 64 };
-    struct iovec now[PARTS_A_CALL];
+    enum { PARTS_PER_CALL = 64 };
+    struct iovec window[PARTS_PER_CALL];
     size_t done = 0; /* bytes that are written, counted from the beginning of parts[0] */
+
     while (count > 0) {
         if (done >= parts->iov_len) { /* also skips empty parts */
             done -= parts->iov_len;
@@ -124,36 +132,45 @@ static int write_all(struct disk_file *file, const struct iovec *parts, int coun
             count--;
             continue;
         }
-        int now_count = count < PARTS_A_CALL ? count : PARTS_A_CALL;
-        memcpy(now, parts, (size_t)now_count * sizeof *now);
-        now[0].iov_base = (uint8_t *)now[0].iov_base + done;
-        now[0].iov_len -= done;
-        ssize_t n = pwritev(file->fd, now, now_count, (off_t)offset);
+
+        /* A short write can end inside a part. The caller's array is const, so trim a copy. */
+        int window_count = MIN(count, PARTS_PER_CALL);
+        memcpy(window, parts, (size_t)window_count * sizeof *window);
+        window[0].iov_base = (uint8_t *)window[0].iov_base + done;
+        window[0].iov_len -= done;
+
+        ssize_t n = pwritev(file->fd, window, window_count, (off_t)offset);
+
         if (n < 0 && errno == EINTR) continue;
         if (n < 0) return from_errno(errno);
         if (n == 0) return LOCKSTEP_EIO;
+
         offset += (uint64_t)n;
         done += (size_t)n;
     }
     return 0;
 }
 
-/* Gather the parts in the aligned memory, and write that whenever it is full. */
+/* O_DIRECT cannot write from the caller's unaligned memory, so gather the parts in the aligned buffer first. */
 static int write_direct(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
 {
     struct iovec gathered = {.iov_base = file->direct};
     for (int i = 0; i < count; i++) {
-        for (size_t done = 0, bytes; done < parts[i].iov_len; done += bytes) {
-            bytes = MIN(parts[i].iov_len - done, DIRECT_BYTES - gathered.iov_len);
+        size_t done = 0;
+        while (done < parts[i].iov_len) {
+            size_t bytes = MIN(parts[i].iov_len - done, DIRECT_BYTES - gathered.iov_len);
             memcpy(file->direct + gathered.iov_len, (const uint8_t *)parts[i].iov_base + done, bytes);
             gathered.iov_len += bytes;
+            done += bytes;
             if (gathered.iov_len < DIRECT_BYTES) continue;
+
             int rc = write_all(file, &gathered, 1, offset);
             if (rc != 0) return rc;
             offset += DIRECT_BYTES;
             gathered.iov_len = 0;
         }
     }
+
     return write_all(file, &gathered, 1, offset);
 }
 
@@ -163,7 +180,10 @@ static void direct_set(struct disk_file *file, bool on)
     int flags = fcntl(file->fd, F_GETFL);
     free(file->direct);
     file->direct = on ? aligned_alloc(DIRECT_ALIGNMENT, DIRECT_BYTES) : NULL;
-    if (fcntl(file->fd, F_SETFL, file->direct != NULL ? flags | O_DIRECT : flags & ~O_DIRECT) == 0) return;
+
+    flags = file->direct != NULL ? flags | O_DIRECT : flags & ~O_DIRECT;
+    if (fcntl(file->fd, F_SETFL, flags) == 0) return;
+
     free(file->direct);
     file->direct = NULL;
 }
@@ -173,8 +193,12 @@ static int posix_disk_pwritev(struct disk_file *file, const struct iovec *parts,
     if (file->direct != NULL) {
         int rc = write_direct(file, parts, count, offset);
         if (rc != LOCKSTEP_EINVAL) return rc;
-        direct_set(file, false); /* the disk has larger sectors, or a full disk took only a part of a page */
+
+        /* The write was misaligned: the disk has larger sectors, or a full disk accepted only part of a page. Repeat
+         * the whole write through the page cache. */
+        direct_set(file, false);
     }
+
     return write_all(file, parts, count, offset);
 }
 
@@ -198,8 +222,9 @@ static void posix_disk_bypass_cache(struct disk_file *file)
 
 static int posix_disk_reserve(struct disk_file *file, uint64_t bytes)
 {
-    /* If a copy shares the file's space (xfs), give this file its own space, if there is enough. */
+    /* On xfs a reflink copy shares the file's extents, and overwriting those needs new space. Try to unshare them. */
     if (fallocate(file->fd, FALLOC_FL_KEEP_SIZE | FALLOC_FL_UNSHARE_RANGE, 0, (off_t)bytes) == 0) return 0;
+
     while (fallocate(file->fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)bytes) != 0) {
         if (errno == EINTR) continue;
         return errno == EOPNOTSUPP || errno == ENOSYS ? 0 : from_errno(errno);
@@ -224,6 +249,7 @@ static int posix_disk_make_directory(void *context, const char *path)
     (void)context;
     if (mkdir(path, 0700) == 0) return 0;
     if (errno != EEXIST) return from_errno(errno);
+
     struct stat status;
     if (stat(path, &status) != 0) return from_errno(errno);
     return S_ISDIR(status.st_mode) ? 0 : LOCKSTEP_EINVAL;
@@ -234,6 +260,7 @@ static int posix_disk_flush_directory(void *context, const char *path)
     (void)context;
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) return from_errno(errno);
+
     int rc = fsync(fd) == 0 ? 0 : from_errno(errno);
     close(fd);
     return rc;
@@ -245,6 +272,7 @@ static int posix_disk_exists(void *context, const char *path, bool *ret)
     struct stat status;
     bool is_there = stat(path, &status) == 0;
     if (!is_there && errno != ENOENT) return from_errno(errno);
+
     *ret = is_there;
     return 0;
 }
@@ -255,31 +283,42 @@ static int posix_disk_list(void *context, const char *path, void (*each)(void *e
     (void)context;
     DIR *directory = opendir(path);
     if (directory == NULL) return from_errno(errno);
+
+    /* readdir() returns NULL both at the end and on error. Only errno tells them apart, and the callback may set
+     * errno, so clear it before every call. */
     const struct dirent *entry;
     for (errno = 0; (entry = readdir(directory)) != NULL; errno = 0)
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0) each(each_context, entry->d_name);
+
     int rc = errno == 0 ? 0 : from_errno(errno);
     closedir(directory);
     return rc;
 }
 
-/* The kernel makes a random UUID at each boot. */
+/* The kernel generates a random UUID at each boot. The first 64 bits are enough to tell boots apart. */
 static int posix_disk_host_boot(void *context, uint64_t *ret)
 {
-    char text[64] = "";
-    uint64_t value = 0;
-    unsigned digits = 0;
+    enum { DIGITS_WANTED = 16 };
     (void)context;
+
+    char text[64] = "";
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
     if (fd < 0) return from_errno(errno);
     ssize_t count = read(fd, text, sizeof text - 1);
     close(fd);
-    for (ssize_t i = 0; i < count && digits < 16; i++) {
-        if (!isxdigit((unsigned char)text[i])) continue;
-        value = value << 4 | (uint64_t)(isdigit((unsigned char)text[i]) ? text[i] - '0' : (text[i] | 32) - 'a' + 10);
+
+    uint64_t value = 0;
+    unsigned digits = 0;
+    for (ssize_t i = 0; i < count && digits < DIGITS_WANTED; i++) {
+        int c = (unsigned char)text[i];
+        if (!isxdigit(c)) continue;
+
+        int digit = isdigit(c) ? c - '0' : tolower(c) - 'a' + 10;
+        value = value << 4 | (uint64_t)digit;
         digits++;
     }
-    if (digits < 16) return LOCKSTEP_EIO;
+    if (digits < DIGITS_WANTED) return LOCKSTEP_EIO;
+
     *ret = value;
     return 0;
 }
@@ -294,14 +333,17 @@ static int posix_disk_file_system(void *context, const char *path, char *ret, si
     } known[] = {{0xef53, "ext4"},      {0x58465342, "xfs"},       {0x9123683e, "btrfs"}, {0x01021994, "tmpfs"},
                  {0x858458f6, "ramfs"}, {0x794c7630, "overlayfs"}, {0x2fc12fc1, "zfs"},   {0xf2f52010, "f2fs"},
                  {0x6969, "nfs"},       {0xff534d42, "cifs"},      {0x65735546, "fuse"},  {0x01021997, "9p"}};
+
     struct statfs status;
     if (statfs(path, &status) != 0) return from_errno(errno);
+
     uint32_t magic = (uint32_t)status.f_type;
     for (size_t i = 0; i < sizeof known / sizeof known[0]; i++) {
         if (known[i].magic != magic) continue;
         snprintf(ret, capacity, "%s", known[i].name);
         return 0;
     }
+
     snprintf(ret, capacity, "0x%x", magic);
     return 0;
 }

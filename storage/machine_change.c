@@ -13,7 +13,8 @@
 int log_point_compare(struct log_point a, struct log_point b)
 {
     if (a.index != b.index) return a.index < b.index ? -1 : 1;
-    return (a.position > b.position) - (a.position < b.position);
+    if (a.position != b.position) return a.position < b.position ? -1 : 1;
+    return 0;
 }
 
 bool log_point_is_passed(struct log_point point, raft_index applied_index, log_position applied_position)
@@ -87,17 +88,20 @@ struct fault_text fault_text(struct machine_fault fault)
         [CAUSE_OUTDATED] = {"was overtaken by an upgrade, a skip or a newer snapshot", DETAIL_NONE},
     };
     static_assert(sizeof causes / sizeof causes[0] == CAUSE_KINDS, "every cause needs a text");
+
     const struct cause_text *cause = &causes[fault.cause < CAUSE_KINDS ? fault.cause : CAUSE_NONE];
-    const char *call = machine_call_text(fault.call), *signal = sigdescr_np(fault.detail);
+    const char *call = machine_call_text(fault.call);
+    const char *signal = sigdescr_np(fault.detail);
+
+    /* Two faults omit their detail, which would mislead. A snapshot that looks corrupt may be the fault of the state
+     * machine rather than the disk, and a managed state machine has no restore() to name. */
     struct fault_text ret;
     if (cause->detail == DETAIL_NONE)
         snprintf(ret.text, sizeof ret.text, "%s %s", call, cause->text);
-    else if (fault.cause == CAUSE_STATE &&
-             fault.detail == LOCKSTEP_ECORRUPT) /* the machine may be to blame, not a disk */
+    else if (fault.cause == CAUSE_STATE && fault.detail == LOCKSTEP_ECORRUPT)
         snprintf(ret.text, sizeof ret.text, "%s", cause->text);
     else if (fault_is_refusal(fault))
-        snprintf(ret.text, sizeof ret.text,
-                 "the machine does not accept the state"); /* a managed one has no restore() */
+        snprintf(ret.text, sizeof ret.text, "the machine does not accept the state");
     else if (cause->detail == DETAIL_ERROR)
         snprintf(ret.text, sizeof ret.text, "%s: %s", cause->text, lockstep_error_text(fault.detail));
     else if (cause->detail == DETAIL_SIGNAL && signal != NULL)
@@ -145,9 +149,14 @@ static bool version_valid(const struct machine_version *version)
 
 bool machine_record_valid(const struct machine_record *record)
 {
-    const struct machine_change *d = &record->newest;
     if (!version_valid(&record->previous) || !version_valid(&record->active)) return false;
-    if (d->kind == MACHINE_CHANGE_NONE) return d->index == 0;
-    if (d->kind == MACHINE_CHANGE_SKIP && (record->skipped_count == 0 || d->at.position == 0)) return false;
-    return d->kind <= MACHINE_CHANGE_SKIP && d->previous < d->index && d->at.index != 0 && d->at.index <= d->index;
+
+    const struct machine_change *change = &record->newest;
+    if (change->kind == MACHINE_CHANGE_NONE) return change->index == 0;
+    if (change->kind > MACHINE_CHANGE_SKIP) return false;
+    if (change->kind == MACHINE_CHANGE_SKIP && (record->skipped_count == 0 || change->at.position == 0)) return false;
+
+    /* A change may take effect retroactively, but never after the entry that carries the change. */
+    bool at_valid = change->at.index != 0 && change->at.index <= change->index;
+    return change->previous < change->index && at_valid;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_change.h - the log's record of the machine: which version applies commands, and which commands are skipped.
- * Each configuration contains this record. A machine-change entry is a configuration entry that changes
- * the record. So machine changes reach snapshots, backups and new members in the same way as the list of members does.
+/* machine_change.h - the log's record of the state machine: which version applies commands, and which commands are
+ * skipped.
+ * Each configuration contains this record. A machine-change entry is a configuration entry that changes the record,
+ * so upgrades and skips reach snapshots, backups and new members in the same way as the member list does.
  * The structs have no padding and are stored as they are. Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_MACHINE_CHANGE_H
 #define LOCKSTEP_STORAGE_MACHINE_CHANGE_H
@@ -25,22 +26,22 @@ int log_point_compare(struct log_point a, struct log_point b);
 /* Whether a replica has passed `point` after it has applied these entries and commands. */
 bool log_point_is_passed(struct log_point point, raft_index applied_index, log_position applied_position);
 
-/* A version is one build of a machine. Its id is the SHA-256 of its file; all zero = none. */
+/* A version is one build of a state machine, identified by the SHA-256 of the plugin; all zero = none. */
 struct version_id {
     uint8_t sha256[32];
 };
 
 struct machine_version {
     struct version_id id;
-    char text[64]; /* the machine's own name for this version */
+    char text[64]; /* the version string that the plugin declares */
     struct runtime_version runtime;
 };
 
-/* Make a version from a machine's memory printable. */
+/* Sanitize a version string that was copied from a plugin's memory. */
 void runtime_version_clean(struct runtime_version *version);
 
 bool version_same(const struct version_id *a, const struct version_id *b);
-/* The id in hexadecimal digits. The first 12 digits name a version for people. */
+/* The id in hexadecimal digits. The first 12 digits identify a version in messages. */
 struct version_hex {
     char text[65];
 };
@@ -65,24 +66,24 @@ enum fault_cause {
     CAUSE_NONE,
     CAUSE_SIGNAL,       /* detail: the signal that ended the process */
     CAUSE_EXIT,         /* detail: the exit status */
-    CAUSE_CALL_TIMEOUT, /* X9 */
+    CAUSE_CALL_TIMEOUT, /* the call exceeded runner.call_timeout (X9) */
     CAUSE_RETURNED,     /* detail: the error that the call returned */
     CAUSE_FATAL,        /* detail: the code of the answer */
     CAUSE_POISON,       /* detail: the code of the answer */
     CAUSE_LONG_REPLY,
     CAUSE_BAD_ANSWER,
     CAUSE_EARLY_RETURN,
-    CAUSE_GARBAGE, /* the memory that the node shares with the process makes no sense */
+    CAUSE_GARBAGE, /* the memory that the node shares with the process is inconsistent */
     /* The detail of the following causes is an error of lockstep/errors.h. */
-    CAUSE_PROCESS,  /* the system has no space for the process */
-    CAUSE_FILE,     /* the version's file is missing, corrupt, or no machine */
+    CAUSE_PROCESS,  /* the system lacks the resources to start the process */
+    CAUSE_FILE,     /* the plugin is missing, corrupt, or not a state machine */
     CAUSE_STATE,    /* the snapshot cannot be read */
     CAUSE_LOG,      /* an entry cannot be read or understood */
-    CAUSE_OUTDATED, /* X6: a machine change or a newer snapshot has overtaken this start of the machine */
+    CAUSE_OUTDATED, /* a machine change or a newer snapshot has superseded this start (X6) */
     CAUSE_KINDS,
 };
 
-/* Why a machine cannot go on. */
+/* Why a state machine cannot continue. */
 struct machine_fault {
     uint16_t call;  /* enum machine_call */
     uint16_t cause; /* enum fault_cause */
@@ -96,11 +97,11 @@ struct fault_text {
     char text[128];
 };
 struct fault_text fault_text(struct machine_fault fault);
-/* Whether the machine could read a snapshot, but does not want that state; as after a refusal of convert(). */
+/* Whether the state machine could read a snapshot but rejected the state, for example in convert(). */
 bool fault_is_refusal(struct machine_fault fault);
 
-/* Where a machine has failed: the running calls as offsets into its file, the innermost first. 0 ends a shorter list.
- * The offsets are a claim of the machine, and are only shown to people. */
+/* Where a state machine failed: the call stack as offsets into the plugin, innermost first. 0 ends a shorter list.
+ * The offsets are untrusted, and are only displayed. */
 enum { BACKTRACE_CALLS_MAX = 16, BACKTRACE_RECURSIVE = 1 << 30 /* added to an offset that stands for several calls */ };
 struct backtrace {
     struct version_id file;
@@ -111,7 +112,7 @@ struct backtrace {
 struct command_mark {
     uint64_t session, seq;
     uint64_t hash;   /* of kind, client and payload */
-    uint64_t method; /* of a call: the hash of its path, only so that people can be told the method; otherwise 0 */
+    uint64_t method; /* of a call: the hash of its path, only for display; otherwise 0 */
 };
 
 struct skipped_command {
@@ -130,8 +131,8 @@ struct skipped_text skipped_text(const struct skipped_command *command);
 
 enum machine_change_kind {
     MACHINE_CHANGE_NONE,
-    MACHINE_CHANGE_VERSION, /* another version applies the log from `at` on */
-    MACHINE_CHANGE_ROLLBACK, /* as VERSION: the previous version takes over again, because the active one starts nowhere */
+    MACHINE_CHANGE_VERSION,  /* another version applies the log from `at` on */
+    MACHINE_CHANGE_ROLLBACK, /* as VERSION, back to the previous version: the active one cannot start anywhere */
     MACHINE_CHANGE_SKIP,     /* the command at `at` is not applied */
 };
 

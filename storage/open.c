@@ -4,15 +4,14 @@
  * J3  Data counts as durable only after this process has flushed it. So each file is flushed, its cached pages are
  *     dropped, and then it is read. The start is stored durably. The live tail is written and flushed, in frames of
  *     this boot after the last good frame. Then one transaction stores {boot, checkpoint}. Until then the old tail is
- *     valid:
- *     frames of a boot that data.mdb does not name are ignored and overwritten.
+ *     valid, because frames of a boot that data.mdb does not name are ignored and overwritten.
  *
  *   boot       this start, and the start that data.mdb named when this start began
  *   data.mdb   the log; names the journal by id and the start whose frames count
  *   journal    frames
  *
  * The steps of a start, and the start that each file names after the step. A crash can leave any of these rows. Every
- * other combination means that files are from different times, and is refused (I3).
+ * other combination means that files are from different times, and is rejected (I3).
  *
  *                                    boot       data.mdb   newest frame
  *   before                           {4, 4}     4          4
@@ -39,6 +38,8 @@
 #include "storage/log/recovery.h"
 #include "storage/state.h"
 
+enum { BOOT_COMMIT_SPACE_BYTES = 256 << 10 }; /* space in data.mdb for the transaction of boot_commit() */
+
 /* The state of storage_open(). */
 struct opening {
     const struct storage_options *options;
@@ -53,11 +54,12 @@ struct opening {
     bool restarts_log;  /* options->replacement ends after data.mdb, and no transaction has stored that yet */
     struct kv_txn *txn;
     struct recovery recovery;
-    struct storage_recovered *result; /* collects what is corrupt */
+    struct storage_recovered *result; /* collects the corruption that the checks find */
     char *why;
     size_t why_capacity;
 };
 
+/* Write the error message for the user, and return rc. */
 __attribute__((format(printf, 3, 4))) static int opening_refuse(struct opening *o, int rc, const char *format, ...)
 {
     va_list arguments;
@@ -127,23 +129,28 @@ static int journal_absent_or_own(struct opening *o)
 {
     struct journal journal;
     if (o->boot.stored != 0) return 0;
+
     int rc = journal_open(&journal, o->options->disk, o->journal_directory, true);
     bool own = rc == LOCKSTEP_ENOTFOUND || (rc == 0 && o->boot.boot != 0 && journal.id == o->boot.journal_id);
     journal_close(&journal);
     if (own) return 0;
+
     if (rc != 0 && rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EVERSION)
         return opening_refuse(o, rc, "cannot look for a journal in %s: %s; %s", o->journal_directory,
                               lockstep_error_text(rc), ADVICE_DISK);
+
+    /* With a separate journal_dir, the data disk may merely not be mounted yet. EIO lets the start be retried. */
+    bool separate_journal = o->journal_directory != o->options->directory;
     return opening_refuse(
-        o,
-        o->journal_directory != o->options->directory ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT, /* the disk may still come */
+        o, separate_journal ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT,
         "this node has no log yet, but there is a journal in %s that it did not make, and nothing was written "
         "to it: mount the data's disk, or name another journal_dir; or, if it is what is left of this node, move it "
         "away, and %s",
         o->journal_directory, ADVICE_LOST);
 }
 
-static int boot_look(struct opening *o)
+/* Read and validate the file `boot`, and prepare this start's record in o->next. Writes nothing. */
+static int boot_prepare(struct opening *o)
 {
     const struct storage_options *options = o->options;
     struct boot boot = {0};
@@ -154,24 +161,31 @@ static int boot_look(struct opening *o)
             "the system does not tell when its host was started (/proc/sys/kernel/random/boot_id): %s; only "
             "durability \"fsync\" can do without it",
             lockstep_error_text(rc));
+
     rc = boot_read(options->disk, options->directory, &boot);
     if (rc == LOCKSTEP_ENOTFOUND) {
         rc = first_start_check(o);
         if (rc != 0) return rc;
         boot = (struct boot){.member_id = options->member_id, .journal_id = options->random_id};
     }
+
     switch (rc) {
     case 0: break;
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "both copies in its file 'boot' are corrupt; %s", ADVICE_LOST);
     case LOCKSTEP_EVERSION: return refuse_format(o, "its file 'boot'", boot.version);
     default: return opening_check_disk(o, rc, "its file 'boot' cannot be read");
     }
+
     o->boot = boot;
     if (boot.format_level > o->levels.max) return opening_check_level(o, boot.format_level);
+
     if (boot.member_id != options->member_id)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "its file 'boot' belongs to member %016" PRIx64 ", this is %016" PRIx64 "; %s",
                               boot.member_id, options->member_id, ADVICE_LOST);
+
+    /* Without flushes, a host crash can lose votes and acknowledged entries. Such a node must not rejoin as the same
+     * member; only a new incarnation may use the remaining data. */
     o->power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, options->level, o->host_boot);
     if (o->power_lost && options->new_incarnation == NULL)
         return opening_refuse(
@@ -179,15 +193,18 @@ static int boot_look(struct opening *o)
             "its host started anew without a clean stop of this node: what it promised last was not flushed and may be "
             "lost, and it counts as wiped; " ADVICE_POWER_LOST);
     if (boot.outdated) return opening_refuse(o, LOCKSTEP_ECORRUPT, "%s", ADVICE_OUTDATED);
+
     o->next = boot;
     boot_advance(&o->next, options->start_random);
+
     /* A wiped directory keeps its old host_boot, and so counts as wiped, until the new incarnation has begun: the old
      * incarnation must not vote. */
     if (!o->power_lost) o->next.host_boot = o->host_boot;
     o->next.clean = false;
     o->next.format_level = MAX(boot.format_level, options->format_level);
+
     /* A shorter setting does not shorten earlier lease promises; these have to expire first. */
-    o->next.promise_ns = options->promise_ns > boot.promise_ns ? options->promise_ns : boot.promise_ns;
+    o->next.promise_ns = MAX(options->promise_ns, boot.promise_ns);
     return 0;
 }
 
@@ -203,13 +220,18 @@ static int boot_store(struct opening *o, uint64_t stored)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
+/* Open data.mdb, and check that the state record belongs with this member and the file `boot`. */
 static int table_open(struct opening *o)
 {
     struct storage *s = o->storage;
     const struct storage_options *options = o->options;
-    int rc = options->kv->open(options->kv->context, options->directory, o->boot.stored != 0 ? KV_WRITE : KV_CREATE,
-                               options->map_bytes, TABLES, &s->map, o->why, o->why_capacity);
+
+    /* Once a start has completed, a missing data.mdb means lost promises, and must not be silently recreated. */
+    enum kv_mode mode = o->boot.stored != 0 ? KV_WRITE : KV_CREATE;
+    int rc = options->kv->open(options->kv->context, options->directory, mode, options->map_bytes, TABLES, &s->map,
+                               o->why, o->why_capacity);
     if (rc != 0) return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
+
     rc = options->kv->begin_read(s->map, &o->txn);
     if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be read");
     rc = table_state_read(options->kv, o->txn, &s->table);
@@ -222,22 +244,27 @@ static int table_open(struct opening *o)
     default:
         return opening_refuse(o, rc, "the state record in data.mdb is corrupt, votes may be lost; %s", ADVICE_LOST);
     }
+
     if (s->table.member_id != options->member_id || s->table.group != options->group)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "data.mdb belongs to member %016" PRIx64 ", group %" PRIu32 ", this is %016" PRIx64
                               ", group %" PRIu32 "; %s",
                               s->table.member_id, s->table.group, options->member_id, options->group, ADVICE_LOST);
+
+    /* A crash during a start leaves data.mdb at one of these two starts; see the table at the top of the file (I3). */
     if (s->table.boot != o->boot.boot && s->table.boot != o->boot.stored)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
                               "data.mdb is of start %" PRIu64 " and the file 'boot' of start %" PRIu64
                               ": " ADVICE_TIMES,
                               boot_counter(s->table.boot), boot_counter(o->boot.boot));
+
     const struct table_state *table = &s->table;
     raft_index snapshot = table->snapshot.base.index;
     if (table->base.index > snapshot || snapshot > table->last_index)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
                               "data.mdb has compacted its log up to entry %" PRIu64 " and has no snapshot of it; %s",
                               table->base.index, ADVICE_LOST);
+
     o->has_table = true;
     return 0;
 }
@@ -249,6 +276,7 @@ static int snapshots_check(struct opening *o)
     char name[SNAPSHOT_NAME_BYTES] = "";
     uint32_t version = 0;
     if (!o->has_table) return 0;
+
     int rc = storage_snapshot_check(o->storage, o->options->replacement != NULL, name, &version);
     o->result->snapshot_corrupt = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
     switch (rc) {
@@ -268,6 +296,7 @@ static int snapshots_recover(struct opening *o)
                               "what was left of snapshots cannot be read or removed");
 }
 
+/* The state of an empty log, for a first start. */
 static void table_bootstrap(struct opening *o)
 {
     const struct storage_options *options = o->options;
@@ -296,8 +325,11 @@ static int log_patch(struct opening *o)
         const uint8_t *entry = NULL;
         struct entry_header header;
         struct kv_txn *txn = NULL;
+
+        /* Patches for later entries belong to the journal, and opening_replay() uses those. */
         if (patch->index <= table->base.index || patch->index > table->last_index) continue;
         if (table_entry_read(s->kv, o->txn, patch->index, &entry, &header) == 0) continue;
+
         s->kv->abort(o->txn); /* an open read transaction would keep old pages in use */
         o->txn = NULL;
         int rc = storage_grow(s, patch->bytes);
@@ -312,23 +344,27 @@ static int log_patch(struct opening *o)
     return 0;
 }
 
-/* Read the whole log from its end down. Each entry names its predecessor, so a corrupt or missing entry can be
- * identified. The state machine would read the log now anyway.
- * J7: a corrupt entry that the snapshot contains is not needed, so the log then begins after the snapshot. */
+/* Verify the whole log, newest entry first. Each entry holds the checksum of the previous one, so reading backwards
+ * identifies a corrupt or missing entry. The state machine would read the log now anyway.
+ * A corrupt entry that the snapshot covers is not needed, and the log then begins after the snapshot (J7). */
 static int log_check(struct opening *o)
 {
     struct storage *s = o->storage;
     struct table_state *table = &s->table;
     uint64_t bytes_after_snapshot = 0;
-    struct storage_missing run = {0};
+    struct storage_missing run = {0}; /* the current run of consecutive bad entries; index 0 = none */
     uint32_t expected = table->last_crc;
-    raft_index bad = 0;
+    raft_index bad = 0; /* the lowest bad entry */
+
     for (raft_index i = table->last_index; o->has_table && i > table->base.index; i--) {
         const uint8_t *entry = NULL;
         struct entry_header header;
         int rc = table_entry_read(s->kv, o->txn, i, &entry, &header);
         if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "an entry in data.mdb", header.version);
         if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOMEM) return opening_check_disk(o, rc, "data.mdb cannot be read");
+
+        /* Below a bad entry the chain is broken and the expected checksum is unknown, so any readable entry ends the
+         * run. */
         bool good = rc == 0 && (run.index != 0 || header.header_crc == expected);
         if (good && run.index != 0) missing_add(o, &run);
         if (good) {
@@ -344,6 +380,7 @@ static int log_check(struct opening *o)
             expected = table->base.crc;
             break;
         }
+
         bad = i;
         if (run.index == 0) run = (struct storage_missing){.index = i, .crc = expected};
         run.first = i;
@@ -353,6 +390,7 @@ static int log_check(struct opening *o)
     if (run.index != 0) missing_add(o, &run);
     if (bad == 0 && o->has_table && expected != table->base.crc)
         bad = table->base.index + 1; /* no other record names this entry's checksum */
+
     if (bad == 0) return 0;
     return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s", bad,
                           ADVICE_LOST);
@@ -367,21 +405,25 @@ static int table_last(struct opening *o)
         s->stored_base = s->table.base;
         return 0;
     }
+
     int rc = s->kv->last(o->txn, TABLE_ENTRIES, &last);
     const uint8_t *entry = NULL;
     struct entry_header header;
     if (rc == 0) rc = table_entry_read(s->kv, o->txn, s->table.last_index, &entry, &header);
     if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "an entry in data.mdb", header.version);
     if (rc == LOCKSTEP_EIO) return opening_check_disk(o, rc, "data.mdb cannot be read");
+
     if (rc != 0 || last != s->table.last_index || header.header_crc != s->table.last_crc)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
                               s->table.last_index, ADVICE_LOST);
+
     s->stored_base = entry_base_after(&header);
     return 0;
 }
 
 /* --- the journal -------------------------------------------------------------------------------------------------- */
 
+/* Open the journal that data.mdb names. A first start creates the journal. */
 static int journal_find(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -391,12 +433,13 @@ static int journal_find(struct opening *o)
         rc = storage_name_flush(disk, o->journal_directory);
     if (rc == 0 && !o->has_table) rc = journal_create(disk, o->journal_directory, s->table.journal_id);
     if (rc == 0) rc = journal_open(&s->journal, disk, o->journal_directory, false);
+
     switch (rc) {
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (o->journal_directory != o->options->directory)
             return opening_refuse(
-                o, LOCKSTEP_EIO, /* the disk may still come */
+                o, LOCKSTEP_EIO, /* the disk may not be mounted yet */
                 "there is no journal in %s: mount its disk, or name the right journal_dir; if it is lost, so is "
                 "what was promised: give the node an empty directory and run member replace",
                 o->journal_directory);
@@ -413,6 +456,7 @@ static int journal_find(struct opening *o)
         return opening_refuse(o, rc, "its journal in %s cannot be opened: %s; %s", o->journal_directory,
                               lockstep_error_text(rc), ADVICE_DISK);
     }
+
     if (s->journal.id != s->table.journal_id)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "the journal in %s belongs to another directory; name the right journal_dir, or %s",
@@ -440,6 +484,7 @@ static int opening_replay(struct opening *o)
         o->recovery.commit = s->table.base.index;
         return 0;
     }
+
     char why[512] = "";
     int rc = recovery_replay(&s->journal, s->kv, o->txn, &s->table, &s->stored_base, &o->boot, o->options->patches,
                              o->options->patch_count, o->power_lost, &o->recovery, why, sizeof why);
@@ -467,10 +512,12 @@ static int configuration_stored(struct opening *o)
 {
     struct storage *s = o->storage;
     if (!o->has_table || s->table.configuration_index == 0) return 0;
+
     struct storage_configuration *stored = configuration_add(s, s->table.configuration_index);
     if (stored == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
     int rc = table_configuration_read(s->kv, o->txn, stored->index, &stored->configuration);
     if (rc == 0) return 0;
+
     const void *value = NULL;
     size_t count = 0;
     if (rc == LOCKSTEP_EVERSION && s->kv->get(o->txn, TABLE_CONFIGURATIONS, stored->index, &value, &count) == 0)
@@ -479,7 +526,7 @@ static int configuration_stored(struct opening *o)
                           stored->index, ADVICE_LOST);
 }
 
-/* U9: a level counts from the moment when the log has its entry, because that entry may be committed. */
+/* A format level counts as soon as the entry is in the log, because that entry may be committed (U9). */
 static uint32_t opening_newest_level(const struct opening *o)
 {
     const struct storage *s = o->storage;
@@ -512,20 +559,24 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
         uint8_t *to = NULL;
         size_t count = from->bytes;
         struct entry_base last = ring_last(s->ring);
+
         int rc = from->bytes <= entry_bytes_max ? ring_claim(s->ring, from->bytes, &to) : LOCKSTEP_EFULL;
         if (rc != 0)
             return opening_refuse(o, LOCKSTEP_EINVAL,
                                   "its journal holds an entry of %" PRIu32 " bytes, too large for a ring of %" PRIu64
                                   "; set [limits] ring to its old, larger size",
                                   from->bytes, s->ring_bytes);
+
         if (from->patch != NULL)
             memcpy(to, from->patch, from->bytes);
         else
             rc = s->journal.disk->pread(s->journal.file, to, from->bytes, from->offset, &count);
         if (rc != 0) return opening_check_disk(o, rc, "its journal cannot be read");
+
         rc = entry_header_read(to, count, &header);
         if (rc == 0) rc = header.header_crc == from->crc ? entry_body_check(to, &header) : LOCKSTEP_ECORRUPT;
         if (rc == 0) rc = entry_chain_check(&last, &header);
+
         if (rc == 0 && header.type == ENTRY_CONFIGURATION) {
             struct storage_configuration *configuration = configuration_add(s, header.index);
             if (configuration == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
@@ -537,6 +588,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
             if (rc == 0 && ring_check(o, configuration->configuration.uncommitted_bytes_max) != 0)
                 return LOCKSTEP_EINVAL;
         }
+
         if (rc != 0)
             return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in its journal is corrupt; %s", from->index,
                                   ADVICE_LOST);
@@ -545,7 +597,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
     return 0;
 }
 
-/* --- J7: another member's snapshot ------------------------------------------------------------------------------------ */
+/* --- repair from another member's snapshot (J7) ------------------------------------------------------------------- */
 
 /* Treat the log as compacted up to the snapshot, as far as data.mdb reaches. The disk changes only in boot_commit(), so
  * after an error or a crash the directory is as corrupt as before, and has forgotten nothing. */
@@ -566,7 +618,7 @@ static int replacement_assume(struct opening *o)
     return 0;
 }
 
-/* The journal has been replayed. Let data.mdb begin and end at the snapshot. */
+/* Make the log in data.mdb begin and end at the snapshot. Called after the journal has been replayed. */
 static int replacement_restart_log(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -596,11 +648,12 @@ static int replacement_publish(struct opening *o)
     return opening_check_disk(o, rc, "the received snapshot cannot be renamed");
 }
 
+/* The part of boot_commit()'s transaction that restarts the log at the received snapshot. */
 static int replacement_store(struct opening *o, struct kv_txn *txn, struct table_state *next)
 {
     const struct kv *kv = o->storage->kv;
     const struct storage_install_configuration *configuration = &o->options->replacement->configuration;
-    o->restarts_log = false;
+    o->restarts_log = false; /* boot_commit() runs twice */
 
     int rc = table_runs_trim(kv, txn, next, true);
     if (rc != 0 || configuration->index == 0) return rc;
@@ -609,6 +662,7 @@ static int replacement_store(struct opening *o, struct kv_txn *txn, struct table
 
 /* --- a new incarnation -------------------------------------------------------------------------------------------- */
 
+/* Append a configuration entry to the ring. opening_relocate() makes the entry durable with the rest of the tail. */
 static int configuration_append(struct opening *o, const struct configuration *configuration, raft_term term)
 {
     struct storage *s = o->storage;
@@ -617,6 +671,7 @@ static int configuration_append(struct opening *o, const struct configuration *c
     uint8_t body[CONFIGURATION_BYTES_MAX], *to = NULL;
     if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
     added->configuration = *configuration;
+
     uint32_t bytes = configuration_write(configuration, body);
     struct entry_header header = {.type = ENTRY_CONFIGURATION,
                                   .bytes = ENTRY_HEADER_BYTES + bytes,
@@ -625,8 +680,10 @@ static int configuration_append(struct opening *o, const struct configuration *c
                                   .time_ns = last.time_ns,
                                   .first_position = last.next_position,
                                   .previous_crc = last.crc};
+
     int rc = ring_claim(s->ring, header.bytes, &to);
     lk_assert(rc == 0); /* memory_open() made space for it */
+
     memcpy(to + ENTRY_HEADER_BYTES, body, bytes);
     entry_seal(to, &header);
     ring_publish(s->ring, &header);
@@ -642,6 +699,7 @@ static int incarnation_begin(struct opening *o, uint32_t *run_count)
     struct storage *s = o->storage;
     const struct incarnation *incarnation = o->options->new_incarnation;
     struct configuration steps[INCARNATION_STEPS_MAX];
+
     const struct configuration *newest = &incarnation->bootstrap;
     if (s->configuration_count != 0) newest = &s->configurations[s->configuration_count - 1].configuration;
     uint32_t count = incarnation_steps(incarnation, newest, steps);
@@ -649,12 +707,15 @@ static int incarnation_begin(struct opening *o, uint32_t *run_count)
         return opening_refuse(o, LOCKSTEP_EFULL,
                               "the cluster has %d voters: there is no space for a step to another one",
                               RAFT_MEMBERS_MAX);
+
     struct entry_base last = ring_last(s->ring);
     s->runs[(*run_count)++] = (struct storage_term_run){.first_index = last.index + 1, .term = last.term + 1};
     for (uint32_t i = 0; i < count; i++) {
         int rc = configuration_append(o, &steps[i], last.term + 1);
         if (rc != 0) return rc;
     }
+
+    /* This node is now the only voter, so the whole log is committed. */
     o->recovery.hard_state = (struct storage_hard_state){.term = last.term + 1, .vote = o->options->member_id};
     o->recovery.commit = last.index + count;
     return 0;
@@ -662,14 +723,17 @@ static int incarnation_begin(struct opening *o, uint32_t *run_count)
 
 /* --- this boot ---------------------------------------------------------------------------------------------------- */
 
-/* Write the live tail in frames of this boot, with the hard state in each frame. Writes at least a frame. */
+/* Rewrite the live tail in frames of this boot, with the hard state in each frame. Writes at least one frame. */
 static int opening_relocate(struct opening *o)
 {
     struct storage *s = o->storage;
     struct entry_base last = ring_last(s->ring);
     raft_index first = s->stored_base.index + 1;
-    uint64_t limit =
-        journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset) + journal_span(&s->shape);
+
+    /* Until boot_commit(), a crash recovers from the old frames. So stop one lap after the old checkpoint. */
+    uint64_t checkpoint_lsn = journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset);
+    uint64_t limit = checkpoint_lsn + journal_span(&s->shape);
+
     struct request request = {
         .has_hard_state = true, .hard_state = o->recovery.hard_state, .commit = o->recovery.commit, .relocation = true};
     s->group_now = (struct frame_group){.group = s->table.group,
@@ -678,6 +742,7 @@ static int opening_relocate(struct opening *o)
                                         .last_index = last.index,
                                         .last_crc = last.crc,
                                         .commit = o->recovery.commit};
+
     do {
         if (first <= last.index) {
             request.first = first;
@@ -687,12 +752,14 @@ static int opening_relocate(struct opening *o)
             request.count = (uint32_t)(request.last - first + 1);
             first = request.last + 1;
         }
+
         storage_batch_add(s, &request);
         if (journal_end_after(&s->journal, FRAME_HEADER_BYTES_MAX + request.bytes + FRAME_PAGE_BYTES) > limit)
             return opening_refuse(o, LOCKSTEP_ENOSPC,
                                   "its journal of %" PRIu64 " bytes has no space for the %" PRIu64
                                   " bytes of live entries; set [storage] journal to a larger size",
                                   s->shape.bytes, o->recovery.entries_bytes);
+
         int rc = storage_frame_write(s);
         if (rc != 0) return opening_check_disk(o, rc, "its journal cannot be written");
     } while (first <= last.index);
@@ -706,26 +773,29 @@ static int boot_commit(struct opening *o)
     struct storage *s = o->storage;
     s->kv->abort(o->txn); /* an open read transaction would keep old pages in use */
     o->txn = NULL;
+
     struct table_state next = s->table;
     next.boot = o->boot.boot;
     next.shape = s->shape;
     next.checkpoint = o->recovery.end;
     next.hard_state = o->recovery.hard_state;
     next.flushed_seq = s->journal.last.seq;
-    next.install_index = 0; /* it is about frames of the previous boot */
+    next.install_index = 0; /* referred to frames of the previous boot */
+
     struct kv_txn *txn = NULL;
-    int rc = s->kv->grow(s->map, 1 << 18, 0);
+    int rc = s->kv->grow(s->map, BOOT_COMMIT_SPACE_BYTES, 0);
     if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
     if (rc == 0 && o->restarts_log) rc = replacement_store(o, txn, &next);
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
     rc = table_finish(s->kv, txn, rc);
     if (rc == LOCKSTEP_EFULL) rc = LOCKSTEP_ENOSPC; /* the map is closed after either error */
     if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be written");
+
     s->table = next;
     return 0;
 }
 
-/* --- all of it ---------------------------------------------------------------------------------------------------- */
+/* --- the whole sequence ------------------------------------------------------------------------------------------- */
 
 static int check_options(struct opening *o)
 {
@@ -743,13 +813,16 @@ static int check_options(struct opening *o)
  * from a full ring after which a new incarnation begins. */
 static uint64_t ring_bytes_needed(const struct opening *o)
 {
-    uint64_t bytes = o->recovery.entries_bytes, count = o->recovery.entry_count + 1,
-             ring_bytes = o->options->ring_bytes;
+    uint64_t ring_bytes = o->options->ring_bytes;
     lk_assert(ring_bytes != 0);
+
+    uint64_t bytes = o->recovery.entries_bytes;
+    uint64_t count = o->recovery.entry_count + 1;
     if (o->options->new_incarnation != NULL) {
         bytes += INCARNATION_STEPS_MAX * (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX);
         count += INCARNATION_STEPS_MAX;
     }
+
     while (ring_bytes < bytes || ring_segment_slots(ring_bytes) < count) ring_bytes *= 2;
     return ring_bytes;
 }
@@ -767,10 +840,12 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
         return opening_refuse(o, rc,
                               "a ring of %" PRIu64 " bytes is no power of two from 64KiB on; change [limits] ring",
                               o->options->ring_bytes);
+
     /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
     s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
     s->frames = calloc(s->frame_capacity, sizeof *s->frames);
     s->install.bytes = malloc(SNAPSHOT_INSTALL_BYTES_MAX);
+
     if (rc != 0 || s->frames == NULL || s->install.bytes == NULL ||
         !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)))
         return opening_refuse(o, LOCKSTEP_ENOMEM,
@@ -786,13 +861,16 @@ static void counters_start(struct opening *o)
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     struct entry_base last = ring_last(s->ring);
+
     s->submitted_pos = ring.tail;
     s->submitted_last = last.index;
     s->submitted_crc = last.crc;
     s->hard_state = o->recovery.hard_state;
     s->hard_state_durable = o->recovery.hard_state;
+
     s->frames_seen = s->table.checkpoint.seq;
     storage_frames_look(s);
+
     atomic_store(&s->durable_pos, ring.tail);
     atomic_store(&s->taken_space_bytes, 0);
     atomic_store(&s->durable_ticket, 0);
@@ -806,6 +884,7 @@ static void counters_start(struct opening *o)
     atomic_store(&s->reclaimed, journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset));
 }
 
+/* Build the term runs of the whole log: those in data.mdb, followed by those of the replayed entries. */
 static int recovered_runs(struct opening *o, uint32_t *ret_count)
 {
     struct storage *s = o->storage;
@@ -813,23 +892,31 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new incarnation */
     int rc = table_runs_read(s->kv, o->txn, &s->table, more, &s->runs);
     if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some");
+
+    /* The newest run must have the term of the last stored entry. */
     uint32_t count = o->restarts_log ? 0 : (uint32_t)s->table.run_count;
     raft_index base = s->table.base.index;
     raft_term term = count != 0 && rc == 0 ? s->runs[count - 1].term : s->table.base.term;
     if (rc != 0 || term != s->stored_base.term)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "the terms of the log in data.mdb are corrupt; %s", ADVICE_LOST);
+
     /* data.mdb keeps whole runs. Drop those that end at or below the base. */
     uint32_t gone = 0;
-    while (gone < count && (gone + 1 < count ? s->runs[gone + 1].first_index - 1 : s->stored_base.index) <= base)
+    while (gone < count) {
+        raft_index run_last = gone + 1 < count ? s->runs[gone + 1].first_index - 1 : s->stored_base.index;
+        if (run_last > base) break;
         gone++;
+    }
     count -= gone;
     memmove(s->runs, s->runs + gone, count * sizeof *s->runs);
     if (count != 0 && s->runs[0].first_index <= base) s->runs[0].first_index = base + 1;
+
     for (size_t i = 0; i < recovery->entry_count; i++) {
         const struct recovery_entry *entry = &recovery->entries[i];
         if (count != 0 && s->runs[count - 1].term == entry->term) continue;
         s->runs[count++] = (struct storage_term_run){.first_index = entry->index, .term = entry->term};
     }
+
     *ret_count = count;
     return 0;
 }
@@ -840,8 +927,10 @@ static int open_steps(struct opening *o)
     struct storage *s = o->storage;
     uint32_t entry_bytes_max = (uint32_t)MIN(options->ring_bytes / RING_PER_UNCOMMITTED, options->entry_bytes_max);
     uint32_t run_count = 0;
+
+    /* Establish that the files belong to this member and to each other. Only a first start writes `boot` this early. */
     int rc = check_options(o);
-    if (rc == 0) rc = boot_look(o);
+    if (rc == 0) rc = boot_prepare(o);
     if (rc == 0) rc = journal_absent_or_own(o);
     if (rc == 0 && o->boot.boot == 0) rc = boot_store(o, 0);
     if (rc == 0) rc = table_open(o);
@@ -849,10 +938,14 @@ static int open_steps(struct opening *o)
     if (rc == 0 && s->configuration_count != 0)
         rc = ring_check(o, s->configurations[0].configuration.uncommitted_bytes_max);
     if (rc != 0) return rc;
+
     if (!o->has_table) table_bootstrap(o);
+
     /* An existing journal never shrinks, even if a smaller size is configured. */
     s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);
     s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->table.shape.frame_bytes_max);
+
+    /* Verify the log in data.mdb, and find the live tail in the journal. */
     rc = replacement_assume(o);
     if (rc == 0) rc = log_patch(o);
     if (rc == 0) rc = log_check(o);
@@ -863,6 +956,9 @@ static int open_steps(struct opening *o)
     if (rc == 0) rc = recovered_runs(o, &run_count);
     if (rc == 0) rc = memory_open(o, entry_bytes_max);
     if (rc != 0) return rc;
+
+    /* Load the tail and finish the checks. The start is recorded only after all of them have passed, so that a
+     * rejected directory can still be repaired (J7). */
     ring_start(s->ring, &s->stored_base);
     rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));
@@ -871,6 +967,8 @@ static int open_steps(struct opening *o)
     if (rc == 0) rc = journal_reserve(o);
     if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->table.boot : 0);
     if (rc != 0) return rc;
+
+    /* Rewrite the tail, and then switch to the new frames atomically (J3). */
     journal_start(&s->journal, &s->shape, &o->recovery.end, o->boot.boot);
     if (options->level == DURABILITY_LEVEL_FSYNC) s->disk->bypass_cache(s->journal.file);
     rc = opening_relocate(o); /* flushed at every durability level, because data.mdb will rely on these frames */
@@ -878,13 +976,17 @@ static int open_steps(struct opening *o)
     if (rc == 0) rc = replacement_publish(o);
     if (rc == 0) rc = boot_commit(o);
     if (rc == 0) rc = boot_commit(o); /* now both of LMDB's meta pages name this boot (J3) */
+
+    /* Old snapshot files may be removed only now that the state record is final. */
     if (rc == 0) rc = snapshots_recover(o);
     o->next.host_boot = o->host_boot;
     if (rc == 0) rc = boot_store(o, o->boot.boot); /* last: from now on, a crash of the host can lose promises */
     if (rc != 0) return rc;
+
     s->boot = o->boot;
     s->promise_ns = options->promise_ns;
     counters_start(o);
+
     *o->result = (struct storage_recovered){.hard_state = o->recovery.hard_state,
                                             .base = s->table.base,
                                             .snapshot = s->table.snapshot,
@@ -944,22 +1046,29 @@ int storage_receiver_open(const struct storage_options *options, struct storage 
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
                  char *why, size_t why_capacity)
 {
+    struct format_levels levels = options->format_levels;
+    if (levels.max == 0) levels = (struct format_levels){0, FORMAT_LEVEL_READ_MAX};
+
+    const char *journal_directory =
+        options->journal_directory != NULL ? options->journal_directory : options->directory;
     struct opening o = {.options = options,
-                        .journal_directory =
-                            options->journal_directory != NULL ? options->journal_directory : options->directory,
-                        .levels = options->format_levels.max != 0 ? options->format_levels
-                                                                  : (struct format_levels){0, FORMAT_LEVEL_READ_MAX},
+                        .journal_directory = journal_directory,
+                        .levels = levels,
                         .result = ret_recovered,
                         .why = why,
                         .why_capacity = why_capacity};
+
     if (strlen(options->directory) >= sizeof o.storage->directory)
         return opening_refuse(&o, LOCKSTEP_EINVAL, "its path is too long; give it a shorter one");
     o.storage = storage_allocate(options);
     if (o.storage == NULL) return opening_refuse(&o, LOCKSTEP_ENOMEM, "out of memory; free some");
+
     *ret_recovered = (struct storage_recovered){0};
     int rc = open_steps(&o);
     if (o.txn != NULL) options->kv->abort(o.txn);
     recovery_free(&o.recovery);
+
+    /* After corruption, tell the caller enough to fetch the missing data from other members. */
     if (rc == LOCKSTEP_ECORRUPT) {
         ret_recovered->boot = o.boot.boot;
         ret_recovered->stored = o.storage->table.last_index;
@@ -969,6 +1078,7 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     } else if (rc != 0) {
         *ret_recovered = (struct storage_recovered){0};
     }
+
     if (rc != 0) {
         storage_close(o.storage);
         return rc;
@@ -989,6 +1099,7 @@ int storage_promise_over(struct storage *s)
 void storage_format_level_raise(struct storage *s, uint32_t level)
 {
     if (level <= s->boot.format_level) return;
+
     pthread_mutex_lock(&s->boot_lock);
     s->boot.format_level = level;
     (void)boot_write(s->disk, s->directory, &s->boot); /* after an error, a start finds the level in the log */
@@ -1003,19 +1114,20 @@ bool storage_knows_start(const struct storage *s, uint64_t start)
 void storage_disown(struct storage *s, bool for_good)
 {
     pthread_mutex_lock(&s->boot_lock);
-    bool is_news = for_good && !s->boot.outdated;
+    bool must_write = for_good && !s->boot.outdated;
     s->boot.outdated |= for_good;
-    if (is_news) (void)boot_write(s->disk, s->directory, &s->boot); /* on error, the members will report it again */
+    if (must_write) (void)boot_write(s->disk, s->directory, &s->boot); /* on error, the members will report it again */
     pthread_mutex_unlock(&s->boot_lock);
     storage_fail(s, LOCKSTEP_ECORRUPT, ADVICE_OUTDATED);
 }
 
 /* At levels without flushes, flush everything at a clean stop, so that a restart of the host loses nothing. If this
  * flush fails, promises may be lost: then host_boot is cleared, so that the directory counts as wiped. */
-static void leave_clean(struct storage *s)
+static void clean_stop_record(struct storage *s)
 {
     struct boot boot = s->boot;
     if (!s->journal.unflushed || boot.boot == 0 || atomic_load(&s->failed) != 0) return;
+
     boot.clean = journal_flush(&s->journal) == 0;
     if (!boot.clean) boot.host_boot = 0;
     (void)boot_write(s->disk, s->directory, &boot);
@@ -1024,7 +1136,8 @@ static void leave_clean(struct storage *s)
 void storage_close(struct storage *s)
 {
     if (s == NULL) return;
-    leave_clean(s);
+    clean_stop_record(s);
+
     journal_close(&s->journal);
     if (s->map != NULL) s->kv->close(s->map);
     mpsc_close(&s->requests);
@@ -1032,6 +1145,7 @@ void storage_close(struct storage *s)
     ring_close(s->ring);
     pthread_mutex_destroy(&s->boot_lock);
     pthread_mutex_destroy(&s->newest_lock);
+
     free(s->install.bytes);
     free(s->frames);
     free(s->runs);

@@ -14,6 +14,7 @@
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/param.h>
 
 #include "base/queue.h"
 #include "storage/directory/boot.h"
@@ -25,10 +26,11 @@
 #include "storage/log/table.h"
 
 enum {
-    /* Up to 1,024 persists may be outstanding. When half of the queue is full, persists with entries are refused. The
-     * other half stays free for the parts of large persists, for a relocation, and for all hard states. */
+    /* Up to 1,024 persists may be outstanding. When the queue is half full, persists with entries are rejected. The
+     * other half stays free for the requests of large persists, for a relocation, and for all hard states. */
     STORAGE_REQUESTS_MAX = 4096,
     STORAGE_REQUESTS_BUSY = STORAGE_REQUESTS_MAX / 2,
+    STORAGE_ENOUGH_BYTES_MAX = 3 << 20, /* see storage_enough_bytes() */
     STORAGE_TRANSACTION_BYTES_MAX = 4 << 20,
     STORAGE_HARD_STATE_SPACE_BYTES = 4 << 20, /* J5: kept free for hard state and installs */
     STORAGE_GROW_SLACK_BYTES = 1 << 20,
@@ -38,7 +40,7 @@ enum {
     STORAGE_KEPT_BACK_BYTES = 2 * (STORAGE_TRANSACTION_BYTES_FULL + STORAGE_GROW_SLACK_BYTES),
 };
 
-#define STORAGE_SLOW_FRAME_NS  2000000ull /* no frame counts more, so the mean soon forgets a single very slow flush */
+#define STORAGE_SLOW_FRAME_NS  2000000ull    /* caps each sample, so that one very slow flush barely moves the mean */
 #define STORAGE_STALL_RETRY_NS 1000000000ull /* after ENOSPC, try again this much later */
 
 /* Loop to journal thread. A part of a persist or of a relocation: a contiguous range of the ring, small enough for a
@@ -102,11 +104,11 @@ struct storage {
     char directory[STORAGE_PATH_BYTES_MAX];
     uint64_t ring_bytes;
     uint32_t group;
-    uint32_t chunk_bytes; /* of snapshots that this node takes */
-    uint64_t keep_bytes;  /* of entries to keep before a snapshot */
-    _Atomic uint64_t keep_more_bytes;
+    uint32_t chunk_bytes;                        /* of snapshots that this node takes */
+    uint64_t keep_bytes;                         /* of entries to keep before a snapshot */
+    _Atomic uint64_t keep_more_bytes;            /* in addition to keep_bytes */
     _Atomic uint64_t retain_index, retain_bytes; /* storage_retain(); retain_bytes 0 = nothing is retained */
-    uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
+    uint64_t keep_ns; /* limits the age of kept entries, in log time before the snapshot; 0 = no limit */
     void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
     struct histogram *flush_times;
@@ -125,15 +127,14 @@ struct storage {
     struct storage_hard_state hard_state; /* newest submitted */
     raft_index submitted_last;            /* with its crc, this identifies the whole submitted log */
     uint32_t submitted_crc;
-    ring_pos log_woken_pos;
+    ring_pos log_woken_pos; /* end of the committed entries when the log thread was last woken */
     struct ticket tickets[STORAGE_REQUESTS_MAX];
 
     /* --- loop to others --- */
     struct mpsc requests;
     _Atomic uint64_t commit;
-    _Atomic bool
-        relocation_queued;     /* earlier hard states in the queue may then use the space that is reserved for them */
-    _Atomic bool space_wanted; /* entries were refused because the journal is full */
+    _Atomic bool relocation_queued; /* hard states queued before the relocation may use up their reserve */
+    _Atomic bool space_wanted;      /* entries were rejected because the journal is full */
 
     /* The next chunk or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
      * the log thread. */
@@ -191,10 +192,10 @@ struct storage {
     /* --- log thread --- */
     struct table_state table; /* as last committed */
     struct entry_base stored_base;
-    uint64_t frames_seen;
+    uint64_t frames_seen; /* seq of the newest summary that this thread has read */
     struct storage_hard_state hard_state_durable;
     uint64_t pending_since_ns;
-    bool pending;
+    bool pending; /* entries are waiting for a transaction since pending_since_ns */
     uint64_t stalled_until_ns;
     bool transactions_small; /* no space for large transactions; until no entries wait */
     struct incoming incoming;
@@ -229,14 +230,13 @@ struct storage {
 /* J5: bytes of the journal that are reserved for hard state and installs. */
 static inline uint64_t storage_hard_state_space_bytes(const struct storage *storage)
 {
-    uint64_t span = journal_span(&storage->shape);
-    return span / 8 < STORAGE_HARD_STATE_SPACE_BYTES ? span / 8 : STORAGE_HARD_STATE_SPACE_BYTES;
+    return MIN(journal_span(&storage->shape) / 8, (uint64_t)STORAGE_HARD_STATE_SPACE_BYTES);
 }
 
-/* With this many bytes of committed entries, a transaction begins at once. */
+/* Once this many bytes of committed entries are waiting, the log thread stores them without lingering for more. */
 static inline uint64_t storage_enough_bytes(const struct storage *storage)
 {
-    return storage->ring_bytes / 8 < 3 << 20 ? storage->ring_bytes / 8 : 3 << 20;
+    return MIN(storage->ring_bytes / 8, (uint64_t)STORAGE_ENOUGH_BYTES_MAX);
 }
 
 /* Set the final error; only the first call counts (R8). why: a static string. */
@@ -244,19 +244,24 @@ void storage_fail(struct storage *storage, int error, const char *why);
 
 /* snapshot.c */
 void storage_snapshot_close(struct storage *storage);
+
 /* Read and check the newest snapshot. without: the snapshot is being replaced, so skip it. Opener.
  * ECORRUPT, EVERSION, EIO, EINVAL, ENOMEM: `name` is the file; after EVERSION, *ret_version is its version. */
 int storage_snapshot_check(struct storage *storage, bool without, char name[SNAPSHOT_NAME_BYTES],
                            uint32_t *ret_version);
+
 /* Continue or remove the snapshot files that an earlier process left unfinished. Opener, after all checks.
  * EIO, EINVAL. */
 int storage_snapshot_recover(struct storage *storage);
-/* The part of that for the incoming snapshot. */
+/* Like storage_snapshot_recover(), for the incoming snapshot only. */
 int storage_incoming_recover(struct storage *storage);
+
 /* Whether a reader found the snapshot of this entry corrupt. Any thread. */
 bool storage_snapshot_is_corrupt(const struct storage *storage, raft_index index);
-/* Do a bounded piece of work for snapshots or compaction. False: nothing to do. Log thread. */
+
+/* Do a bounded amount of work for snapshots or compaction. False: nothing to do. Log thread. */
 bool storage_snapshot_work(struct storage *storage);
+
 /* storage.c: send the record of an install to the journal. Loop. */
 void storage_submit_install(struct storage *storage, const struct entry_base *base);
 
@@ -268,16 +273,20 @@ bool storage_batch_add(struct storage *storage, const struct request *request);
 
 /* Read the summaries of newly flushed frames. Log thread, and the opener. */
 void storage_frames_look(struct storage *storage);
+
 /* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves the
  * checkpoint, or frees space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */
 int storage_grow(struct storage *storage, uint64_t bytes);
+
 /* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and the
  * checkpoint. Log thread.
  * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
  * Every error is final but ENOSPC, which changes nothing. */
 int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot);
+
 /* Make the error of a transaction final, with a sentence that fits the error, and wake the loop. Any thread. */
 void storage_transaction_failed(struct storage *storage, int error);
+
 /* Whether the journal has flushed this version of an applied entry that data.mdb does not have yet. Log thread. */
 bool storage_has_flushed(struct storage *storage, raft_index index);
 

@@ -32,9 +32,9 @@ static uint64_t journal_space_bytes(const struct storage *s, uint64_t entries_by
     return entries_bytes + frames * JOURNAL_OVERHEAD_BYTES;
 }
 
-/* J5: journal bytes for a copy of the live entries, with the unused end of a lap. The caller reserves this twice: for a
- * relocation, and for the start after a crash, if the crash came before the checkpoint could pass the frames that the
- * relocation replaced. */
+/* Journal space for one copy of the live entries, including the unused end of a lap. Callers reserve two copies
+ * (J5): one for a relocation, and one for the restart if the node crashes before the checkpoint has passed the
+ * frames that the relocation replaced. */
 static uint64_t relocation_capacity_bytes(const struct storage *s, uint64_t live_bytes)
 {
     return journal_space_bytes(s, live_bytes) + s->shape.frame_bytes_max;
@@ -42,6 +42,7 @@ static uint64_t relocation_capacity_bytes(const struct storage *s, uint64_t live
 
 bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
 {
+    /* The request queue must have capacity as well as the journal. */
     uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
     uint64_t parts = entry_bytes / entries_in_frame_max(s) + 2;
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return false;
@@ -52,12 +53,16 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
     uint64_t end = atomic_load_explicit(&s->journal_end, memory_order_acquire);
     uint64_t span = journal_span(&s->shape);
     uint64_t used = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) + s->submitted_space_bytes - taken;
+
+    /* Entries that were published but not yet submitted will need space too. */
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this iteration */
     used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, entry_bytes);
+
     uint64_t needed = relocation_capacity_bytes(s, ring.live_bytes + entry_bytes);
     if (used + 2 * needed + storage_hard_state_space_bytes(s) <= span) return true;
+
     /* Wake the log thread. If nothing else is written, nothing else wakes it, and a new leader would wait forever for
      * its first entry. */
     if (!atomic_exchange(&s->space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
@@ -67,13 +72,23 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
 static void request_submit(struct storage *s, struct request *request)
 {
     request->ticket = ++s->ticket;
+
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
+
+    /* Only the loop knows how many bytes are live, so the request carries the reserve to the journal thread. A
+     * relocation is one of the two reserved copies, and need only leave space for the other. */
     request->space_bytes = request->bytes + JOURNAL_OVERHEAD_BYTES;
-    request->reserve_bytes = (request->relocation ? 1 : 2) * relocation_capacity_bytes(s, ring.live_bytes);
+    uint64_t reserved_copies = request->relocation ? 1 : 2;
+    request->reserve_bytes = reserved_copies * relocation_capacity_bytes(s, ring.live_bytes);
     s->submitted_space_bytes += request->space_bytes;
-    s->tickets[s->ticket % STORAGE_REQUESTS_MAX] = (struct ticket){
-        .persist_seq = s->persist_seq, .pos = request->count == 0 || request->relocation ? UINT64_MAX : request->pos};
+
+    /* move_pin() relies on ticket positions ascending. A relocation goes back to older positions, and so is pinned
+     * separately, through relocation_pos. */
+    bool has_new_entries = request->count != 0 && !request->relocation;
+    s->tickets[s->ticket % STORAGE_REQUESTS_MAX] =
+        (struct ticket){.persist_seq = s->persist_seq, .pos = has_new_entries ? request->pos : UINT64_MAX};
+
     bool pushed = mpsc_try_push(&s->requests, request);
     lk_assert(pushed); /* the caller has asked storage_persist_fits() */
 }
@@ -89,6 +104,7 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
         uint64_t bytes = ring_batch(s->ring, first, last, entries_in_frame_max(s), &range_last);
         lk_assert(bytes != 0 && bytes <= entries_in_frame_max(s));
         parts++;
+
         if (!dry) {
             const struct ring_slot slot = ring_held(s->ring, first);
             request->first = first;
@@ -97,11 +113,14 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
             request->pos = slot.pos;
             request->bytes = (uint32_t)bytes;
             request->count = (uint32_t)(range_last - first + 1);
+
+            /* The persist is durable only when the last of the requests is. Earlier requests keep the previous seq. */
             if (range_last == last) s->persist_seq = last_persist_seq;
             request->relocation_last = request->relocation && range_last == last;
             request_submit(s, request);
+
             if (slot.pos + bytes > s->submitted_pos) s->submitted_pos = slot.pos + bytes;
-            request->has_hard_state = false;
+            request->has_hard_state = false; /* the first request has carried the hard state */
         }
         first = range_last + 1;
     }
@@ -116,6 +135,7 @@ static void move_pin(struct storage *s)
         s->relocation_ticket = 0;
         atomic_store_explicit(&s->relocation_queued, false, memory_order_release);
     }
+
     ring_pos pos = s->relocation_ticket != 0 ? s->relocation_pos : UINT64_MAX;
     for (uint64_t t = durable + 1; t <= s->ticket; t++) {
         ring_pos low = s->tickets[t % STORAGE_REQUESTS_MAX].pos;
@@ -123,10 +143,12 @@ static void move_pin(struct storage *s)
         if (low < pos) pos = low;
         break; /* later requests have higher positions */
     }
+
     if (pos == UINT64_MAX) {
         ring_unpin(s->ring, RING_PIN_JOURNAL);
         return;
     }
+
     int rc = ring_pin(s->ring, RING_PIN_JOURNAL, pos);
     lk_assert(rc == 0); /* these bytes have been pinned since they were submitted */
 }
@@ -143,9 +165,11 @@ void storage_persist(struct storage *s, const struct storage_persist *persist)
 {
     lk_assert(persist->seq > s->persist_seq);
     lk_assert(persist->has_hard_state || persist->first != 0);
+
     struct request request = {
         .has_hard_state = persist->has_hard_state, .hard_state = persist->hard_state, .commit = persist->commit};
     if (persist->has_hard_state) s->hard_state = persist->hard_state;
+
     if (persist->first == 0) {
         s->persist_seq = persist->seq;
         request_submit(s, &request);
@@ -156,6 +180,7 @@ void storage_persist(struct storage *s, const struct storage_persist *persist)
         s->submitted_last = persist->last;
         s->submitted_crc = request.last_crc;
     }
+
     move_pin(s);
     s->wake(s->wake_context, STORAGE_JOURNAL);
 }
@@ -172,11 +197,18 @@ uint64_t storage_persisted(const struct storage *s)
 void storage_commit(struct storage *s, raft_index commit)
 {
     if (commit <= atomic_load_explicit(&s->commit, memory_order_relaxed)) return;
+
     ring_commit(s->ring, commit);
     const struct ring_slot slot = ring_held(s->ring, commit);
-    atomic_store(&s->commit, commit); /* seq_cst, then load the flag; the log thread sets the flag, then loads commit */
+
+    /* Store commit, then read log_idle; entries_work() does the reverse. With seq_cst on both sides, at least one
+     * thread sees the other's store, so no wake-up is lost. */
+    atomic_store(&s->commit, commit);
+
+    /* A log thread that is lingering has a timeout, and is woken early only for a full transaction. */
     bool enough = slot.pos + slot.bytes - s->log_woken_pos >= storage_enough_bytes(s);
     if (!atomic_exchange(&s->log_idle, false) && !enough) return;
+
     s->log_woken_pos = slot.pos + slot.bytes;
     s->wake(s->wake_context, STORAGE_LOG);
 }
@@ -202,29 +234,38 @@ static uint64_t relocation_frees(const struct storage *s)
 static void storage_relocate(struct storage *s)
 {
     if (s->relocation_ticket != 0 || s->install.begun) return;
+
     raft_index stored = storage_stored(s);
     struct request request = {.has_hard_state = true,
                               .hard_state = s->hard_state,
                               .commit = atomic_load_explicit(&s->commit, memory_order_relaxed),
                               .relocation = true};
+
+    /* The copies come from the ring, so the ring must match the submitted log. If this loop iteration has published
+     * entries without submitting them yet, retry in the next one. */
     struct entry_base last = ring_last(s->ring);
-    if (last.index != s->submitted_last || last.crc != s->submitted_crc)
-        return;                 /* the iteration has entries that are not submitted yet: try in the next iteration */
+    if (last.index != s->submitted_last || last.crc != s->submitted_crc) return;
     if (stored >= last.index) { /* no live entries: the checkpoint can move without a relocation */
         atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
         return;
     }
+
     const struct ring_slot slot = ring_held(s->ring, stored + 1);
     uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
     uint32_t parts = submit_ranges(s, &request, stored + 1, s->submitted_last, true, s->persist_seq);
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return; /* try again when requests complete */
+
+    /* If nearly everything in the journal is live, copying frees too little to be worthwhile, unless the journal
+     * thread is blocked. */
     atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
-    if (!atomic_load(&s->journal_waits) && relocation_frees(s) < journal_span(&s->shape) / 16)
-        return; /* nearly all entries in the journal are live */
+    bool journal_waits = atomic_load(&s->journal_waits);
+    if (!journal_waits && relocation_frees(s) < journal_span(&s->shape) / 16) return;
+
     s->relocation_pos = slot.pos;
     s->relocation_ticket = s->ticket + parts;
     atomic_fetch_add_explicit(&s->relocations, 1, memory_order_relaxed);
     submit_ranges(s, &request, stored + 1, s->submitted_last, false, s->persist_seq);
+
     atomic_store_explicit(&s->relocation_queued, true, memory_order_release);
     s->wake(s->wake_context, STORAGE_JOURNAL);
 }
@@ -234,8 +275,9 @@ void storage_reclaim(struct storage *s)
     move_pin(s);
     if (atomic_load_explicit(&s->relocation_wanted, memory_order_acquire)) {
         storage_relocate(s);
-        move_pin(s);
+        move_pin(s); /* the relocation reads entries that may be older than the pin */
     }
+
     /* During an install, data.mdb may be ahead of the ring. */
     if (!s->install.begun) ring_release(s->ring, storage_stored(s));
 }
@@ -271,6 +313,8 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .journal_full = atomic_load_explicit(&s->journal_full, memory_order_relaxed),
         .log_stalled = atomic_load_explicit(&s->log_stalled, memory_order_relaxed),
     };
+
+    /* Corruption marks are never cleared. Report them only until a newer snapshot has replaced the data. */
     raft_index entry = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
     if (storage_snapshot_is_corrupt(s, ret->snapshot)) ret->corrupt_snapshot = ret->snapshot;
     if (entry > ret->base) ret->corrupt_entry = entry;
@@ -290,12 +334,16 @@ int storage_reader_open(struct storage *s, struct storage_reader **ret)
     struct storage_reader *reader = calloc(1, sizeof *reader);
     if (reader == NULL) return LOCKSTEP_ENOMEM;
     reader->storage = s;
+
     int rc = s->map != NULL ? s->kv->begin_read(s->map, &reader->txn) : 0; /* a receiver has no map */
     if (rc != 0) {
         free(reader);
         return rc;
     }
+
+    /* An idle reader must not keep LMDB from reusing pages. */
     if (reader->txn != NULL) s->kv->reset(reader->txn);
+
     *ret = reader;
     return 0;
 }
@@ -318,19 +366,20 @@ bool storage_snapshot_is_corrupt(const struct storage *s, raft_index index)
     return index != 0 && atomic_load_explicit(&s->corrupt_snapshot, memory_order_relaxed) == index;
 }
 
-/* J7: a reader found the snapshot or the entry `index` corrupt or unreadable. The loop has a new snapshot taken; then
- * the log thread removes the corrupt data. */
+/* Record that a reader found the snapshot or entry `index` corrupt or unreadable. The loop then requests a new
+ * snapshot, after which the log thread removes the corrupt data (J7). */
 static void corruption_note(struct storage *s, _Atomic uint64_t *highest, raft_index index)
 {
     uint64_t held = atomic_load_explicit(highest, memory_order_relaxed);
     do {
         if (held >= index) return;
     } while (!atomic_compare_exchange_weak_explicit(highest, &held, index, memory_order_relaxed, memory_order_relaxed));
+
     s->wake(s->wake_context, STORAGE_LOG);
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
-/* For errors of data.mdb that no new snapshot repairs. Corruption is final then. */
+/* Handle an error in a part of data.mdb that a new snapshot cannot repair. Such corruption is fatal. */
 static int reader_error(struct storage *s, int rc)
 {
     if (rc == LOCKSTEP_ECORRUPT) storage_transaction_failed(s, rc);
@@ -347,10 +396,13 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
                  struct entry_header *ret_header)
 {
     struct storage *s = reader->storage;
+
     /* Load `stored` before the transaction begins. The transaction then sees all entries up to `stored`. */
     raft_index stored = storage_stored(s);
     if (index > stored) return LOCKSTEP_ENOTFOUND;
     if (is_gone(s, index)) return LOCKSTEP_EGONE;
+
+    /* Reuse the transaction if possible: renewing invalidates the entries that earlier calls returned. */
     if (!reader->active || index > reader->stored) {
         storage_read_end(reader);
         int rc = s->kv->renew(reader->txn);
@@ -358,6 +410,7 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
         reader->active = true;
         reader->stored = stored;
     }
+
     int rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
     if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is corruption, not the end */
@@ -372,17 +425,25 @@ int storage_read_range(struct storage_reader *reader, raft_index first, raft_ind
     struct entry_header header;
     ret->bytes = ret->count = 0;
     storage_read_end(reader);
+
     int rc = storage_read(reader, first, &entry, &header);
     if (rc != 0) {
         storage_read_end(reader);
         return rc;
     }
-    do {
+
+    for (;;) {
         ret->entries[ret->count++] = (struct iovec){(void *)(uintptr_t)entry, header.bytes};
         ret->bytes += header.bytes;
-    } while (ret->count < STORAGE_RANGE_ENTRIES_MAX && first + ret->count <= last &&
-             table_entry_read(reader->storage->kv, reader->txn, first + ret->count, &entry, &header) == 0 &&
-             ret->bytes + header.bytes <= bytes_max);
+
+        /* Stay within this transaction, which keeps the earlier entries valid. An unreadable entry only ends the
+         * range; the error is reported when a later range begins there. */
+        raft_index next = first + ret->count;
+        if (ret->count == STORAGE_RANGE_ENTRIES_MAX || next > last) break;
+        if (table_entry_read(reader->storage->kv, reader->txn, next, &entry, &header) != 0) break;
+        if (ret->bytes + header.bytes > bytes_max) break;
+    }
+
     return 0;
 }
 
@@ -398,8 +459,8 @@ int storage_configuration_at(struct storage_reader *reader, raft_index at, struc
     int rc = kv->renew(reader->txn);
     if (rc != 0) return reader_error(reader->storage, rc);
 
-    /* No checksum covers a row's key, and a wrong configuration would be blamed on the machine's snapshot (X1). So the
-     * state record names the newest row. */
+    /* No checksum covers a row's key, and a wrong configuration would be blamed on the state machine's snapshot
+     * (X1). So prefer the row that the state record names to a search by key. */
     struct table_state state;
     if (table_state_read(kv, reader->txn, &state) != 0 || state.configuration_index > at) {
         rc = table_configuration_at(kv, reader->txn, at, ret);
@@ -428,10 +489,12 @@ static int newest_open(struct storage_reader *reader, struct snapshot_file **ret
     const struct storage *s = reader->storage;
     struct storage_snapshot newest, before = {0};
     char name[SNAPSHOT_NAME_BYTES];
+
     for (;;) {
         int rc = snapshot_newest(reader, &newest);
         if (rc != 0) return rc;
-        if (snapshot_same(&newest, &before)) return LOCKSTEP_ECORRUPT;
+        if (snapshot_same(&newest, &before)) return LOCKSTEP_ECORRUPT; /* still the newest, so the file is lost */
+
         snapshot_file_name(name, newest.base.index);
         rc = snapshot_file_open(s->disk, s->directory, name, false, ret, ret_head);
         if (rc == 0 && !snapshot_same(&ret_head->is, &newest)) {
@@ -452,6 +515,7 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
     bool newest = which == STORAGE_SNAPSHOT_NEWEST;
     raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
     if (newest && storage_snapshot_is_corrupt(s, index)) return LOCKSTEP_ECORRUPT;
+
     const char *name = which == STORAGE_SNAPSHOT_WRITTEN ? SNAPSHOT_NAME_TAKEN : SNAPSHOT_NAME_INCOMING;
     int rc = newest ? newest_open(reader, &file, &header)
                     : snapshot_file_open(s->disk, s->directory, name, false, &file, &header);
@@ -460,6 +524,7 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
         snapshot_file_close(file);
         *ret_snapshot = header.is;
     }
+
     if (newest && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO)) corruption_note(s, &s->corrupt_snapshot, index);
     return rc;
 }
@@ -499,6 +564,7 @@ void storage_snapshot_uncache(struct storage_reader *reader)
     struct snapshot_file *file = NULL;
     struct snapshot_file_header header;
     if (newest_open(reader, &file, &header) != 0) return;
+
     (void)snapshot_file_uncache(file);
     snapshot_file_close(file);
 }

@@ -25,7 +25,10 @@ static_assert(sizeof(struct frame_group) == FRAME_GROUP_BYTES, "the struct is it
 
 uint32_t frame_header_bytes(const struct frame_header *header)
 {
-    return FRAME_FIXED_BYTES + ((uint32_t)header->has_group + (uint32_t)header->has_repeat) * FRAME_GROUP_BYTES;
+    uint32_t bytes = FRAME_FIXED_BYTES;
+    if (header->has_group) bytes += FRAME_GROUP_BYTES;
+    if (header->has_repeat) bytes += FRAME_GROUP_BYTES;
+    return bytes;
 }
 
 uint64_t frame_bytes(const struct frame_header *header)
@@ -51,6 +54,7 @@ void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYT
                           .entries_bytes = header->entries_bytes,
                           .entry_count = header->entry_count,
                           .previous_crc = header->previous_crc};
+
     uint8_t *at = to;
     memcpy(at, &fixed, sizeof fixed);
     at += sizeof fixed;
@@ -59,6 +63,7 @@ void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYT
         at += sizeof header->group;
     }
     if (header->has_repeat) memcpy(at, &header->repeat, sizeof header->repeat);
+
     header->header_crc = crc32c(to + CRC_FROM, header->header_bytes - CRC_FROM);
     memcpy(to + offsetof(struct fixed, header_crc), &header->header_crc, sizeof header->header_crc);
 }
@@ -71,21 +76,26 @@ bool frame_names_journal(const uint8_t *at, size_t capacity, uint64_t journal_id
 int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *ret)
 {
     if (capacity < FRAME_FIXED_BYTES) return LOCKSTEP_ECORRUPT;
+
     struct fixed fixed;
     memcpy(&fixed, at, sizeof fixed);
     if (fixed.magic != FRAME_MAGIC) return LOCKSTEP_ECORRUPT;
     if (fixed.header_bytes < FRAME_FIXED_BYTES || fixed.header_bytes > capacity) return LOCKSTEP_ECORRUPT;
     if (fixed.header_crc != crc32c(at + CRC_FROM, fixed.header_bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
+
+    /* The checksum has matched, so a higher version is really a newer format and not a flipped bit. */
     if (fixed.version > FRAME_VERSION) {
         *ret = (struct frame_header){.version = fixed.version};
         return LOCKSTEP_EVERSION;
     }
+
     if (fixed.version < FORMAT_LEVEL_FIRST || fixed.groups > 1 || fixed.repeats > 1 || fixed.zero != 0) {
         return LOCKSTEP_ECORRUPT;
     }
     if (fixed.type != FRAME_RECORDS && fixed.type != FRAME_MARKER && fixed.type != FRAME_RELOCATION &&
         fixed.type != FRAME_INSTALL)
         return LOCKSTEP_ECORRUPT;
+
     struct frame_header header = {.version = fixed.version,
                                   .type = fixed.type,
                                   .has_group = fixed.groups != 0,
@@ -100,16 +110,20 @@ int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *r
                                   .previous_crc = fixed.previous_crc,
                                   .header_bytes = fixed.header_bytes,
                                   .header_crc = fixed.header_crc};
+
+    /* Reject combinations of fields that no writer produces. */
     if (frame_header_bytes(&header) != fixed.header_bytes) return LOCKSTEP_ECORRUPT;
     if (header.flushed_seq >= header.seq) return LOCKSTEP_ECORRUPT;
     if (!header.has_group && (header.entry_count != 0 || header.type == FRAME_INSTALL)) return LOCKSTEP_ECORRUPT;
     if (header.type == FRAME_INSTALL && header.entry_count != 0) return LOCKSTEP_ECORRUPT;
+
     at += FRAME_FIXED_BYTES;
     if (header.has_group) {
         memcpy(&header.group, at, sizeof header.group);
         at += sizeof header.group;
     }
     if (header.has_repeat) memcpy(&header.repeat, at, sizeof header.repeat);
+
     *ret = header;
     return 0;
 }

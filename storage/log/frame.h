@@ -13,7 +13,7 @@
  * A frame starts on a page of 4 KiB, and its header fits a sector of 512 bytes, so a crash never leaves half a header.
  * A group's record is the group's state after the frame. A repeat is the record of the previous frame: if that frame is
  * corrupt, no vote is lost, and its last entry is known (J1).
- * Little-endian, like the machine; entry.c asserts this. */
+ * Little-endian, like the host; entry.c asserts this. */
 #ifndef LOCKSTEP_STORAGE_LOG_FRAME_H
 #define LOCKSTEP_STORAGE_LOG_FRAME_H
 

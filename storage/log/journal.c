@@ -29,11 +29,19 @@ static uint64_t page_up(uint64_t bytes)
     return (bytes + FRAME_PAGE_BYTES - 1) & ~(uint64_t)(FRAME_PAGE_BYTES - 1);
 }
 
+static uint64_t page_down(uint64_t bytes)
+{
+    return bytes & ~(uint64_t)(FRAME_PAGE_BYTES - 1);
+}
+
 struct journal_shape journal_shape(uint64_t bytes, uint32_t entry_bytes_max)
 {
-    bytes &= ~(uint64_t)(FRAME_PAGE_BYTES - 1);
+    bytes = page_down(bytes);
+
+    /* Up to one maximum frame goes unused at the end of each lap, so keep frames small relative to the file. The
+     * largest entry must fit regardless. */
     uint64_t least = page_up(FRAME_HEADER_BYTES_MAX + (uint64_t)entry_bytes_max);
-    uint64_t most = MIN(bytes / 16 & ~(uint64_t)(FRAME_PAGE_BYTES - 1), (uint64_t)JOURNAL_FRAME_BYTES_MAX);
+    uint64_t most = MIN(page_down(bytes / 16), (uint64_t)JOURNAL_FRAME_BYTES_MAX);
     return (struct journal_shape){.bytes = bytes, .frame_bytes_max = MAX(most, least)};
 }
 
@@ -74,30 +82,40 @@ int journal_open(struct journal *journal, const struct disk *disk, const char *d
     struct file_header header;
     size_t count = 0;
     uint32_t version = 0;
+
     *journal = (struct journal){.disk = disk};
     int rc = storage_path(path, directory, "journal");
     if (rc != 0) return rc;
+
     /* Lock the journal, too. A copy of the data directory has a lock of its own, but names the same journal_dir. */
     rc = disk->open(disk->context, path, read_only ? DISK_READ_ONLY : DISK_LOCK, &journal->file);
     if (rc != 0) return rc;
+
+    /* A killed process may have left data only in the page cache, and a failed flush leaves clean pages that never
+     * reached the disk. Flush and drop the cache, so that recovery reads only durable data (J3). */
     rc = disk->flush(journal->file, true);
     if (rc != 0) goto fail;
     rc = disk->drop_cache(journal->file);
     if (rc != 0) goto fail;
+
     rc = disk->size(journal->file, &journal->filled_bytes);
     if (rc != 0) goto fail;
     rc = disk->pread(journal->file, &header, sizeof header, 0, &count);
     if (rc != 0) goto fail;
+
     rc = LOCKSTEP_ECORRUPT;
     if (count != sizeof header || header.magic != HEADER_MAGIC ||
         header.crc != storage_record_crc(&header, sizeof header))
         goto fail;
+
     version = header.version;
     rc = LOCKSTEP_EVERSION;
     if (!FORMAT_IS_READ(JOURNAL, version)) goto fail;
+
     journal->id = header.journal_id;
     journal->version = version;
     return 0;
+
 fail:
     journal_close(journal);
     journal->version = version;
@@ -131,6 +149,7 @@ static int fill_up_to(struct journal *journal, uint64_t end)
 {
     uint64_t filled = journal->filled_bytes;
     if (end <= filled) return 0;
+
     while (filled < end) {
         uint64_t step = MIN(journal->shape.bytes - filled, (uint64_t)JOURNAL_FILL_STEP_BYTES);
         const struct iovec part = {.iov_base = zeros, .iov_len = step};
@@ -138,6 +157,7 @@ static int fill_up_to(struct journal *journal, uint64_t end)
         if (rc != 0) return rc;
         filled += step;
     }
+
     int rc = journal->unflushed ? 0 : journal->disk->flush(journal->file, true); /* with the file's new size */
     if (rc == 0) journal->filled_bytes = filled;
     return rc;
@@ -147,6 +167,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
 {
     uint64_t lap, offset;
     journal_next(&journal->shape, &journal->last, &lap, &offset);
+
     header->journal_id = journal->id;
     header->lap = lap;
     header->boot = journal->last.boot;
@@ -155,6 +176,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     header->previous_crc = journal->last.crc;
     header->has_repeat = journal->last_has_group;
     header->repeat = journal->last_group;
+
     uint64_t bytes = frame_bytes(header);
     lk_assert(part_count <= JOURNAL_PARTS_MAX);
     lk_assert(bytes <= journal->shape.frame_bytes_max);
@@ -163,14 +185,19 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     uint8_t header_bytes[FRAME_HEADER_BYTES_MAX];
     frame_header_write(header, header_bytes);
     parts[0] = (struct iovec){.iov_base = header_bytes, .iov_len = header->header_bytes};
+
+    /* Pad to a whole page, so that the next frame never rewrites a page that holds acknowledged data (J1). */
     uint64_t padding = bytes - header->header_bytes - header->entries_bytes;
     parts[part_count + 1] = (struct iovec){.iov_base = zeros, .iov_len = padding};
+
     int rc = fill_up_to(journal, offset + bytes);
     if (rc != 0) return rc;
     rc = journal->disk->pwritev(journal->file, parts, part_count + 2, offset);
     if (rc != 0) return rc;
     if (!journal->unflushed) rc = journal->disk->flush(journal->file, false);
     if (rc != 0) return rc;
+
+    /* Advance only on success: after ENOSPC, the retry must go to the same place. */
     journal->last = (struct journal_place){
         .seq = header->seq, .boot = header->boot, .lap = lap, .offset = offset + bytes, .crc = header->header_crc};
     journal->last_has_group = header->has_group;

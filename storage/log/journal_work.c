@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
- * Thread: journal, or the loop in its place (server/loop.h). Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
+ * Thread: journal, or the loop in its place (server/loop.h). Owns: the journal file, the batch, and the summaries in
+ * frames[] until they are published.
  * J1  Each flush writes a frame. Entries are written straight from the ring, where the loop's pin holds them.
  * J2  5 ms after the last frame, a flush marker records that the frame was flushed.
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
@@ -13,11 +14,13 @@
 #include "storage/state.h"
 
 static const uint64_t MARKER_DELAY_NS = 5000000;
+enum { FRAME_MEAN_WEIGHT = 8 }; /* each frame contributes 1/8 of the moving average */
 
 void storage_fail(struct storage *storage, int error, const char *why)
 {
     lk_assert(error < 0);
     if (atomic_load_explicit(&storage->failed, memory_order_relaxed) != 0) return;
+
     atomic_store_explicit(&storage->failed_why, why, memory_order_relaxed);
     /* release: pairs with the acquire load in storage_failed(). The sentence is stored before the code. */
     atomic_store_explicit(&storage->failed, error, memory_order_release);
@@ -32,6 +35,7 @@ bool storage_batch_add(struct storage *s, const struct request *request)
         if (s->batch[0].install || request->install) return false;
         if (FRAME_HEADER_BYTES_MAX + s->batch_bytes + request->bytes > s->journal.shape.frame_bytes_max) return false;
     }
+
     s->batch[s->batch_count++] = *request;
     s->batch_bytes += request->bytes;
     return true;
@@ -40,10 +44,12 @@ bool storage_batch_add(struct storage *s, const struct request *request)
 /* Fill the batch from the queue. */
 static void take_requests(struct storage *s)
 {
+    /* A request that did not fit the previous frame has already left the queue, and goes first. */
     if (s->has_next) {
         if (!storage_batch_add(s, &s->next)) return;
         s->has_next = false;
     }
+
     while (mpsc_try_pop(&s->requests, &s->next)) {
         if (storage_batch_add(s, &s->next)) continue;
         s->has_next = true;
@@ -57,32 +63,37 @@ static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserv
     uint64_t limit = journal_span(&s->journal.shape);
     if (reserve > limit) return false;
     limit -= reserve;
+
     uint64_t end = journal_end_after(&s->journal, bytes);
     /* acquire: pairs with the release store after a transaction. Summaries of frames up to the checkpoint may then be
      * reused. */
     if (end - atomic_load_explicit(&s->reclaimed, memory_order_acquire) <= limit) return true;
+
     /* seq_cst, then load again: the log thread stores `reclaimed`, then loads this flag. */
     atomic_store(&s->journal_waits, true);
     return end - atomic_load(&s->reclaimed) <= limit;
 }
 
-/* How many bytes must stay free after the batch's frame. A relocation may use the space that is reserved for
- * relocations. Earlier hard states may use only half of theirs; those that are queued before a relocation may use all,
- * so that the relocation can follow. */
+/* How many bytes must stay free after the batch's frame. Hard states normally use only half of the space reserved
+ * for them. Once a relocation is queued they may use all of that space; otherwise they would block the queue, and
+ * the relocation after them could never free the journal. */
 static uint64_t batch_reserve(const struct storage *s)
 {
     uint64_t reserve = s->batch[s->batch_count - 1].reserve_bytes;
     if (s->batch[0].relocation || atomic_load_explicit(&s->relocation_queued, memory_order_acquire)) return reserve;
-    return s->batch_bytes == 0 ? reserve + storage_hard_state_space_bytes(s) / 2 : reserve;
+
+    bool has_entries = s->batch_bytes != 0;
+    return has_entries ? reserve : reserve + storage_hard_state_space_bytes(s) / 2;
 }
 
-/* Make the frame header for the batch. */
+/* Build the frame header and the summary for the batch, and advance *group to the state after the frame. */
 static struct frame_header batch_header(const struct storage *s, struct frame_summary *summary,
                                         struct frame_group *group)
 {
     struct frame_header header = {.type = s->batch[0].relocation ? FRAME_RELOCATION : FRAME_RECORDS, .has_group = true};
     raft_index durable_last = group->last_index;
     *summary = (struct frame_summary){.truncated_from = UINT64_MAX};
+
     if (s->batch[0].install) {
         header.type = FRAME_INSTALL;
         summary->install_index = s->batch[0].last;
@@ -90,22 +101,29 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
         group->last_index = durable_last = s->batch[0].last;
         group->last_crc = s->batch[0].last_crc;
     }
+
     for (uint32_t i = 0; i < s->batch_count; i++) {
         const struct request *r = &s->batch[i];
         if (r->has_hard_state) {
             group->term = r->hard_state.term;
             group->vote = r->hard_state.vote;
         }
+
+        /* A frame never declares one of its own new entries committed, only entries that were already durable. */
         group->commit = MAX(group->commit, MIN(r->commit, durable_last));
+
         if (r->count == 0) continue;
         header.entry_count += r->count;
         header.entries_bytes += r->bytes;
         summary->last = r->last;
+
+        /* Relocated entries are copies: they truncate nothing, and do not move the end of the log. */
         if (r->relocation) continue;
         if (r->first < summary->truncated_from) summary->truncated_from = r->first;
         group->last_index = r->last;
         group->last_crc = r->last_crc;
     }
+
     header.group = *group;
     summary->hard_state = (struct storage_hard_state){.term = group->term, .vote = group->vote};
     return header;
@@ -138,6 +156,7 @@ static void frame_publish(struct storage *s, struct frame_summary *summary)
     summary->place = *place;
     const uint64_t end_lsn = journal_lsn(&s->journal.shape, place->lap, place->offset);
     s->frames[place->seq % s->frame_capacity] = *summary;
+
     /* release: pairs with the acquire load in storage_frames_look(). */
     atomic_store_explicit(&s->frames_flushed, place->seq, memory_order_release);
     atomic_store_explicit(&s->journal_end, end_lsn, memory_order_release);
@@ -147,17 +166,23 @@ static void frame_publish(struct storage *s, struct frame_summary *summary)
 int storage_frame_write(struct storage *s)
 {
     lk_assert(s->batch_count != 0);
+
     struct iovec parts[JOURNAL_PARTS_MAX + 2];
     struct frame_summary summary;
-    struct frame_group group = s->group_now;
+    struct frame_group group = s->group_now; /* a copy, because the write may fail and be retried */
     struct frame_header header = batch_header(s, &summary, &group);
     const struct request *last = &s->batch[s->batch_count - 1];
+
+    /* A relocation can span several frames. The old copies are dead only once the last of them is flushed, so
+     * remember the beginning and report it with that frame. */
     if (last->relocation && s->relocation_from_seq == 0) {
         s->relocation_from_seq = s->journal.last.seq + 1;
         s->relocation_first = s->batch[0].first;
     }
+
     int rc = journal_append(&s->journal, &header, parts, batch_parts(s, parts));
     if (rc != 0) return rc;
+
     s->group_now = group;
     if (last->relocation_last) {
         summary.relocation_from_seq = s->relocation_from_seq;
@@ -173,12 +198,15 @@ int storage_frame_write(struct storage *s)
         space_bytes += r->space_bytes;
         if (r->count != 0 && r->pos + r->bytes > pos) pos = r->pos + r->bytes;
     }
+
     atomic_fetch_add_explicit(&s->entry_count, header.entry_count, memory_order_relaxed);
     atomic_fetch_add_explicit(&s->entry_bytes, header.entries_bytes, memory_order_relaxed);
+
     /* Each store is a release: a thread that sees the new value also sees all earlier stores, above all journal_end. */
     atomic_store_explicit(&s->durable_pos, pos, memory_order_release);
     atomic_fetch_add_explicit(&s->taken_space_bytes, space_bytes, memory_order_release);
     atomic_store_explicit(&s->durable_ticket, last->ticket, memory_order_release);
+
     s->batch_count = 0;
     s->batch_bytes = 0;
     s->last_reserve_bytes = last->reserve_bytes + storage_hard_state_space_bytes(s) / 2;
@@ -190,10 +218,13 @@ int storage_frame_write(struct storage *s)
  * frames wait for space, because any new frame may allow the checkpoint to move. */
 static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
 {
-    uint64_t span = journal_span(&s->journal.shape), end = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
-    bool fills = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) >= span / 4 &&
-                 end / (span / 16) != end_before / (span / 16);
-    if (fills || atomic_load(&s->space_wanted)) s->wake(s->wake_context, STORAGE_LOG);
+    uint64_t span = journal_span(&s->journal.shape);
+    uint64_t end = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
+    uint64_t used = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
+
+    uint64_t step = span / 16;
+    bool filling = used >= span / 4 && end / step != end_before / step;
+    if (filling || atomic_load(&s->space_wanted)) s->wake(s->wake_context, STORAGE_LOG);
 }
 
 /* Write a flush marker, which records that the previous frame was flushed. A marker has no group record, so the next
@@ -204,8 +235,10 @@ static int marker_write(struct storage *s)
     struct frame_header header = {.type = FRAME_MARKER};
     struct frame_summary summary = {.truncated_from = UINT64_MAX,
                                     .hard_state = {.term = s->group_now.term, .vote = s->group_now.vote}};
+
     int rc = journal_append(&s->journal, &header, parts, 0);
     if (rc != 0) return rc;
+
     frame_publish(s, &summary);
     s->marker_due = false;
     return 0;
@@ -219,11 +252,13 @@ static uint64_t frame_result(struct storage *s, int rc, uint64_t now_ns)
         atomic_store_explicit(&s->journal_full, full, memory_order_relaxed);
         s->wake(s->wake_context, STORAGE_LOOP);
     }
+
     if (rc == 0) return 0;
     if (full) {
         s->full_until_ns = now_ns + STORAGE_STALL_RETRY_NS;
         return STORAGE_STALL_RETRY_NS;
     }
+
     storage_fail(
         s, rc,
         "the journal could not be written or flushed: what was promised last is not safe on this disk; replace "
@@ -236,11 +271,13 @@ static uint64_t frame_result(struct storage *s, int rc, uint64_t now_ns)
 static uint64_t idle_work(struct storage *s, uint64_t now_ns)
 {
     if (s->marker_due) {
+        /* Under load the next frame records the flush for free, so write a marker only after a pause. */
         uint64_t due_ns = s->last_frame_ns + MARKER_DELAY_NS;
         if (now_ns < due_ns) return due_ns - now_ns;
         if (!journal_has_space(s, FRAME_PAGE_BYTES, s->last_reserve_bytes)) return UINT64_MAX;
         return frame_result(s, marker_write(s), now_ns);
     }
+
     if (!journal_wants_fill(&s->journal)) return UINT64_MAX;
     int rc = journal_fill(&s->journal);
     if (rc == LOCKSTEP_ENOSPC) return STORAGE_STALL_RETRY_NS; /* frames still fit the part that is already filled */
@@ -250,13 +287,18 @@ static uint64_t idle_work(struct storage *s, uint64_t now_ns)
 static int frame_write_timed(struct storage *s)
 {
     if (s->flush_times == NULL) return storage_frame_write(s);
+
     uint64_t began_ns = s->clock_ns(s->wake_context);
     int rc = storage_frame_write(s);
     if (rc != 0) return rc;
+
     uint64_t took_ns = s->clock_ns(s->wake_context) - began_ns;
     histogram_add(s->flush_times, took_ns, 1);
+
+    /* Maintain an exponential moving average. */
     uint64_t mean_ns = atomic_load_explicit(&s->frame_mean_ns, memory_order_relaxed);
-    mean_ns += MIN(took_ns, STORAGE_SLOW_FRAME_NS) / 8 - mean_ns / 8;
+    uint64_t sample_ns = MIN(took_ns, STORAGE_SLOW_FRAME_NS);
+    mean_ns = mean_ns - mean_ns / FRAME_MEAN_WEIGHT + sample_ns / FRAME_MEAN_WEIGHT;
     atomic_store_explicit(&s->frame_mean_ns, mean_ns, memory_order_relaxed);
     return 0;
 }
@@ -270,8 +312,10 @@ uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
     if (now_ns < s->full_until_ns) return s->full_until_ns - now_ns;
+
     take_requests(s);
     if (s->batch_count == 0) return idle_work(s, now_ns);
+
     do {
         uint64_t end_before = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
         uint64_t bytes = FRAME_HEADER_BYTES_MAX + s->batch_bytes + FRAME_PAGE_BYTES;
@@ -279,12 +323,17 @@ uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
             s->wake(s->wake_context, STORAGE_LOG);
             return UINT64_MAX; /* the log thread wakes us when the checkpoint has moved */
         }
+
         uint64_t wait_ns = frame_result(s, frame_write_timed(s), now_ns);
         if (wait_ns != 0) return wait_ns;
+
         s->wake(s->wake_context, STORAGE_LOOP);
         wake_log_under_pressure(s, end_before);
+
+        /* Group commit: the requests that arrived during this flush share the next one. */
         take_requests(s);
     } while (s->batch_count != 0);
+
     s->last_frame_ns = now_ns;
     return MARKER_DELAY_NS;
 }

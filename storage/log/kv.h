@@ -19,19 +19,22 @@ struct kv_txn; /* a transaction, read or write */
 
 struct kv {
     void *context;
+
     /* Open the map in a directory. Existing files are flushed before they are read (J3).
      * map_bytes  address space; ignored with KV_READ
-     * why        on error, a sentence for the user
+     * why        on error, a message for the user
      * ENOTFOUND (no map, and `mode` does not allow creating one), ECORRUPT (a page leads to a wrong place), EVERSION,
      * EIO, ENOSPC, ENOMEM, EINVAL. Allocates. */
     int (*open)(void *context, const char *directory, enum kv_mode mode, uint64_t map_bytes, uint32_t tables,
                 struct kv_map **ret, char *why, size_t why_capacity);
     void (*close)(struct kv_map *map); /* takes NULL */
+
     int (*begin_write)(struct kv_map *map, struct kv_txn **ret);
     int (*begin_read)(struct kv_map *map, struct kv_txn **ret);
     /* Reset a read transaction and renew it later. This is cheaper than a new transaction. */
     void (*reset)(struct kv_txn *txn);
     int (*renew)(struct kv_txn *txn);
+
     /* ENOSPC: the map or the disk is full; abort the transaction, and nothing is lost. */
     int (*put)(struct kv_txn *txn, uint32_t table, uint64_t key, const void *value, size_t bytes);
     int (*get)(struct kv_txn *txn, uint32_t table, uint64_t key, const void **ret, size_t *ret_bytes); /* ENOTFOUND */
@@ -39,19 +42,23 @@ struct kv {
     int (*first)(struct kv_txn *txn, uint32_t table, uint64_t *ret_key); /* ENOTFOUND: empty */
     int (*last)(struct kv_txn *txn, uint32_t table, uint64_t *ret_key);
     int (*seek)(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t *ret_key); /* the lowest key from `key` on */
+
     /* Always ends the transaction. ENOSPC: nothing was changed. EFULL: the commit's last write found no space; the disk
      * is sound, but the map must be opened again. */
     int (*commit)(struct kv_txn *txn);
     void (*abort)(struct kv_txn *txn); /* takes NULL */
+
     /* J6: provide `bytes` of zero-filled, flushed file after the used part. Then a transaction finds its space, and no
      * commit depends on a new file size. Call this before every write transaction: LMDB does not write a new page that
-     * the transaction has freed again, and open() refuses a file that ends before its last page.
+     * the transaction has freed again, and open() rejects a file that ends before its last page.
      * Writer's thread, without an open transaction. ENOSPC: nothing was changed; ECORRUPT; EIO.
      * left_bytes  keep this much of the disk free */
     int (*grow)(struct kv_map *map, uint64_t bytes, uint64_t left_bytes);
+
     uint64_t (*file_bytes)(struct kv_map *map);
     /* The place in the file of a value from a read transaction; UINT64_MAX = unknown. */
     uint64_t (*offset_of)(struct kv_txn *txn, const void *value);
+
     /* Free space without growing the file. ret_tail_bytes: bytes after the used part, certainly usable. ret_free: bytes
      * of free pages in the used part; LMDB takes these first, but they may be fragmented. O(free pages). Conditions and
      * errors as for grow. */

@@ -7,9 +7,9 @@
  * LMDB maps the file and follows the page numbers in its pages, so a corrupt page could cause a SIGBUS later. Therefore
  * all trees are checked before LMDB opens the file (kv_lmdb_check.h). A new map is created as data.mdb.new, flushed,
  * and then renamed. So a data.mdb without a good meta page is always corruption, never an unfinished creation.
- * LMDB does not detect corrupt values; the callers check each value. A page can also go bad while the file is open. So a
- * write transaction checks the pages that it changes. A read can still crash LMDB, and kv_lmdb_is_running() lets a signal
- * handler name the cause.
+ * LMDB does not detect corrupt values; the callers check each value. A page can also go bad while the file is open, so
+ * a write transaction checks the pages that it changes. A read can still crash LMDB, and kv_lmdb_is_running() lets a
+ * signal handler report the cause.
  *
  * LMDB writes to its lock file through a map. On a full copy-on-write disk, such a write causes a SIGBUS. So the lock
  * file is in memory: while LMDB opens data.mdb-lock, that name is a link to the file in memory. No other process needs
@@ -26,6 +26,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
@@ -40,6 +41,8 @@
 
 enum {
     TABLES_MAX = 64,
+    TABLE_NAME_BYTES = 16,
+    FREE_LIST_DBI = 0,         /* LMDB's internal table of free pages */
     META_BYTES = 152,          /* the used part of a meta page */
     GROW_STEP_BYTES = 1 << 20, /* small, because the journal's flushes wait while the disk writes a step */
     LEFT_FREE_BYTES = 1 << 20, /* on the disk, for the small files: a node must start on a full disk, too */
@@ -117,9 +120,9 @@ static int from_mdb(int rc)
     }
 }
 
-static void table_name(uint32_t table, char to[16])
+static void table_name(uint32_t table, char to[TABLE_NAME_BYTES])
 {
-    snprintf(to, 16, "t%" PRIu32, table);
+    snprintf(to, TABLE_NAME_BYTES, "t%" PRIu32, table);
 }
 
 static int tables_open(struct kv_map *map, bool create)
@@ -127,8 +130,9 @@ static int tables_open(struct kv_map *map, bool create)
     MDB_txn *txn = NULL;
     int rc = mdb_txn_begin(map->env, NULL, create ? 0 : MDB_RDONLY, &txn);
     if (rc != 0) return rc;
+
     for (uint32_t i = 0; i < map->tables; i++) {
-        char name[16];
+        char name[TABLE_NAME_BYTES];
         table_name(i, name);
         rc = mdb_dbi_open(txn, name, MDB_INTEGERKEY | (create ? MDB_CREATE : 0), &map->dbi[i]);
         if (rc != 0) {
@@ -136,6 +140,8 @@ static int tables_open(struct kv_map *map, bool create)
             return rc == MDB_NOTFOUND ? MDB_CORRUPTED : rc;
         }
     }
+
+    /* Commit even a read-only transaction: an abort would close the table handles. */
     return mdb_txn_commit(txn);
 }
 
@@ -143,21 +149,25 @@ static int tables_open(struct kv_map *map, bool create)
  * starts on its first page. UINT64_MAX = the page is corrupt. */
 static uint64_t value_offset(const struct kv_map *map, const void *value)
 {
-    uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1), page;
+    uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1);
+    uint64_t page;
     memcpy(&page, (const uint8_t *)value - in_page, sizeof page);
     return page < map->file_bytes / map->page_bytes ? page * map->page_bytes + in_page : UINT64_MAX;
 }
 
-/* LMDB does not tell the address of its map. The record of the first table does, whose page kv_lmdb_check() has checked. */
+/* LMDB does not expose the address of the mapping. Derive the address from the record of the first table, which is
+ * on a page that kv_lmdb_check() has verified. */
 static int mapping_find(struct kv_map *map)
 {
-    char name[16];
+    char name[TABLE_NAME_BYTES];
     MDB_txn *txn = NULL;
     MDB_dbi names;
     MDB_val value;
     table_name(0, name);
+
     int rc = mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn);
     if (rc != 0) return rc;
+
     rc = mdb_dbi_open(txn, NULL, 0, &names);
     if (rc == 0) rc = mdb_get(txn, names, &(MDB_val){strlen(name), name}, &value);
     if (rc == 0 && value_offset(map, value.mv_data) == UINT64_MAX) rc = MDB_CORRUPTED;
@@ -173,8 +183,11 @@ static int lock_file_link(const char *path)
     char target[32];
     int fd = memfd_create("data.mdb-lock", MFD_CLOEXEC);
     if (unlink(path) != 0 && errno != ENOENT) return fd;
+
+    /* Without /proc the link dangles, and must be removed again. */
     (void)snprintf(target, sizeof target, "/proc/self/fd/%d", fd);
-    if (fd >= 0 && symlink(target, path) == 0 && access(path, R_OK | W_OK) != 0) (void)unlink(path);
+    bool linked = fd >= 0 && symlink(target, path) == 0;
+    if (linked && access(path, R_OK | W_OK) != 0) (void)unlink(path);
     return fd;
 }
 
@@ -185,13 +198,17 @@ static int env_open(const char *path, unsigned flags, uint64_t map_bytes, uint32
     bool has_lock = (flags & MDB_NOLOCK) == 0;
     (void)snprintf(lock_path, sizeof lock_path, "%s-lock", path);
     int lock_fd = has_lock ? lock_file_link(lock_path) : -1;
+
     int rc = mdb_env_create(&env);
     if (rc == 0) rc = mdb_env_set_mapsize(env, map_bytes);
     if (rc == 0) rc = mdb_env_set_maxdbs(env, tables);
     /* NOTLS: a reader may move to another thread */
     if (rc == 0) rc = mdb_env_open(env, path, flags | MDB_NOSUBDIR | MDB_NOTLS, 0600);
+
+    /* LMDB has a descriptor of its own by now, so the link is no longer needed. */
     if (lock_fd >= 0) close(lock_fd);
     if (has_lock) (void)unlink(lock_path);
+
     if (rc == 0)
         *ret = env;
     else if (env != NULL)
@@ -214,16 +231,20 @@ static int data_file_create(struct kv_map *map, const char *directory, const cha
     char path_new[STORAGE_PATH_BYTES_MAX];
     if (storage_path(path_new, directory, "data.mdb.new") != 0) return EINVAL;
     if (unlink(path_new) != 0 && errno != ENOENT) return errno; /* a crash may have left this file */
+
+    /* Create the file here rather than in LMDB: copy-on-write can be disabled only while the file is empty. */
     int fd = open(path_new, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0) return errno;
     disk_posix_overwrite(fd);
     close(fd);
+
     int rc = env_open(path_new, 0, map_bytes, map->tables, &map->env);
     if (rc != 0) return rc;
     rc = tables_open(map, true);
     mdb_env_close(map->env);
     map->env = NULL;
     if (rc != 0) return rc;
+
     rc = flush_path(path_new, O_RDWR);
     if (rc != 0) return rc;
     if (rename(path_new, path) != 0) return errno;
@@ -235,13 +256,15 @@ static int data_file_check(struct kv_map *map, const char *path, bool read_only,
 {
     map->fd = open(path, (read_only ? O_RDONLY : O_RDWR) | O_CLOEXEC);
     struct stat status;
-    int error = map->fd < 0 || (!read_only && fsync(map->fd) != 0) ? errno : 0;
+    int error = map->fd < 0 ? errno : 0;
+    if (error == 0 && !read_only && fsync(map->fd) != 0) error = errno;
     if (error == 0) error = posix_fadvise(map->fd, 0, 0, POSIX_FADV_DONTNEED); /* does not set errno */
     if (error == 0 && fstat(map->fd, &status) != 0) error = errno;
     if (error != 0)
         return text_fail(from_mdb(error), why, why_capacity,
                          "%s: cannot be read: %s; check the disk and its permissions", path,
                          lockstep_error_text(from_mdb(error)));
+
     map->file_bytes = (uint64_t)status.st_size;
     map->grown_bytes = (uint64_t)status.st_size;
     return kv_lmdb_check(map->fd, path, map->file_bytes, &map->page_bytes, why, why_capacity);
@@ -255,7 +278,8 @@ static int meta_page_copy(const struct kv_map *map, unsigned number, uint8_t ret
     }
 
     ssize_t count = pread(map->fd, ret, META_BYTES, (off_t)(number * map->page_bytes));
-    return count == META_BYTES ? 0 : count < 0 ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT;
+    if (count < 0) return LOCKSTEP_EIO;
+    return count == META_BYTES ? 0 : LOCKSTEP_ECORRUPT;
 }
 
 /* LMDB trusts its meta pages. With a wrong root or size it would silently lose entries, or report a full disk. */
@@ -278,8 +302,7 @@ static void lmdb_close(struct kv_map *map)
     free(map);
 }
 
-/* If the system refused address space for the map, write an error that says what to do. rc: LMDB's. False: another
- * error. */
+/* If LMDB's error rc means a lack of address space, write a message with the remedy and return true. */
 static bool refused_space(int rc, const char *path, uint64_t map_bytes, char *why, size_t why_capacity)
 {
     if (rc != ENOMEM) return false;
@@ -293,17 +316,21 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
 {
     (void)context;
     lk_assert(tables <= TABLES_MAX);
+
     char path[STORAGE_PATH_BYTES_MAX];
     int rc = storage_path(path, directory, "data.mdb");
     if (rc != 0) return text_fail(rc, why, why_capacity, "%s: the path is too long; choose a shorter one", directory);
-    bool there = access(path, F_OK) == 0;
-    if (!there && mode != KV_CREATE)
+
+    bool exists = access(path, F_OK) == 0;
+    if (!exists && mode != KV_CREATE)
         return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity, "%s: is gone: the log was lost; " ADVICE_LOST, path);
+
     struct kv_map *map = calloc(1, sizeof *map);
     if (map == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "%s: out of memory; free some", directory);
     map->fd = -1;
     map->tables = tables;
-    if (!there) {
+
+    if (!exists) {
         int made = data_file_create(map, directory, path, map_bytes);
         rc = from_mdb(made);
         if (rc != 0 && !refused_space(made, path, map_bytes, why, why_capacity))
@@ -311,14 +338,18 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
                      lockstep_error_text(rc));
         if (rc != 0) goto fail;
     }
+
     bool read_only = mode == KV_READ;
     rc = data_file_check(map, path, read_only, why, why_capacity);
     if (rc != 0) goto fail;
+
+    /* Keep the verified meta pages, for metas_check() to compare against. */
     for (unsigned number = 0; number < 2 && rc == 0; number++) rc = meta_page_copy(map, number, map->metas[number]);
     if (rc != 0) {
         snprintf(why, why_capacity, "%s: cannot be read; " ADVICE_DISK, path);
         goto fail;
     }
+
     /* NOLOCK: without it, LMDB would write to its lock file. */
     if (read_only) map_bytes = map->file_bytes;
     int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
@@ -332,25 +363,32 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
                      mdb_strerror(mdb_rc), map_bytes);
         goto fail;
     }
+
     map->map_bytes = map_bytes;
     *ret = map;
     return 0;
+
 fail:
     lmdb_close(map);
     return rc;
 }
 
+/* The committed state on which the open write transaction builds. */
 static struct lmdb_view writer_view(const struct kv_map *map)
 {
-    return (struct lmdb_view){map->mapping, map->page_bytes, (mdb_txn_id(map->write.txn) - 1) % 2};
+    /* Transaction n writes meta page n % 2. */
+    unsigned meta_page = (mdb_txn_id(map->write.txn) - 1) % 2;
+    return (struct lmdb_view){map->mapping, map->page_bytes, meta_page};
 }
 
+/* Check the pages that a put or erase of this key will copy (J6). Consecutive keys share their pages, so the key
+ * range of the last check is cached. */
 static int writer_pages_check(struct kv_map *map, uint32_t table, uint64_t key, bool erases)
 {
     struct lmdb_keys *checked = &map->checked[table][erases];
     if (map->mapping == NULL || (key >= checked->first && key <= checked->last)) return 0;
 
-    char name[16];
+    char name[TABLE_NAME_BYTES];
     table_name(table, name);
     const struct lmdb_view view = writer_view(map);
     return kv_lmdb_check_path(&view, name, key, erases, checked);
@@ -386,11 +424,13 @@ static int lmdb_begin_read(struct kv_map *map, struct kv_txn **ret)
     struct kv_txn *txn = calloc(1, sizeof *txn);
     if (txn == NULL) return LOCKSTEP_ENOMEM;
     txn->map = map;
+
     int rc = mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn->txn);
     if (rc != 0) {
         free(txn);
         return from_mdb(rc);
     }
+
     *ret = txn;
     return 0;
 }
@@ -431,8 +471,8 @@ static uint64_t lmdb_file_bytes(struct kv_map *map)
 static int txn_error_diagnose(const struct kv_txn *txn, int rc)
 {
     struct kv_map *map = txn->map;
-    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_ECORRUPT || txn != &map->write || map->is_diagnosed)
-        return rc;
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_ECORRUPT) return rc;
+    if (txn != &map->write || map->is_diagnosed) return rc;
     map->is_diagnosed = true;
 
     char why[256];
@@ -450,8 +490,10 @@ static int lmdb_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void
 {
     if (writer_pages_check(txn->map, table, key, false) != 0) return LOCKSTEP_ECORRUPT;
 
-    MDB_val k = key_val(&key), v = {.mv_size = bytes, .mv_data = (void *)(uintptr_t)value};
-    return txn_error_diagnose(txn, from_mdb(IN_LMDB(mdb_put(txn->txn, txn->map->dbi[table], &k, &v, 0))));
+    MDB_val k = key_val(&key);
+    MDB_val v = {.mv_size = bytes, .mv_data = (void *)(uintptr_t)value};
+    int rc = IN_LMDB(mdb_put(txn->txn, txn->map->dbi[table], &k, &v, 0));
+    return txn_error_diagnose(txn, from_mdb(rc));
 }
 
 static int lmdb_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void **ret, size_t *ret_bytes)
@@ -460,7 +502,8 @@ static int lmdb_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void
     int rc = IN_LMDB(mdb_get(txn->txn, txn->map->dbi[table], &k, &v));
     if (rc != 0) return txn_error_diagnose(txn, from_mdb(rc));
 
-    /* A corrupt size would lead the caller out of the map. Beyond the file's end it causes a SIGBUS, which is reported. */
+    /* A corrupt size could lead the caller out of the mapping. An access inside the mapping but past the end of the
+     * file raises SIGBUS, which is reported. */
     const struct kv_map *map = txn->map;
     uint64_t offset = (uintptr_t)v.mv_data - (uintptr_t)map->mapping;
     if (map->mapping != NULL && offset < map->map_bytes && v.mv_size > map->map_bytes - offset)
@@ -477,7 +520,8 @@ static int lmdb_erase(struct kv_txn *txn, uint32_t table, uint64_t key)
 
     MDB_val k = key_val(&key);
     txn->map->has_erased = true;
-    return txn_error_diagnose(txn, from_mdb(IN_LMDB(mdb_del(txn->txn, txn->map->dbi[table], &k, NULL))));
+    int rc = IN_LMDB(mdb_del(txn->txn, txn->map->dbi[table], &k, NULL));
+    return txn_error_diagnose(txn, from_mdb(rc));
 }
 
 /* Move a cursor to a key by an LMDB operation. */
@@ -488,17 +532,21 @@ static int cursor_go(struct kv_txn *txn, uint32_t table, MDB_cursor_op op, uint6
     int rc = 0;
     if (cursor == NULL) rc = IN_LMDB(mdb_cursor_open(txn->txn, txn->map->dbi[table], &cursor));
     if (rc != 0) return txn_error_diagnose(txn, from_mdb(rc));
+
     MDB_val k = key_val(&key), v;
     rc = IN_LMDB(mdb_cursor_get(cursor, &k, &v, op));
     if (rc == 0 && k.mv_size != sizeof *ret_key) rc = MDB_CORRUPTED;
     if (rc == 0) memcpy(ret_key, k.mv_data, sizeof *ret_key);
     if (rc == 0 && *ret_key < key) rc = MDB_CORRUPTED; /* a scan would never end */
-    if (txn == &txn->map->write) {                     /* LMDB frees the cursors of a write transaction at its end */
+
+    /* Cache the cursor for readers only: LMDB frees the cursors of a write transaction when the transaction ends. */
+    if (txn == &txn->map->write) {
         mdb_cursor_close(cursor);
     } else {
         txn->cursor = cursor;
         txn->cursor_table = table;
     }
+
     return txn_error_diagnose(txn, from_mdb(rc));
 }
 
@@ -518,8 +566,8 @@ static int lmdb_seek(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t 
 }
 
 /* Whether a failed commit has certainly changed nothing. Only a failed write of the meta page leaves that open, and
- * then LMDB refuses all later transactions. */
-static bool is_as_before(const struct kv_map *map)
+ * then LMDB rejects all later transactions. */
+static bool commit_was_rolled_back(const struct kv_map *map)
 {
     MDB_txn *txn = NULL;
     if (mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn) != 0) return false;
@@ -535,7 +583,7 @@ static void lmdb_abort(struct kv_txn *txn)
     txn_end(txn);
 }
 
-/* J8: a commit ends with the write of a meta page, and LMDB cannot go on if that write fails. If a copy of the file
+/* J8: a commit ends with the write of a meta page, and LMDB cannot continue if that write fails. If a copy of the file
  * shares the page, the write needs new space. So first rewrite the page's first bytes unchanged: either the page gets
  * its own space now, or the transaction fails while it can still be repeated. Only a copy that is made during the
  * commit itself can still make the last write fail. */
@@ -556,19 +604,26 @@ static int lmdb_commit(struct kv_txn *txn)
         lmdb_abort(txn);
         return rc;
     }
+
     cursor_drop(txn);
     errno = 0;
     int error = IN_LMDB(mdb_txn_commit(txn->txn));
-    /* When the space ends in the middle of a write, the write is short. LMDB calls that EIO, but no system call failed. */
+
+    /* Running out of space in the middle of a write makes the write short. LMDB reports that as EIO, although no
+     * system call has failed. */
     rc = error == EIO && errno == 0 ? LOCKSTEP_ENOSPC : from_mdb(error);
     rc = txn_error_diagnose(txn, rc);
+
     if (rc == 0) map->is_diagnosed = false;
     txn_end(txn);
     if (rc == 0) rc = meta_page_copy(map, meta_number, map->metas[meta_number]);
+
     /* Erasing reads each value's first page, and the kernel maps the neighbours with it, so the whole log would become
      * resident. This call only unmaps the pages: they stay in the page cache, and readers' pointers stay valid. */
     if (rc == 0 && map->has_erased && map->mapping != NULL) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
-    return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EFULL : rc;
+
+    if (rc == LOCKSTEP_ENOSPC && !commit_was_rolled_back(map)) return LOCKSTEP_EFULL;
+    return rc;
 }
 
 static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_bytes)
@@ -579,17 +634,20 @@ static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_
     MDB_envinfo info;
     rc = mdb_env_info(map->env, &info);
     if (rc != 0) return from_mdb(rc);
+
     *ret_used = (info.me_last_pgno + 1) * map->page_bytes;
     *ret_map_bytes = info.me_mapsize;
     return 0;
 }
 
 /* Whether the file may grow by this many bytes. Returns 0 or an error. */
-static int may_take(const struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
+static int lmdb_disk_space_check(const struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 {
     struct statvfs disk;
     if (fstatvfs(map->fd, &disk) != 0) return LOCKSTEP_EIO;
-    return disk.f_bavail * disk.f_frsize < bytes + left_bytes + LEFT_FREE_BYTES ? LOCKSTEP_ENOSPC : 0;
+
+    uint64_t available_bytes = disk.f_bavail * disk.f_frsize;
+    return available_bytes < bytes + left_bytes + LEFT_FREE_BYTES ? LOCKSTEP_ENOSPC : 0;
 }
 
 static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
@@ -599,15 +657,18 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
     int rc = used_bytes(map, &used, &map_bytes);
     if (rc != 0) return rc;
     if (map->grown_bytes >= used + bytes) return 0;
-    uint64_t size = map->grown_bytes > used ? map->grown_bytes : used; /* bytes after this point are not flushed */
-    uint64_t end = used + bytes + GROW_STEP_BYTES;
-    if (end > map_bytes) end = map_bytes;
+
+    /* Grow one step further than needed, so that small transactions do not each pay for an fsync. */
+    uint64_t size = MAX(map->grown_bytes, used); /* bytes after this point are not flushed */
+    uint64_t end = MIN(used + bytes + GROW_STEP_BYTES, map_bytes);
     if (end < used + bytes) return LOCKSTEP_ENOSPC; /* the reserved address space is full */
+
     while (size < end) {
-        uint64_t now = end - size < GROW_STEP_BYTES ? end - size : GROW_STEP_BYTES;
-        rc = may_take(map, now, left_bytes);
+        uint64_t step = MIN(end - size, (uint64_t)GROW_STEP_BYTES);
+        rc = lmdb_disk_space_check(map, step, left_bytes);
         if (rc != 0) break;
-        ssize_t n = pwrite(map->fd, zeros, now, (off_t)size);
+
+        ssize_t n = pwrite(map->fd, zeros, step, (off_t)size);
         if (n < 0 && errno == EINTR) continue;
         if (n < 0) {
             rc = from_mdb(errno);
@@ -616,6 +677,8 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
         size += (uint64_t)n;
     }
     if (rc != 0 && rc != LOCKSTEP_ENOSPC) return rc;
+
+    /* Keep the partial growth after ENOSPC. If only the extra step failed, the call still succeeds. */
     if (size > map->grown_bytes && fsync(map->fd) != 0) return from_mdb(errno); /* fsync also stores the new size */
     map->grown_bytes = size;
     return size >= used + bytes ? 0 : LOCKSTEP_ENOSPC;
@@ -628,12 +691,17 @@ static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *re
     MDB_cursor *cursor = NULL;
     MDB_val key, value;
     uint64_t used = 0, map_bytes = 0, pages = 0;
+
     int rc = used_bytes(map, &used, &map_bytes);
     if (rc != 0) return rc;
     rc = lmdb_begin_read(map, &txn);
     if (rc != 0) return rc;
-    int mdb_rc = IN_LMDB(mdb_cursor_open(txn->txn, 0, &cursor));
-    while (mdb_rc == 0 && (mdb_rc = IN_LMDB(mdb_cursor_get(cursor, &key, &value, MDB_NEXT))) == 0) {
+
+    int mdb_rc = IN_LMDB(mdb_cursor_open(txn->txn, FREE_LIST_DBI, &cursor));
+    while (mdb_rc == 0) {
+        mdb_rc = IN_LMDB(mdb_cursor_get(cursor, &key, &value, MDB_NEXT));
+        if (mdb_rc != 0) break;
+
         uint64_t count = 0;
         if (value.mv_size >= sizeof count) memcpy(&count, value.mv_data, sizeof count);
         pages += count;
@@ -641,6 +709,7 @@ static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *re
     if (cursor != NULL) mdb_cursor_close(cursor);
     lmdb_abort(txn);
     if (mdb_rc != MDB_NOTFOUND) return from_mdb(mdb_rc);
+
     *ret_tail_bytes = map->grown_bytes > used ? map->grown_bytes - used : 0;
     *ret_free = pages * map->page_bytes;
     return 0;

@@ -15,7 +15,7 @@
  * - The trees of the older meta page are not checked, because LMDB may leave the roots of an unfinished transaction
  *   there. So a flipped bit in either transaction number can make the older page count. Its trees are then whole, but a
  *   transaction old.
- * The format is that of LMDB 0.9 on 64-bit little-endian machines; mdb.c calls these MDB_meta, MDB_db, MDB_page,
+ * The format is that of LMDB 0.9 on 64-bit little-endian hosts; mdb.c calls these MDB_meta, MDB_db, MDB_page,
  * MDB_node. */
 #include "storage/log/kv_lmdb_check.h"
 
@@ -26,6 +26,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/assert.h"
@@ -48,6 +49,7 @@ enum {
     META_VERSION = 1,
     META_FIRST_PAGES = 2,
     DEPTH_MAX = 32,
+    FREE_PAGES_PER_READ = 64,
 };
 
 static const uint32_t META_MAGIC = 0xBEEFC0DE;
@@ -126,6 +128,7 @@ __attribute__((format(printf, 3, 4))) static int corrupt(const struct walk *w, u
     va_start(args, format);
     vsnprintf(what, sizeof what, format, args);
     va_end(args);
+
     return text_fail(LOCKSTEP_ECORRUPT, w->why, w->why_capacity,
                      "%s: corrupt: page %" PRIu64
                      " %s; keep it for examination, give the node an empty directory and run member replace",
@@ -156,6 +159,7 @@ static int walk_take_pages(struct walk *w, uint64_t page, uint64_t count, uint64
 {
     if (page < META_FIRST_PAGES || page > w->last_page || count - 1 > w->last_page - page)
         return corrupt(w, from, "names page %" PRIu64 ", which there is not", page);
+
     for (uint64_t p = page; w->used != NULL && p < page + count; p++) {
         uint8_t bit = (uint8_t)(1u << (p & 7));
         if ((w->used[p >> 3] & bit) != 0) return corrupt(w, from, "names page %" PRIu64 ", which is in use", p);
@@ -164,8 +168,10 @@ static int walk_take_pages(struct walk *w, uint64_t page, uint64_t count, uint64
     return 0;
 }
 
-/* --- what a leaf holds --- */
+/* --- the contents of leaves --- */
 
+/* Check the first page of a large value, and mark all of the value's pages as used. Only the first page has a
+ * header. */
 static int take_large(struct walk *w, const struct node *node, uint64_t from)
 {
     struct page_header header;
@@ -173,6 +179,7 @@ static int take_large(struct walk *w, const struct node *node, uint64_t from)
     int rc = walk_take_pages(w, node->page, 1, from);
     if (rc == 0) rc = walk_read_at(w, node->page * w->page_bytes, &header, sizeof header);
     if (rc != 0) return rc;
+
     if (header.page != node->page || header.flags != PAGE_OVERFLOW || header.pages < least)
         return corrupt(w, node->page, "is not the first one of a large value");
     return header.pages == 1 ? 0 : walk_take_pages(w, node->page + 1, header.pages - 1, from);
@@ -181,18 +188,22 @@ static int take_large(struct walk *w, const struct node *node, uint64_t from)
 /* Mark the pages of a free list as used. Fails if any of them is in a tree. */
 static int take_free(struct walk *w, const struct node *node, uint64_t page)
 {
-    uint64_t numbers[64], count = 0, before = UINT64_MAX;
+    uint64_t numbers[FREE_PAGES_PER_READ];
+    uint64_t count = 0, before = UINT64_MAX;
     uint64_t at = node->large ? node->page * w->page_bytes + PAGE_HEADER_BYTES : page * w->page_bytes + node->offset;
     if (node->key == 0 || node->key > w->transaction)
         return corrupt(w, page, "holds what transaction %" PRIu64 " freed, the newest is %" PRIu64, node->key,
                        w->transaction);
+
     int rc = walk_read_at(w, at, &count, sizeof count);
     if (rc != 0) return rc;
     if (node->value_bytes < sizeof count || count > node->value_bytes / sizeof count - 1)
         return corrupt(w, page, "holds a list of free pages that is longer than the page allows");
+    at += sizeof count;
+
+    /* Only the full check has a bitmap of used pages to compare the list with. */
     while (count > 0 && w->used != NULL) {
-        uint64_t some = count < 64 ? count : 64;
-        at += sizeof count;
+        uint64_t some = MIN(count, (uint64_t)FREE_PAGES_PER_READ);
         rc = walk_read_at(w, at, numbers, some * sizeof numbers[0]);
         for (uint64_t i = 0; rc == 0 && i < some; i++) {
             if (numbers[i] >= before) return corrupt(w, page, "holds a list of free pages out of order");
@@ -201,16 +212,18 @@ static int take_free(struct walk *w, const struct node *node, uint64_t page)
         }
         if (rc != 0) return rc;
         count -= some;
-        at += (some - 1) * sizeof count;
+        at += some * sizeof numbers[0];
     }
     return 0;
 }
 
+/* Record a named table, so that the caller can walk the table's tree afterwards. */
 static int walk_take_name(struct walk *w, const struct node *node, const uint8_t *bytes, uint64_t page)
 {
     struct table table;
     if (node->large || node->value_bytes != sizeof table || w->table_count == sizeof w->tables / sizeof table)
         return corrupt(w, page, "holds a name without a tree");
+
     memcpy(&table, bytes + node->offset, sizeof table);
     if (table.flags != TABLE_INTEGER_KEYS) return corrupt(w, page, "holds a tree of another kind");
     if (w->mapping == NULL || node->key == w->name) w->tables[w->table_count++] = table;
@@ -226,13 +239,17 @@ static int walk_node_read(struct walk *w, const uint8_t *bytes, enum tree_kind k
     uint16_t place, low, high, flags, key_bytes;
     memcpy(&header, bytes, sizeof header);
     bool leaf = header.flags == PAGE_LEAF;
+
     memcpy(&place, bytes + PAGE_HEADER_BYTES + i * sizeof place, sizeof place);
     if ((place & 1) != 0 || place < header.upper || place > w->page_bytes - NODE_HEADER_BYTES)
         return corrupt(w, header.page, "has node %u at byte %u", i, place);
+
     memcpy(&low, bytes + place, sizeof low);
     memcpy(&high, bytes + place + 2, sizeof high);
     memcpy(&flags, bytes + place + 4, sizeof flags);
     memcpy(&key_bytes, bytes + place + 6, sizeof key_bytes);
+
+    /* In a leaf, low and high are the size of the value. In a branch, they and the flags form a 48-bit page number. */
     *ret = (struct node){.begin = place, .offset = (uint64_t)place + NODE_HEADER_BYTES + key_bytes};
     uint64_t inline_bytes = 0;
     if (leaf) {
@@ -244,13 +261,17 @@ static int walk_node_read(struct walk *w, const uint8_t *bytes, enum tree_kind k
     } else {
         ret->page = low | (uint64_t)high << 16 | (uint64_t)flags << 32;
     }
+
     bool first_of_branch = !leaf && i == 0; /* LMDB never reads this key, and may leave it out */
     bool key_good = kind == TREE_NAMES ? key_bytes >= 1 && key_bytes <= sizeof ret->key : key_bytes == sizeof ret->key;
     if (!key_good && !(first_of_branch && key_bytes == 0))
         return corrupt(w, header.page, "has a key of %u bytes in node %u", key_bytes, i);
+
     ret->end = ret->offset + inline_bytes;
-    ret->end += ret->end & 1;
+    ret->end += ret->end & 1; /* nodes are 2-byte aligned */
     if (ret->end > w->page_bytes) return corrupt(w, header.page, "has node %u over its end", i);
+
+    /* Names sort bytewise, which is the order of big-endian numbers. */
     memcpy(&ret->key, bytes + place + NODE_HEADER_BYTES, key_bytes);
     if (kind == TREE_NAMES) ret->key = __builtin_bswap64(ret->key);
     if (ret->large) memcpy(&ret->page, bytes + ret->offset, sizeof ret->page);
@@ -269,8 +290,11 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
     if (header.lower <= PAGE_HEADER_BYTES || (header.lower & 1) != 0 || header.upper < header.lower ||
         header.upper > w->page_bytes)
         return corrupt(w, page, "has its nodes from byte %u to byte %u", header.lower, header.upper);
+
     unsigned count = (header.lower - PAGE_HEADER_BYTES) / 2u;
     if (!leaf && count < 2 && tree->kind != TREE_FREE_PAGES) return corrupt(w, page, "is a branch with one child");
+
+    /* The nodes fill the rest of the page exactly if none overlap and their sizes add up. */
     uint64_t nodes_bytes = 0;
     if (w->covered != NULL) memset(w->covered, 0, w->page_bytes / 2);
     for (unsigned i = 0; i < count; i++) {
@@ -279,20 +303,25 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
         nodes_bytes += node.end - node.begin;
         for (uint64_t at = node.begin; w->covered != NULL && at < node.end; at += 2)
             if (w->covered[at / 2]++ != 0) return corrupt(w, page, "has node %u over another one", i);
+
+        /* The first key of a branch is implicit. */
         if (!leaf && i == 0) continue;
         if (node.key < first || node.key > last) return corrupt(w, page, "has key %" PRIu64 " out of order", node.key);
         if (i + 1 < count && node.key == UINT64_MAX) return corrupt(w, page, "has a key after the last one");
         first = node.key + 1;
     }
+
     if (nodes_bytes != w->page_bytes - header.upper) return corrupt(w, page, "has a hole between its nodes");
     *ret_count = count;
     return 0;
 }
 
+/* Get a page: in place from an open map, or else in this level's buffer, which stays valid during the recursion. */
 static int walk_page_read(struct walk *w, unsigned level, uint64_t page, uint64_t from, const uint8_t **ret)
 {
     int rc = walk_take_pages(w, page, 1, from);
     if (rc != 0) return rc;
+
     if (w->mapping != NULL) {
         *ret = w->mapping + page * w->page_bytes;
         return 0;
@@ -303,6 +332,7 @@ static int walk_page_read(struct walk *w, unsigned level, uint64_t page, uint64_
     return walk_read_at(w, page * w->page_bytes, copy, w->page_bytes);
 }
 
+/* Check the subtree under `page`, in which all keys must lie in first..last. from: the parent page, for messages. */
 static int walk_page(struct walk *w, const struct tree *tree, unsigned level, uint64_t page, uint64_t from,
                      uint64_t first, uint64_t last)
 {
@@ -310,18 +340,23 @@ static int walk_page(struct walk *w, const struct tree *tree, unsigned level, ui
     bool leaf = level + 1u == tree->depth;
     unsigned count = 0;
     struct node node, next;
+
     int rc = walk_page_read(w, level, page, from, &bytes);
     if (rc == 0) rc = page_check(w, bytes, page, tree, leaf, first, last, &count);
     if (rc == 0) rc = walk_node_read(w, bytes, tree->kind, 0, &next);
+
     for (unsigned i = 0; i < count && rc == 0; i++) {
         node = next;
         if (i + 1 < count) rc = walk_node_read(w, bytes, tree->kind, i + 1, &next);
         if (rc != 0) break;
+
         if (!leaf) {
-            rc = walk_page(w, tree, level + 1, node.page, page, i == 0 ? first : node.key,
-                           i + 1 < count ? next.key - 1 : last);
+            uint64_t child_first = i == 0 ? first : node.key;
+            uint64_t child_last = i + 1 < count ? next.key - 1 : last;
+            rc = walk_page(w, tree, level + 1, node.page, page, child_first, child_last);
             continue;
         }
+
         if (node.large) rc = take_large(w, &node, page);
         if (rc == 0 && tree->kind == TREE_FREE_PAGES) rc = take_free(w, &node, page);
         if (rc == 0 && tree->kind == TREE_NAMES) rc = walk_take_name(w, &node, bytes, page);
@@ -343,15 +378,18 @@ static int walk_meta(struct walk *w, const struct meta_page *meta)
     w->last_page = meta->last_page;
     w->transaction = meta->transaction;
     uint64_t page_count = meta->last_page + 1;
+
     w->used = calloc(1, page_count / 8 + 1);
     w->pages = malloc(DEPTH_MAX * w->page_bytes);
     w->covered = malloc(w->page_bytes / 2);
     int rc = w->used != NULL && w->pages != NULL && w->covered != NULL ? 0 : LOCKSTEP_ENOMEM;
     if (rc != 0) snprintf(w->why, w->why_capacity, "%s: out of memory; free some", w->path);
+
     if (rc == 0) rc = walk_tree(w, &meta->tables[NAMES], TREE_NAMES, meta->page);
     for (uint32_t i = 0; rc == 0 && i < w->table_count; i++)
         rc = walk_tree(w, &w->tables[i], TREE_VALUES, meta->tables[NAMES].root);
     if (rc == 0) rc = walk_tree(w, &meta->tables[FREE_PAGES], TREE_FREE_PAGES, meta->page);
+
     free(w->covered);
     free(w->pages);
     free(w->used);
@@ -360,6 +398,7 @@ static int walk_meta(struct walk *w, const struct meta_page *meta)
 
 /* --- meta pages --- */
 
+/* Read and check a meta page, and take the page size from it. Page 1 can be located only after page 0 has been read. */
 static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
 {
     int rc = walk_read_at(w, page * w->page_bytes, ret, sizeof *ret);
@@ -370,14 +409,16 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
                          "%s: written by a newer version of LMDB (format %" PRIu32 ", this one reads up to %d); "
                          "install that version",
                          w->path, ret->version, META_VERSION);
+
     const struct table *tables = ret->tables;
     uint32_t page_bytes = tables[FREE_PAGES].pad;
     bool size_good =
         page_bytes >= PAGE_BYTES_MIN && page_bytes <= PAGE_BYTES_MAX && (page_bytes & (page_bytes - 1)) == 0;
-    if (!size_good || ret->page != page || ret->page_flags != PAGE_META || ret->version != META_VERSION ||
-        (tables[FREE_PAGES].flags & TABLE_FLAGS) != TABLE_INTEGER_KEYS || tables[NAMES].flags != 0 ||
-        ret->last_page >= (uint64_t)INT64_MAX / page_bytes)
+    bool header_good = ret->page == page && ret->page_flags == PAGE_META && ret->version == META_VERSION;
+    bool tables_good = (tables[FREE_PAGES].flags & TABLE_FLAGS) == TABLE_INTEGER_KEYS && tables[NAMES].flags == 0;
+    if (!size_good || !header_good || !tables_good || ret->last_page >= (uint64_t)INT64_MAX / page_bytes)
         return corrupt(w, page, "is not one of a map's first two");
+
     w->page_bytes = page_bytes;
     return 0;
 }
@@ -390,17 +431,25 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
     int rc = meta_read(&w, 0, &metas[0]);
     if (rc == 0) rc = meta_read(&w, 1, &metas[1]);
     if (rc != 0) return rc;
-    bool second = metas[1].transaction > metas[0].transaction;
-    const struct meta_page *newest = &metas[second], *older = &metas[!second];
-    if (metas[0].tables[FREE_PAGES].pad != metas[1].tables[FREE_PAGES].pad ||
-        newest->transaction - older->transaction != 1 || (metas[0].transaction & 1) != 0)
+
+    bool second_is_newer = metas[1].transaction > metas[0].transaction;
+    const struct meta_page *newest = second_is_newer ? &metas[1] : &metas[0];
+    const struct meta_page *older = second_is_newer ? &metas[0] : &metas[1];
+
+    /* Transaction n writes meta page n % 2. */
+    bool alternate = newest->transaction - older->transaction == 1 && metas[0].transaction % 2 == 0;
+    bool same_page_size = metas[0].tables[FREE_PAGES].pad == metas[1].tables[FREE_PAGES].pad;
+    if (!same_page_size || !alternate)
         return corrupt(&w, newest->page, "and the other one of the first two are not of one map");
+
+    /* Accessing a mapped page past the end of the file would raise SIGBUS. */
     uint64_t least = (newest->last_page + 1) * w.page_bytes;
     if (file_bytes < least)
         return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
                          "%s: truncated: %" PRIu64 " bytes of at least %" PRIu64
                          "; keep it for examination, give the node an empty directory and run member replace",
                          path, file_bytes, least);
+
     rc = walk_meta(&w, newest);
     *ret_page_bytes = w.page_bytes;
     return rc;
@@ -431,7 +480,22 @@ static int path_page_check(struct walk *w, const struct tree *tree, unsigned lev
 {
     const uint8_t *bytes = NULL;
     int rc = walk_page_read(w, level, page, page, &bytes);
-    return rc != 0 ? rc : page_check(w, bytes, page, tree, level + 1u == tree->depth, keys.first, keys.last, ret_count);
+    if (rc != 0) return rc;
+
+    bool leaf = level + 1u == tree->depth;
+    return page_check(w, bytes, page, tree, leaf, keys.first, keys.last, ret_count);
+}
+
+/* Check child i of the branch at `level`, without constraining the child's keys. */
+static int path_sibling_check(struct walk *w, const struct tree *tree, unsigned level, const uint8_t *branch,
+                              unsigned i)
+{
+    struct node node;
+    int rc = walk_node_read(w, branch, tree->kind, i, &node);
+    if (rc != 0) return rc;
+
+    unsigned count = 0;
+    return path_page_check(w, tree, level + 1, node.page, (struct lmdb_keys){0, UINT64_MAX}, &count);
 }
 
 /* Check a branch, move *page to its child for this key, and narrow *keys to that child. */
@@ -446,20 +510,22 @@ static int path_descend(struct walk *w, const struct tree *tree, unsigned level,
     const uint8_t *bytes = w->mapping + *page * w->page_bytes;
     struct node node;
     unsigned child = count - 1;
-    while ((rc = walk_node_read(w, bytes, tree->kind, child, &node)) == 0 && child > 0 && node.key > key) {
+    for (;;) {
+        rc = walk_node_read(w, bytes, tree->kind, child, &node);
+        if (rc != 0) return rc;
+        if (child == 0 || node.key <= key) break;
+
         keys->last = node.key - 1;
         child--;
     }
-    if (rc != 0) return rc;
+
     if (child > 0) keys->first = node.key;
     *page = node.page;
     if (!erases) return 0;
 
-    for (unsigned i = child > 0 ? child - 1 : 1; rc == 0 && i <= child + 1 && i < count; i += 2) {
-        rc = walk_node_read(w, bytes, tree->kind, i, &node);
-        if (rc == 0)
-            rc = path_page_check(w, tree, level + 1, node.page, (struct lmdb_keys){0, UINT64_MAX}, &(unsigned){0});
-    }
+    /* After an erase, LMDB may rebalance the child with either neighbour. */
+    if (child > 0) rc = path_sibling_check(w, tree, level, bytes, child - 1);
+    if (rc == 0 && child + 1 < count) rc = path_sibling_check(w, tree, level, bytes, child + 1);
     return rc;
 }
 
@@ -469,6 +535,8 @@ int kv_lmdb_check_path(const struct lmdb_view *view, const char *table, uint64_t
     struct walk w;
     struct meta_page meta;
     view_walk_begin(view, &w, &meta);
+
+    /* Find the table's root. The name is encoded like the keys of walk_node_read(). */
     memcpy(&w.name, table, strnlen(table, sizeof w.name));
     w.name = __builtin_bswap64(w.name);
     if (walk_tree(&w, &meta.tables[NAMES], TREE_NAMES, meta.page) != 0 || w.table_count != 1) return LOCKSTEP_ECORRUPT;

@@ -13,7 +13,7 @@
  * checked later, by the functions that read them.
  * path  for the error text
  * why   on error, a sentence with the file, the page and the next step
- * ECORRUPT, EVERSION, EIO, ENOMEM. Cost: reads every page except those of large values. Needs a bit of memory for
+ * ECORRUPT, EVERSION, EIO, ENOMEM. Cost: reads every page except those of large values. Needs one bit of memory for
  * each page. */
 int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_page_bytes, char *why,
                   size_t why_capacity);
@@ -31,11 +31,13 @@ struct lmdb_keys {
 
 /* LMDB copies a page to the heap before a change, so a corrupt offset would overwrite other memory. These two
  * functions check the pages that a write transaction is about to copy. ECORRUPT. They allocate nothing. */
+
 /* The pages of the free list. */
 int kv_lmdb_check_free_list(const struct lmdb_view *view);
+
 /* The pages from the root to a key.
  * erases  also their neighbours, which LMDB may merge with them
- * ret     the keys for which the same pages count */
+ * ret     the range of keys that lead through the same pages */
 int kv_lmdb_check_path(const struct lmdb_view *view, const char *table, uint64_t key, bool erases,
                        struct lmdb_keys *ret);
 

@@ -24,6 +24,7 @@ raft_index storage_stored(const struct storage *storage);
 /* ENOMEM, EFULL (too many readers). Allocates. */
 int storage_reader_open(struct storage *storage, struct storage_reader **ret);
 void storage_reader_close(struct storage_reader *reader); /* takes NULL; before storage_close */
+
 /* Read and check an entry in LMDB's map. *ret_entry is not aligned, and is valid until the next call on this reader,
  * unless that call reads an entry that was stored before the first storage_read() since storage_read_end().
  * ENOTFOUND: not stored yet; EGONE: compacted; ECORRUPT: corrupt or missing; EIO. After the last two errors, the
@@ -32,7 +33,7 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
                  struct entry_header *ret_header);
 
 enum { STORAGE_RANGE_ENTRIES_MAX = 4096 };
-/* J9: for so long a machine or a peer may read a range in place. LMDB reuses no page that is freed meanwhile. */
+/* How long a state machine or a peer may read a range in place. LMDB cannot reuse pages freed in that time (J9). */
 #define STORAGE_RANGE_NS UINT64_C(1000000000)
 
 /* Consecutive entries, each at its own place in LMDB's map. */
@@ -42,12 +43,14 @@ struct storage_range {
     struct iovec entries[STORAGE_RANGE_ENTRIES_MAX];
 };
 
-/* As storage_read() for the entry `first`. The range also gets the next entries up to `last`, as long as they can be read and
- * fit into bytes_max. After an error the range is empty. */
+/* Like storage_read() for the entry `first`, but adds the following entries up to `last` as long as they are
+ * readable and fit in bytes_max. After an error the range is empty. */
 int storage_read_range(struct storage_reader *reader, raft_index first, raft_index last, uint64_t bytes_max,
                        struct storage_range *ret);
+
 /* The offset in data.mdb of an entry that this reader holds; UINT64_MAX = not known. */
 uint64_t storage_entry_offset(const struct storage_reader *reader, const void *entry);
+
 /* Release LMDB's pages. Call when no entry from this reader is in use. */
 void storage_read_end(struct storage_reader *reader);
 

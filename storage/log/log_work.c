@@ -14,6 +14,7 @@
  * is a running maximum, so it never decreases from frame to frame, and a truncation goes back only over the frames
  * whose live_last it lowers. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
@@ -43,12 +44,18 @@ void storage_frames_look(struct storage *s)
         uint64_t seq = s->frames_seen + 1;
         struct frame_summary *summary = frame_summary_of(s, seq);
         lk_assert(summary->place.seq == seq);
+
+        /* Older frames lose entries in two ways: a conflicting entry truncates them, or a completed relocation
+         * supersedes them. The relocation's own frames stay live. */
         if (summary->truncated_from != UINT64_MAX) frames_truncate(s, seq, summary->truncated_from);
         if (summary->relocation_from_seq != 0)
             frames_truncate(s, summary->relocation_from_seq, summary->relocation_first);
+
+        /* Summaries up to the checkpoint may have been reused by the journal thread, and hold nothing live. */
         raft_index before =
             s->frames_seen > s->table.checkpoint.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
-        summary->live_last = summary->last > before ? summary->last : before;
+        summary->live_last = MAX(summary->last, before);
+
         s->hard_state_durable = summary->hard_state;
         if (summary->install_index != 0 && summary->install_index == s->table.install_index) s->install_seq = seq;
         s->frames_seen = seq;
@@ -78,14 +85,17 @@ static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, 
     raft_index stored = s->table.last_index;
     for (raft_index i = stored + 1; i <= commit; i++) {
         const struct ring_slot slot = ring_held(s->ring, i); /* the entry is committed and not released */
-        if (slot.pos + slot.bytes > durable || (bytes != 0 && bytes + slot.bytes > bytes_max)) break;
+        if (slot.pos + slot.bytes > durable) break;
+        if (bytes != 0 && bytes + slot.bytes > bytes_max) break;
+
         bytes += slot.bytes;
         *ret_last = i;
     }
     return bytes;
 }
 
-/* compacted: a snapshot contains these entries, so only their configurations are stored. */
+/* Copy the entries up to `last` from the ring into the transaction, and advance *next and *base. compacted: a
+ * snapshot contains these entries, so only their configurations are stored. */
 static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, bool compacted, struct table_state *next,
                        struct entry_base *base)
 {
@@ -94,25 +104,31 @@ static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, b
         const uint8_t *entry = ring_at(s->ring, ring_held(s->ring, i).pos);
         memcpy(&header, entry, sizeof header);
         lk_assert(entry_chain_check(base, &header) == 0);
+
         if (!compacted) {
             int rc = s->kv->put(txn, TABLE_ENTRIES, i, entry, header.bytes);
             if (rc != 0) return rc;
             next->entries_bytes += header.bytes;
         }
+
         if (!compacted && (header.term != base->term || next->run_count == 0)) {
             const struct storage_term_run run = {.first_index = i, .term = header.term};
             int rc = table_run_put(s->kv, txn, &run);
             if (rc != 0) return rc;
             next->run_count++;
         }
+
+        /* Configurations get a row of their own, which outlives compaction of the entry (R6). */
         if (header.type == ENTRY_CONFIGURATION) {
             int rc =
                 s->kv->put(txn, TABLE_CONFIGURATIONS, i, entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES);
             if (rc != 0) return rc;
             next->configuration_index = i;
         }
+
         *base = entry_base_after(&header);
     }
+
     next->last_index = base->index;
     next->last_crc = base->crc;
     return 0;
@@ -123,10 +139,16 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     struct table_state next = s->table;
     struct entry_base base = s->stored_base;
     struct kv_txn *txn = NULL;
+
     next.hard_state = s->hard_state_durable;
     next.checkpoint = checkpoint_after(s, last);
     next.flushed_seq = s->frames_seen;
-    if (next.install_index != 0 && s->install_seq != 0 && next.checkpoint.seq >= s->install_seq) next.install_index = 0;
+
+    /* install_index tells a replay that the frames before the install's record belong to the replaced log. Once the
+     * checkpoint has passed that record, no replay reads them. */
+    bool install_passed = s->install_seq != 0 && next.checkpoint.seq >= s->install_seq;
+    if (install_passed) next.install_index = 0;
+
     int rc = s->kv->begin_write(s->map, &txn);
     if (rc != 0) return rc;
     rc = put_entries(s, txn, last, snapshot != NULL, &next, &base);
@@ -139,6 +161,9 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
     rc = table_finish(s->kv, txn, rc);
     if (rc != 0) return rc;
+
+    /* Publish only after the commit: `stored` lets the loop reuse the ring, and `reclaimed` lets the journal thread
+     * overwrite frames. */
     s->table = next;
     s->stored_base = base;
     atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
@@ -161,20 +186,24 @@ static uint64_t next_snapshot_bytes(const struct storage *s)
 {
     const struct storage_snapshot *newest = &s->table.snapshot;
     if (s->keep_bytes == UINT64_MAX) return 0; /* no snapshot will shorten this log */
-    return newest->base.index != 0 ? newest->bytes + newest->bytes / 4 : s->table.entries_bytes;
+    if (newest->base.index == 0) return s->table.entries_bytes;
+    return newest->bytes + newest->bytes / 4; /* allow for a growing state */
 }
 
 int storage_grow(struct storage *s, uint64_t bytes)
 {
-    uint64_t need = transaction_space_bytes(bytes), after = 0, free_bytes = 0;
+    uint64_t need = transaction_space_bytes(bytes);
     if (bytes == 0) return s->kv->grow(s->map, need, 0);
+
     int rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, next_snapshot_bytes(s));
     if (rc != LOCKSTEP_ENOSPC) return rc;
+
     /* Compaction may have freed enough pages in the file. They may be fragmented; then the transaction may use the
      * reserved space, too. */
-    rc = s->kv->space(s->map, &after, &free_bytes);
+    uint64_t tail_bytes = 0, free_bytes = 0;
+    rc = s->kv->space(s->map, &tail_bytes, &free_bytes);
     if (rc != 0) return rc;
-    bool fits = free_bytes >= 2 * need && after >= need + STORAGE_GROW_SLACK_BYTES;
+    bool fits = free_bytes >= 2 * need && tail_bytes >= need + STORAGE_GROW_SLACK_BYTES;
     return fits ? 0 : LOCKSTEP_ENOSPC;
 }
 
@@ -201,34 +230,40 @@ void storage_transaction_failed(struct storage *s, int error)
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
-/* Run a transaction with entries up to `last`. Without space for a large transaction, try small ones next. False:
- * wait. */
+/* Run a transaction with the entries up to `last`. If there is no space for a large transaction, switch to small
+ * ones. Returns false if the caller must wait before trying again. */
 static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes, uint64_t now_ns)
 {
     if (last > s->table.last_index) {
         int held = ring_pin(s->ring, RING_PIN_LOG, ring_held(s->ring, s->table.last_index + 1).pos);
         lk_assert(held == 0); /* entries are released only after this thread has stored them */
     }
+
     int rc = storage_grow(s, bytes);
     if (rc == 0) rc = storage_transaction(s, last, NULL);
     ring_unpin(s->ring, RING_PIN_LOG);
+
     if (rc == LOCKSTEP_ENOSPC && bytes != 0 && !s->transactions_small) {
-        s->transactions_small = true; /* the caller tries again at once */
+        s->transactions_small = true; /* the caller tries again immediately */
         return true;
     }
+
     if (rc == LOCKSTEP_ENOSPC) {
         /* Nothing is lost: entries stay in ring and journal until there is space. When ring and journal are full,
-         * appends are refused. */
+         * appends are rejected. */
         atomic_store_explicit(&s->log_stalled, true, memory_order_relaxed);
         s->stalled_until_ns = now_ns + STORAGE_STALL_RETRY_NS;
         return false;
     }
+
     if (rc != 0) {
         storage_transaction_failed(s, rc);
         return false;
     }
-    if (bytes != 0)
-        atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* there was space for entries */
+
+    /* A transaction that only moves the checkpoint uses reserved space, and does not show that entries fit again. */
+    if (bytes != 0) atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed);
+
     atomic_store(&s->space_wanted, false);
     s->wake(s->wake_context, STORAGE_LOOP);
     if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
@@ -241,35 +276,45 @@ static uint64_t journal_used(const struct storage *s)
            atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
 }
 
-/* No entries can be moved, but the journal fills up. Move only the checkpoint, or ask for a relocation. */
+/* Free journal space when no entries can be moved: advance only the checkpoint, or request a relocation. Returns
+ * true if a transaction ran. */
 static bool relieve_journal(struct storage *s, uint64_t now_ns)
 {
     uint64_t span = journal_span(&s->shape), used = journal_used(s);
     bool waits = atomic_load(&s->journal_waits) || atomic_load(&s->space_wanted);
     if (used < span / 4 && !waits) return false;
+
+    /* A transaction costs a flush, so a small gain is worthwhile only if another thread is waiting for space. */
     struct journal_place checkpoint = checkpoint_after(s, s->table.last_index);
     uint64_t gain = place_lsn(s, &checkpoint) - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
     if (gain >= span / 16 || (waits && gain > 0)) return log_move_entries(s, s->table.last_index, 0, now_ns);
+
+    /* Live entries in old frames hold the checkpoint back. Only the loop can submit copies of them. */
     if ((used >= span / 2 || waits) && !atomic_exchange(&s->relocation_wanted, true))
         s->wake(s->wake_context, STORAGE_LOOP);
     return false;
 }
 
-/* Run a transaction if there are enough entries, or if they have waited long enough. */
+/* Run a transaction if there are enough entries, or if they have waited long enough. Returns the ns until the next
+ * call is due. */
 static uint64_t entries_work(struct storage *s, uint64_t now_ns)
 {
-    if (now_ns < s->stalled_until_ns) { /* no space for entries; but hard states must go on, so keep the journal free */
+    /* There is no space for entries, but the node must still be able to vote, so keep freeing the journal. */
+    if (now_ns < s->stalled_until_ns) {
         storage_frames_look(s);
         return relieve_journal(s, now_ns) ? 0 : s->stalled_until_ns - now_ns;
     }
     s->stalled_until_ns = 0;
+
     /* seq_cst: set the flag, then load commit; storage_commit() stores commit, then loads the flag. */
     atomic_store(&s->log_idle, true);
     raft_index commit = atomic_load(&s->commit);
+
     /* acquire, and before the frames are read: then this thread knows the frames that made these bytes durable, and
      * which older entries those frames truncate. So the checkpoint can pass the dead entries. */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
     storage_frames_look(s);
+
     raft_index last = 0;
     uint64_t bytes_max = s->transactions_small ? STORAGE_TRANSACTION_BYTES_FULL : STORAGE_TRANSACTION_BYTES_MAX;
     uint64_t bytes = movable(s, commit, durable, bytes_max, &last);
@@ -280,16 +325,23 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
         if (commit == s->table.last_index) return UINT64_MAX;
         return LINGER_NS; /* other members have committed these entries; this node has not flushed them yet */
     }
+
     atomic_store(&s->log_idle, false);
     if (!s->pending) s->pending_since_ns = now_ns;
     s->pending = true;
+
+    /* The entries are already durable, so there is no hurry. Linger to spread the cost of a commit over more
+     * entries, unless the ring or the journal needs the space. */
     struct journal_place checkpoint = checkpoint_after(s, last);
     bool filling = journal_used(s) >= journal_span(&s->shape) / 4 && checkpoint.seq > s->table.checkpoint.seq;
     uint64_t due_ns = s->pending_since_ns + LINGER_NS;
-    /* Large entries may fill a transaction with fewer bytes than are enough, so count those after it, too. */
+
+    /* With large entries, `bytes` can stay below the threshold however many are waiting, so measure the whole
+     * backlog. */
     const struct ring_slot newest = ring_held(s->ring, commit);
     const uint64_t waiting_bytes = newest.pos + newest.bytes - ring_held(s->ring, s->table.last_index + 1).pos;
     if (waiting_bytes < storage_enough_bytes(s) && !filling && now_ns < due_ns) return due_ns - now_ns;
+
     if (!log_move_entries(s, last, bytes, now_ns))
         return s->stalled_until_ns != 0 ? STORAGE_STALL_RETRY_NS : UINT64_MAX;
     s->pending = false;
@@ -309,6 +361,7 @@ uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
     uint64_t wait_ns = entries_work(s, now_ns);
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
+
     s->snapshot_stalled = false;
     if (storage_snapshot_work(s)) return 0;
     return s->snapshot_stalled && wait_ns > STORAGE_STALL_RETRY_NS ? STORAGE_STALL_RETRY_NS : wait_ns;

@@ -25,12 +25,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
 
-enum { SCAN_BYTES = 1 << 20 };
+enum { SCAN_BYTES = 1 << 20, LIST_CAPACITY_INITIAL = 1024 };
 
 struct replay {
     const struct journal *journal;
@@ -49,13 +50,13 @@ struct replay {
     struct journal_place hole; /* before the first frame whose entries are missing */
     bool holed;                /* the list has missing entries; entries below them may have been overwritten, too */
     bool power_lost;
-    bool skipping;     /* entries are dead until the record of the install that the state record names */
-    bool at_crc_known; /* false after a frame whose header is corrupt */
-    uint8_t *buffer;   /* for a frame */
-    uint8_t *scan;
-    struct recovery_entry *parsed;
+    bool skipping;                 /* entries are dead until the record of the install that the state record names */
+    bool at_crc_known;             /* false after a frame whose header is corrupt */
+    uint8_t *buffer;               /* for a frame */
+    uint8_t *scan;                 /* SCAN_BYTES, for the scan of the whole file */
+    struct recovery_entry *parsed; /* the entries of the current frame */
     size_t parsed_capacity;
-    struct recovery_entry *list;
+    struct recovery_entry *list; /* the log as replayed so far; see the top of the file */
     size_t list_count, list_capacity;
 };
 
@@ -89,8 +90,10 @@ static int parse_entry(const uint8_t *at, uint32_t capacity, uint32_t group, str
     int rc = entry_header_read(at, capacity, &header);
     if (rc != 0) return rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_ECORRUPT;
     if (header.bytes > capacity || header.group != group || header.index == 0) return LOCKSTEP_ECORRUPT;
+
     rc = entry_body_check(at, &header);
     if (rc != 0) return rc;
+
     *ret = (struct recovery_entry){.index = header.index,
                                    .term = header.term,
                                    .bytes = header.bytes,
@@ -108,9 +111,11 @@ int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t coun
         if (i == capacity) return LOCKSTEP_ECORRUPT;
         int rc = parse_entry(entries + at, bytes - at, group, &ret[i]);
         if (rc != 0) return rc;
+
         ret[i].offset = at;
         at += ret[i].bytes;
     }
+
     return at == bytes ? 0 : LOCKSTEP_ECORRUPT;
 }
 
@@ -125,19 +130,25 @@ static int replay_read_at(struct replay *r, void *to, size_t bytes, uint64_t off
 }
 
 /* Whether this frame belongs to this journal and directly follows `at`. */
-static bool chains(const struct replay *r, const struct read_frame *frame)
+static bool frame_follows(const struct replay *r, const struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
-    return h->journal_id == r->state->journal_id && h->boot == r->state->boot && h->lap == frame->lap &&
-           h->seq == r->at.seq + 1 && (!r->at_crc_known || h->previous_crc == r->at.crc) &&
-           frame_bytes(h) <= r->state->shape.frame_bytes_max;
+
+    /* Intact frames of earlier laps and of interrupted starts remain in the file. */
+    if (h->journal_id != r->state->journal_id || h->boot != r->state->boot || h->lap != frame->lap) return false;
+
+    if (h->seq != r->at.seq + 1) return false;
+    if (r->at_crc_known && h->previous_crc != r->at.crc) return false;
+    return frame_bytes(h) <= r->state->shape.frame_bytes_max; /* the size of r->buffer */
 }
 
 static int parsed_reserve(struct replay *r, size_t count)
 {
     if (count <= r->parsed_capacity) return 0;
+
     struct recovery_entry *more = realloc(r->parsed, count * sizeof *more);
     if (more == NULL) return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
+
     r->parsed = more;
     r->parsed_capacity = count;
     return 0;
@@ -148,25 +159,34 @@ static int read_frame(struct replay *r, struct read_frame *ret)
 {
     struct read_frame frame = {0};
     size_t count = 0;
+
     journal_next(&r->state->shape, &r->at, &frame.lap, &frame.offset);
     int rc = replay_read_at(r, r->buffer, FRAME_PAGE_BYTES, frame.offset, &count);
     if (rc != 0) return rc;
+
     rc = frame_header_read(r->buffer, count, &frame.header);
     if (rc == LOCKSTEP_EVERSION) return replay_refuse_newer(r, "a frame", frame.header.version, frame.offset);
-    frame.header_good = rc == 0 && chains(r, &frame);
+    frame.header_good = rc == 0 && frame_follows(r, &frame);
     if (!frame.header_good) goto out;
+
+    /* The count comes from the disk, so bound it before allocating. */
     const struct frame_header *h = &frame.header;
     if (h->entry_count > h->entries_bytes / ENTRY_HEADER_BYTES) goto out;
     rc = parsed_reserve(r, h->entry_count);
     if (rc != 0) return rc;
+
     size_t whole = (size_t)h->header_bytes + h->entries_bytes;
     rc = replay_read_at(r, r->buffer, whole, frame.offset, &count);
     if (rc != 0) return rc;
     if (count != whole) goto out;
+
+    /* The parser stops at the first bad entry. Clearing the sizes beforehand shows how many entries were good. */
     for (uint32_t i = 0; i < h->entry_count; i++) r->parsed[i].bytes = 0;
     rc = recovery_parse_entries(r->buffer + h->header_bytes, h->entries_bytes, h->entry_count, r->state->group,
                                 r->parsed, h->entry_count);
     while (frame.parsed_count < h->entry_count && r->parsed[frame.parsed_count].bytes != 0) frame.parsed_count++;
+
+    /* Read the offending header again, to report its version. */
     if (rc == LOCKSTEP_EVERSION) {
         const struct recovery_entry *before = frame.parsed_count != 0 ? &r->parsed[frame.parsed_count - 1] : NULL;
         uint64_t at = h->header_bytes + (before != NULL ? before->offset + before->bytes : 0);
@@ -175,8 +195,10 @@ static int read_frame(struct replay *r, struct read_frame *ret)
         lk_assert(rc == LOCKSTEP_EVERSION);
         return replay_refuse_newer(r, "an entry", newer.version, frame.offset + at);
     }
+
     frame.good = rc == 0;
     for (size_t i = 0; i < frame.parsed_count; i++) r->parsed[i].offset += frame.offset + h->header_bytes;
+
 out:
     *ret = frame;
     return 0;
@@ -184,7 +206,8 @@ out:
 
 /* --- a bad frame ------------------------------------------------------------------------------------------------ */
 
-/* What the rest of the journal says about a bad frame s, and about the age of journal, data.mdb and the file `boot`. */
+/* Evidence from the rest of the journal: whether the bad frame s was flushed, and whether the journal, data.mdb and
+ * the file `boot` are from the same time. */
 struct evidence {
     bool flushed;             /* data.mdb or a later frame of this boot says that s was flushed */
     bool next;                /* the header of frame s + 1 is good */
@@ -196,26 +219,34 @@ struct evidence {
     bool overwritten;         /* frames that data.mdb still needs were overwritten */
 };
 
-static void look_at_page(const struct replay *r, const uint8_t *page, size_t capacity, uint64_t bad_seq,
-                         uint64_t offset, struct evidence *evidence)
+/* If a frame begins on this page, add the frame's header to the evidence. */
+static void evidence_add_page(const struct replay *r, const uint8_t *page, size_t capacity, uint64_t bad_seq,
+                              uint64_t offset, struct evidence *evidence)
 {
     struct frame_header header;
     const struct journal_shape *shape = &r->state->shape;
     const struct journal_place *checkpoint = &r->state->checkpoint;
     int rc = frame_header_read(page, capacity, &header);
     if (rc != 0) {
-        evidence->corrupt_header |=
-            rc == LOCKSTEP_ECORRUPT && frame_names_journal(page, capacity, r->state->journal_id);
+        if (rc == LOCKSTEP_ECORRUPT && frame_names_journal(page, capacity, r->state->journal_id))
+            evidence->corrupt_header = true;
         return;
     }
+
     if (header.journal_id != r->state->journal_id) return;
     if (r->boot != NULL && !boot_knows(r->boot, header.boot)) evidence->unknown_boot = header.boot;
     if (header.boot != r->state->boot) return;
     if (header.seq > evidence->newest_seq) evidence->newest_seq = header.seq;
-    evidence->overwritten |= journal_lsn(shape, header.lap, offset) >=
-                             journal_lsn(shape, checkpoint->lap, checkpoint->offset) + journal_span(shape);
+
+    /* The writer never gets a full lap ahead of the checkpoint. If a frame is that far ahead, the writer knew a newer
+     * checkpoint than this data.mdb has. */
+    uint64_t limit = journal_lsn(shape, checkpoint->lap, checkpoint->offset) + journal_span(shape);
+    if (journal_lsn(shape, header.lap, offset) >= limit) evidence->overwritten = true;
+
     if (header.seq <= bad_seq || header.flushed_seq < bad_seq) return;
     evidence->flushed = true;
+
+    /* The immediate successor also repeats the bad frame's hard state and last entry (J1). */
     if (header.seq != bad_seq + 1) return;
     evidence->next = true;
     evidence->head = header;
@@ -225,17 +256,19 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t cap
 
 /* Read every page of the journal, because frames after the bad frame can lie anywhere. So each start reads the whole
  * file once to be certain that a torn tail is not corruption. */
-static int look_after_gap(struct replay *r, struct evidence *ret)
+static int evidence_collect(struct replay *r, struct evidence *ret)
 {
     uint64_t bad_seq = r->at.seq + 1;
     *ret = (struct evidence){.flushed = bad_seq <= r->state->flushed_seq};
+
     for (uint64_t from = FRAME_PAGE_BYTES; from < r->state->shape.bytes; from += SCAN_BYTES) {
         size_t count = 0;
         int rc = replay_read_at(r, r->scan, SCAN_BYTES, from, &count);
         if (rc != 0) return rc;
+
         for (size_t at = 0; at < count; at += FRAME_PAGE_BYTES) {
-            size_t capacity = count - at < FRAME_PAGE_BYTES ? count - at : FRAME_PAGE_BYTES;
-            look_at_page(r, r->scan + at, capacity, bad_seq, from + at, ret);
+            size_t capacity = MIN(count - at, (size_t)FRAME_PAGE_BYTES);
+            evidence_add_page(r, r->scan + at, capacity, bad_seq, from + at, ret);
         }
         if (count < SCAN_BYTES) break;
     }
@@ -251,11 +284,13 @@ static int times_check(struct replay *r, const struct evidence *evidence)
                              "journal: holds what start %" PRIu64
                              " wrote, which the file 'boot' does not know: " ADVICE_TIMES,
                              boot_counter(evidence->unknown_boot));
+
     if (evidence->newest_seq < r->state->flushed_seq && !evidence->corrupt_header)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: ends with frame %" PRIu64 " of start %" PRIu64
                              ", but data.mdb knows frame %" PRIu64 ": " ADVICE_TIMES,
                              evidence->newest_seq, boot_counter(r->state->boot), r->state->flushed_seq);
+
     if (evidence->overwritten)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: has written over what data.mdb still needs of it, frames from %" PRIu64
@@ -264,18 +299,21 @@ static int times_check(struct replay *r, const struct evidence *evidence)
     return 0;
 }
 
+/* The header checksum of an entry in data.mdb, or of the base. */
 static int stored_crc(struct replay *r, raft_index index, uint32_t *ret)
 {
     if (index == r->state->base.index) {
         *ret = r->state->base.crc;
         return 0;
     }
+
     const uint8_t *entry = NULL;
     struct entry_header header;
     int rc = table_entry_read(r->kv, r->txn, index, &entry, &header);
     if (rc != 0)
         return replay_refuse(r, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc,
                              "log: entry %" PRIu64 " is corrupt or missing in data.mdb; %s", index, ADVICE_LOST);
+
     *ret = header.header_crc;
     return 0;
 }
@@ -299,12 +337,14 @@ static int name_corruption(struct replay *r, const struct read_frame *bad, const
     if (bad->parsed_count != 0) first = r->parsed[bad->parsed_count - 1].index + 1;
     if (bad->header_good && bad->header.has_group) last = bad->header.group.last_index;
     if (evidence->next && evidence->head.has_repeat) last = evidence->head.repeat.last_index;
+
     if (!evidence->next && !bad->header_good)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: corrupt: frame %" PRIu64 " at byte %" PRIu64
                              " and the one after it cannot be read, "
                              "entries from %" PRIu64 " on and votes may be lost; %s",
                              bad_seq, bad->offset, first, ADVICE_LOST);
+
     if (last < first) first = last; /* the frame truncated the tail, and its last entry replaced an older entry */
     return replay_refuse(r, LOCKSTEP_ECORRUPT,
                          "journal: corrupt: entry %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
@@ -312,6 +352,8 @@ static int name_corruption(struct replay *r, const struct read_frame *bad, const
                          first, last, bad_seq, bad->offset, ADVICE_LOST);
 }
 
+/* Merge a frame's hard state into the result. data.mdb may already hold a newer one than this frame, so the term
+ * never decreases, and a vote is never withdrawn within a term. */
 static void take_hard_state(struct recovery *out, const struct frame_group *group)
 {
     struct storage_hard_state *held = &out->hard_state;
@@ -319,6 +361,7 @@ static void take_hard_state(struct recovery *out, const struct frame_group *grou
         *held = (struct storage_hard_state){.term = group->term, .vote = group->vote};
     else if (group->term == held->term && held->vote == 0)
         held->vote = group->vote;
+
     if (group->commit > out->commit) out->commit = group->commit;
 }
 
@@ -329,9 +372,11 @@ static bool frame_heal(struct replay *r, struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
     const uint8_t *entries = r->buffer + h->header_bytes;
-    raft_index index =
-        h->group.last_index + 1 - h->entry_count; /* unless the frame truncated some of its own entries */
+
+    /* The first index, unless the frame truncated some of its own entries. */
+    raft_index index = h->group.last_index + 1 - h->entry_count;
     uint32_t at = 0;
+
     for (uint32_t i = 0; i < h->entry_count; i++) {
         struct recovery_entry *entry = &r->parsed[i];
         const uint8_t *stored = NULL;
@@ -347,10 +392,12 @@ static bool frame_heal(struct replay *r, struct read_frame *frame)
                                              .crc_known = true,
                                              .previous_crc = header.previous_crc};
         }
+
         entry->offset = frame->offset + h->header_bytes + at;
         at += entry->bytes;
         index = entry->index + 1;
     }
+
     return at == h->entries_bytes;
 }
 
@@ -359,17 +406,19 @@ static bool frame_heal(struct replay *r, struct read_frame *frame)
 static int list_push(struct replay *r, const struct recovery_entry *entry)
 {
     if (r->list_count == r->list_capacity) {
-        size_t capacity = r->list_capacity == 0 ? 1024 : r->list_capacity * 2;
+        size_t capacity = r->list_capacity == 0 ? LIST_CAPACITY_INITIAL : r->list_capacity * 2;
         struct recovery_entry *more = realloc(r->list, capacity * sizeof *more);
         if (more == NULL)
             return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
         r->list = more;
         r->list_capacity = capacity;
     }
+
     r->list[r->list_count++] = *entry;
     return 0;
 }
 
+/* A placeholder for an entry of which only the checksum is known. */
 static struct recovery_entry missing_entry(raft_index index, uint32_t crc)
 {
     return (struct recovery_entry){.index = index, .crc = crc, .crc_known = true};
@@ -404,8 +453,10 @@ static int list_truncate(struct replay *r, const struct recovery_entry *entry, b
     } else if (entry->index <= list_last(r)) {
         size_t place = (size_t)(entry->index - list_first(r));
         struct recovery_entry *there = &r->list[place];
-        *ret_held = there->crc_known ? there->crc == entry->crc : relocated; /* a relocation repeats entries */
-        if (*ret_held && there->bytes == 0) *there = *entry;
+
+        /* With no checksum to compare, the frame's type decides: only a relocation repeats entries. */
+        *ret_held = there->crc_known ? there->crc == entry->crc : relocated;
+        if (*ret_held && there->bytes == 0) *there = *entry; /* the copy fills a hole */
         if (!*ret_held) r->list_count = place;
     }
     return 0;
@@ -417,11 +468,13 @@ static int predecessor_check(struct replay *r, const struct recovery_entry *entr
 {
     if (r->list_count == 0) {
         if (entry->index <= r->state->base.index) return 0; /* its predecessor is compacted */
+
         uint32_t crc = 0;
         int rc = stored_crc(r, entry->index - 1, &crc);
         if (rc != 0) return rc;
         return crc == entry->previous_crc ? 0 : bad_chain(r, entry);
     }
+
     struct recovery_entry *before = &r->list[r->list_count - 1];
     bool wrong = before->crc_known && before->crc != entry->previous_crc;
     if (wrong && !r->holed) return bad_chain(r, entry);
@@ -429,14 +482,17 @@ static int predecessor_check(struct replay *r, const struct recovery_entry *entr
     return 0;
 }
 
+/* Apply one entry to the list, as the append did originally: truncate a conflicting tail, then add the entry. */
 static int replay_take_entry(struct replay *r, const struct recovery_entry *entry, bool relocated)
 {
     bool held;
     if (entry->index > list_last(r) + 1) return bad_chain(r, entry); /* a frame is missing */
     if (entry->index < list_first(r) && entry->index <= r->state->base.index)
         return take_compacted(r, entry, relocated);
+
     int rc = list_truncate(r, entry, relocated, &held);
     if (rc != 0 || held) return rc;
+
     rc = predecessor_check(r, entry);
     return rc == 0 ? list_push(r, entry) : rc;
 }
@@ -452,6 +508,7 @@ static void mark_dead(struct replay *r, uint32_t count)
     }
 }
 
+/* Replay a frame with intact entries, which are in r->parsed. */
 static int take_frame(struct replay *r, const struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
@@ -461,29 +518,36 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
         int rc = replay_take_entry(r, &r->parsed[i], h->type == FRAME_RELOCATION);
         if (rc != 0) return rc;
     }
+
     if (h->has_group) take_hard_state(r->out, &h->group);
+
+    /* An install is committed to data.mdb before the journal records it, so the base cannot be lower. */
     if (h->type == FRAME_INSTALL) {
         if (h->group.last_index > r->state->base.index)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
                                  "journal: names a snapshot of entry %" PRIu64
                                  " that data.mdb does not have: " ADVICE_TIMES,
                                  h->group.last_index);
+
         r->list_count = 0;
         if (h->group.last_index == r->state->install_index) r->skipping = false;
     }
+
     /* The frame names its group's last entry; check that the list ends there. Not for a relocation: each of its frames
      * names the last entry of the whole relocation. */
+    bool names_last = h->type == FRAME_RECORDS && h->has_group;
     if (r->skipping) {
         lk_assert(r->list_count == 0);
-    } else if (h->type == FRAME_RECORDS && h->has_group && r->list_count != 0) {
+    } else if (names_last && r->list_count != 0) {
         struct recovery_entry *last = &r->list[r->list_count - 1];
         if (!last->crc_known) *last = missing_entry(last->index, h->group.last_crc);
         if (last->index != h->group.last_index || last->crc != h->group.last_crc) return bad_chain(r, last);
-    } else if (h->type == FRAME_RECORDS && h->has_group && h->group.last_index > r->stored->index) {
+    } else if (names_last && h->group.last_index > r->stored->index) {
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: corrupt: entry %" PRIu64 " is missing before byte %" PRIu64 "; " ADVICE_LOST,
                              h->group.last_index, frame->offset);
     }
+
     r->at = (struct journal_place){.seq = h->seq,
                                    .boot = h->boot,
                                    .lap = frame->lap,
@@ -493,7 +557,7 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
     return 0;
 }
 
-/* --- a frame that cannot be read, and what is missing by it ---------------------------------------------------- */
+/* --- unreadable frames and missing entries ---------------------------------------------------------------------- */
 
 /* Continue after the bad frame: at its end, if its header gives the length; else at frame s + 1, whose place is
  * known. */
@@ -528,6 +592,7 @@ static int list_end_at(struct replay *r, const struct frame_group *group)
         rc = list_push(r, &(struct recovery_entry){.index = i});
     if (rc != 0) return rc;
     if (r->list_count == 0 || group->last_index < r->list[0].index) return LOCKSTEP_ECORRUPT;
+
     r->list_count = (size_t)(group->last_index - r->list[0].index) + 1;
     struct recovery_entry *last = &r->list[r->list_count - 1];
     if (!last->crc_known || last->crc != group->last_crc) *last = missing_entry(group->last_index, group->last_crc);
@@ -543,17 +608,21 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
         (void)name_corruption(r, bad, evidence); /* `why` names the first corrupt frame */
         r->hole = r->at;
     }
+
     const struct frame_group *group = group_after(bad, evidence);
     if (group == NULL) return LOCKSTEP_ECORRUPT;
+
     bool relocated = bad->header_good && bad->header.type == FRAME_RELOCATION;
     for (size_t i = 0; i < bad->parsed_count && !r->skipping; i++) {
-        if (r->parsed[i].index > list_last(r) + 1)
-            break; /* dead: the unreadable part of the frame truncated this entry */
+        /* An entry after a gap is dead: the unreadable part of the frame truncated it. */
+        if (r->parsed[i].index > list_last(r) + 1) break;
         int rc = replay_take_entry(r, &r->parsed[i], relocated);
         if (rc != 0) return rc;
     }
+
     take_hard_state(r->out, group);
     continue_after(r, bad, evidence);
+
     if (r->skipping) return 0;
     r->holed = true;
     return list_end_at(r, group);
@@ -564,10 +633,13 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
 static int pass_corruption(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     if (!evidence->next) return leave_hole(r, bad, evidence);
+
+    /* The successor has nothing to repeat, so the bad frame was a flush marker, and nothing is lost. */
     if (!evidence->head.has_repeat) {
         continue_after(r, bad, evidence);
         return 0;
     }
+
     const struct frame_group *group = &evidence->head.repeat; /* after the bad frame */
     if (group->last_index > r->stored->index && !r->skipping) return leave_hole(r, bad, evidence);
     if (group->last_index >= r->state->base.index && !r->skipping) {
@@ -576,31 +648,40 @@ static int pass_corruption(struct replay *r, const struct read_frame *bad, const
         if (rc != 0) return rc;
         if (crc != group->last_crc) return name_corruption(r, bad, evidence);
     }
-    /* the bad frame may be the record of the install */
+
+    /* The bad frame may have been the record of the install. */
     if (group->last_index == r->state->install_index) r->skipping = false;
+
     take_hard_state(r->out, group);
     r->list_count = 0; /* the frame's last entry is in data.mdb, so the frame truncated everything above */
     continue_after(r, bad, evidence);
     return 0;
 }
 
+/* Replay from the checkpoint to the end of the journal. Nothing marks the end, so every replay meets a bad frame,
+ * and must decide between a torn tail and corruption (J2). */
 static int replay_frames(struct replay *r)
 {
     for (;;) {
         struct read_frame frame;
         int rc = read_frame(r, &frame);
         if (rc != 0) return rc;
+
         if (frame.good) {
             rc = take_frame(r, &frame);
             if (rc != 0) return rc;
             continue;
         }
+
+        /* Unflushed frames reach the disk in any order, so after a power loss later frames prove nothing. */
         if (r->power_lost) return 0;
+
         struct evidence evidence;
-        rc = look_after_gap(r, &evidence);
+        rc = evidence_collect(r, &evidence);
         if (rc == 0) rc = times_check(r, &evidence);
         if (rc != 0) return rc;
         if (!evidence.flushed) return 0; /* a torn tail: the node has not promised any of it yet */
+
         if (frame.header_good && frame_heal(r, &frame))
             rc = take_frame(r, &frame);
         else
@@ -620,15 +701,19 @@ static const struct storage_patch *patch_find(const struct replay *r, const stru
  * report them. Entries that the snapshot contains are not needed. */
 static int fill_holes(struct replay *r)
 {
-    for (size_t i = r->list_count; r->holed && i-- > 0;) {
+    if (!r->holed) return 0;
+
+    for (size_t i = r->list_count; i-- > 0;) {
         struct recovery_entry *entry = &r->list[i];
         if (entry->bytes == 0) {
             if (entry->index <= r->state->snapshot.base.index) return 0;
+
             lk_assert(entry->crc_known); /* from the next entry, or from a frame's group record */
             const struct storage_patch *patch = patch_find(r, entry);
             struct recovery_entry given;
-            if (patch == NULL || parse_entry(patch->entry, patch->bytes, r->state->group, &given) != 0 ||
-                given.index != entry->index || given.crc != entry->crc) {
+            bool parsed = patch != NULL && parse_entry(patch->entry, patch->bytes, r->state->group, &given) == 0;
+            if (!parsed || given.index != entry->index || given.crc != entry->crc) {
+                /* Report the whole run of missing entries, so that they can be fetched together. */
                 size_t low = i;
                 while (low > 0 && r->list[low - 1].bytes == 0) low--;
                 r->out->missing =
@@ -636,23 +721,29 @@ static int fill_holes(struct replay *r)
                 r->at = r->hole;
                 return LOCKSTEP_ECORRUPT; /* `why` already names the corrupt frame */
             }
+
             *entry = given;
             entry->patch = patch->entry;
         }
         if (i == 0) break;
+
+        /* A predecessor with another checksum is an older version that the corrupt frame replaced. The right version
+         * is missing too. */
         struct recovery_entry *before = &r->list[i - 1];
         if (!before->crc_known || before->crc != entry->previous_crc)
             *before = missing_entry(before->index, entry->previous_crc);
     }
-    if (!r->holed || r->list_count == 0 || r->list[0].index <= r->state->base.index) return 0;
+
+    /* Finally, the repaired list must connect to the log in data.mdb. */
+    if (r->list_count == 0 || r->list[0].index <= r->state->base.index) return 0;
     uint32_t held = 0;
     int rc = stored_crc(r, r->list[0].index - 1, &held);
     if (rc == 0 && held != r->list[0].previous_crc) rc = bad_chain(r, &r->list[0]);
     return rc;
 }
 
-/* J7: another member's snapshot ends after data.mdb. Only the entries that follow this snapshot stay in the list. If the
- * list has a different entry at the snapshot's index, neither that entry nor a later one can ever be committed. */
+/* Another member's snapshot ends after data.mdb (J7). Keep only the entries that follow the snapshot. If the list
+ * has a different entry at the snapshot's index, neither that entry nor a later one can ever be committed. */
 static int list_follow_snapshot(struct replay *r)
 {
     const struct entry_base *snapshot = &r->state->snapshot.base;
@@ -684,19 +775,25 @@ static int replay_finish(struct replay *r)
             int rc = stored_crc(r, last->index, &held);
             if (rc != 0) return rc;
         }
+
         /* The frames with data.mdb's own entries were lost, and with them the truncation. So the whole list is dead. */
         if (held != last->crc && r->power_lost) skip = r->list_count;
         if (held != last->crc && !r->power_lost)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
                                  "journal: its entry %" PRIu64 " is not the one in data.mdb: " ADVICE_TIMES,
                                  last->index);
+
         memmove(r->list, r->list + skip, (r->list_count - skip) * sizeof *r->list);
         r->list_count -= skip;
     }
+
     for (size_t i = 0; i < r->list_count; i++) r->out->entries_bytes += r->list[i].bytes;
+
+    /* Everything in data.mdb is committed (J4), and the commit index cannot exceed the log that was recovered. */
     raft_index last = list_last(r);
     if (r->out->commit < r->stored->index) r->out->commit = r->stored->index;
     if (r->out->commit > last) r->out->commit = last;
+
     r->out->entries = r->list;
     r->out->entry_count = r->list_count;
     r->list = NULL;
@@ -724,14 +821,16 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                        .power_lost = power_lost,
                        .skipping = state->install_index != 0,
                        .at_crc_known = true};
+
     r.buffer = malloc(state->shape.frame_bytes_max);
     r.scan = malloc(SCAN_BYTES);
-    int rc = r.buffer != NULL && r.scan != NULL
-                 ? 0
-                 : replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some");
+    int rc = 0;
+    if (r.buffer == NULL || r.scan == NULL)
+        rc = replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some");
     if (rc == 0) rc = replay_frames(&r);
 
-    /* A snapshot of a term that this node has never seen overrules the whole tail, even the entries that are missing. */
+    /* A snapshot of a term that this node has never seen overrules the whole tail, even the entries that are
+     * missing. */
     bool is_ahead = state->snapshot.base.index > state->last_index;
     if (rc == 0 && is_ahead && state->snapshot.base.term > ret->hard_state.term) {
         ret->hard_state = (struct storage_hard_state){.term = state->snapshot.base.term};
@@ -741,10 +840,12 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
     if (rc == 0) rc = fill_holes(&r);
     if (rc == 0 && is_ahead) rc = list_follow_snapshot(&r);
     if (rc == 0) rc = replay_finish(&r);
+
     free(r.buffer);
     free(r.scan);
     free(r.parsed);
     free(r.list);
+
     ret->end = r.at;
     if (rc != 0) recovery_free(ret);
     return rc;

@@ -63,9 +63,10 @@ void ring_start(struct ring *ring, const struct entry_base *base);
  * ret  8-byte aligned, contiguous memory, owned by the ring. Only one claim may be open.
  * EFULL: bytes that are still needed are in the way, or the index map is full. Loop. Never blocks, never allocates. */
 int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret);
+
 /* Publish the claimed entry as index last + 1. The entry is sealed and whole: header->bytes <= claimed bytes. Loop. */
 void ring_publish(struct ring *ring, const struct entry_header *header);
-void ring_abandon(struct ring *ring);
+void ring_abandon(struct ring *ring); /* release the claim without publishing */
 
 /* How many of `bytes` can certainly be claimed now, in any number of claims. The head moves to make that space, so a
  * later pin cannot take the space away. A truncation can: a truncation leaves dead bytes, and the ring then keeps space
@@ -77,17 +78,23 @@ uint64_t ring_space_bytes(struct ring *ring, uint64_t bytes);
 /* Truncate all entries from `index` on; their bytes are dead. Call between ring_epoch_begin and ring_epoch_end.
  * Loop. */
 void ring_truncate(struct ring *ring, raft_index index);
+
 /* Drop all entries. The next published entry must chain to `base`, which is above the commit index and counts as
  * committed. Call between ring_epoch_begin and ring_epoch_end, without an open claim, and when no thread looks up
  * entries by index. Loop. */
 void ring_restart(struct ring *ring, const struct entry_base *base);
+
 /* R10: copy the entries from `first` to the last, all uncommitted, to the tail, after the dead bytes. Then the head can
  * pass those. Call between ring_epoch_begin and ring_epoch_end. EFULL: no space for the copies. Loop. */
 int ring_republish(struct ring *ring, raft_index first);
 
-void ring_epoch_begin(struct ring *ring);                           /* odd */
-void ring_epoch_end(struct ring *ring, raft_term term, bool leads); /* even, with the new term and role */
-uint64_t ring_epoch(const struct ring *ring);                       /* never 0. Loop */
+/* Enclose every change of the term, of the role, or of published entries. The epoch is odd in between, which tells
+ * readers in other processes to discard the data that they read. Loop. */
+void ring_epoch_begin(struct ring *ring);
+void ring_epoch_end(struct ring *ring, raft_term term, bool leads);
+uint64_t ring_epoch(const struct ring *ring); /* never 0 */
+
+/* Advance the commit index. A lower index is ignored. Loop. */
 void ring_commit(struct ring *ring, raft_index commit);
 
 /* For readers in other processes. Loop, each O(1). */
@@ -104,9 +111,11 @@ void ring_release(struct ring *ring, raft_index stored);
 int ring_find(const struct ring *ring, raft_index index, struct ring_slot *ret);
 /* Look up an entry that the ring certainly holds, and assert that. Threads as for ring_find(). */
 struct ring_slot ring_held(const struct ring *ring, raft_index index);
+
 /* The last published entry, or the base if no entry was published yet. Loop. */
 struct entry_base ring_last(const struct ring *ring);
 raft_index ring_first_index(const struct ring *ring); /* oldest entry held; last + 1 if none */
+
 /* The size of entries first..*ret_last: as many as fit budget_bytes, but at least `first`. 0: `first` is not in the
  * ring. Loop. These entries are contiguous in memory: *ret_last stops before a gap. */
 uint64_t ring_batch(const struct ring *ring, raft_index first, raft_index last, uint64_t budget_bytes,

@@ -42,6 +42,7 @@ struct run_bytes {
     uint32_t crc, zero;
 };
 
+/* The checksum covers the row's key too, which LMDB does not protect. */
 static uint32_t run_crc(const struct storage_term_run *run)
 {
     const uint64_t words[2] = {run->first_index, run->term};
@@ -55,15 +56,18 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
     struct state_bytes bytes;
     int rc = kv->get(txn, TABLE_STATE, STATE_KEY, &value, &count);
     if (rc != 0) return rc;
+
     if (count < offsetof(struct state_bytes, group)) return LOCKSTEP_ECORRUPT;
     memset(&bytes, 0, sizeof bytes);
     memcpy(&bytes, value, count < sizeof bytes ? count : sizeof bytes);
+
     /* Magic, crc and format have the same place in all formats, so this recognizes a record of another format and
      * length. */
     if (bytes.magic != STATE_MAGIC || bytes.crc != storage_record_crc(value, count)) return LOCKSTEP_ECORRUPT;
     *ret = (struct table_state){.format = bytes.format};
     if (!FORMAT_IS_READ(STORAGE, bytes.format)) return LOCKSTEP_EVERSION;
     if (count != sizeof bytes || bytes.zero != 0) return LOCKSTEP_ECORRUPT;
+
     *ret = (struct table_state){.format = bytes.format,
                                 .group = bytes.group,
                                 .member_id = bytes.member_id,
@@ -114,6 +118,7 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .entries_bytes = state->entries_bytes,
                                 .install_index = state->install_index,
                                 .snapshot = snapshot_to_bytes(&state->snapshot)};
+
     bytes.crc = storage_record_crc(&bytes, sizeof bytes);
     return kv->put(txn, TABLE_STATE, STATE_KEY, &bytes, sizeof bytes);
 }
@@ -133,12 +138,16 @@ int table_entry_read(const struct kv *kv, struct kv_txn *txn, raft_index index, 
     struct entry_header header;
     int rc = kv->get(txn, TABLE_ENTRIES, index, &value, &count);
     if (rc != 0) return rc;
+
     rc = entry_header_read(value, count, &header);
     if (rc == LOCKSTEP_EVERSION) *ret_header = header;
     if (rc != 0) return rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_ECORRUPT;
+
+    /* Comparing the index also detects a corrupt key. */
     if (header.bytes != count || header.index != index) return LOCKSTEP_ECORRUPT;
     rc = entry_body_check(value, &header);
     if (rc != 0) return rc;
+
     *ret_entry = value;
     *ret_header = header;
     return 0;
@@ -167,6 +176,7 @@ static int run_read(const struct kv *kv, struct kv_txn *txn, raft_index first_in
     int rc = kv->get(txn, TABLE_RUNS, first_index, &value, &count);
     if (rc != 0) return rc;
     if (count != sizeof bytes) return LOCKSTEP_ECORRUPT;
+
     memcpy(&bytes, value, sizeof bytes);
     struct storage_term_run run = {.first_index = first_index, .term = bytes.term};
     if (bytes.zero != 0 || bytes.crc != run_crc(&run)) return LOCKSTEP_ECORRUPT;
@@ -180,9 +190,11 @@ int table_runs_trim(const struct kv *kv, struct kv_txn *txn, struct table_state 
     while (state->run_count > 0) {
         int rc = kv->first(txn, TABLE_RUNS, &first);
         if (rc == 0 && !everything) {
+            /* A run ends where the next one begins, so the last run always stays. */
             rc = kv->seek(txn, TABLE_RUNS, first + 1, &next);
             if (rc == LOCKSTEP_ENOTFOUND || (rc == 0 && next > state->base.index + 1)) return 0;
         }
+
         if (rc == 0) rc = kv->erase(txn, TABLE_RUNS, first);
         if (rc != 0) return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
         state->run_count--;
@@ -195,11 +207,16 @@ int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_
 {
     uint64_t expected = state->run_count;
     if (expected > UINT32_MAX / 2) return LOCKSTEP_ECORRUPT;
+
     struct storage_term_run *runs = calloc(expected + space_for_more + 1, sizeof *runs);
     if (runs == NULL) return LOCKSTEP_ENOMEM;
+
     uint64_t found = 0, key = 0;
     int rc = 0;
-    while ((rc = kv->seek(txn, TABLE_RUNS, key, &key)) == 0) {
+    for (;;) {
+        rc = kv->seek(txn, TABLE_RUNS, key, &key);
+        if (rc != 0) break;
+
         rc = found == expected ? LOCKSTEP_ECORRUPT : run_read(kv, txn, key, &runs[found]);
         if (rc == 0 && found > 0 && runs[found].term <= runs[found - 1].term) rc = LOCKSTEP_ECORRUPT;
         if (rc != 0) goto fail;
@@ -207,10 +224,14 @@ int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_
         key++;
     }
     if (rc != LOCKSTEP_ENOTFOUND) goto fail;
+
+    /* Checksums cannot reveal a missing row, but the count in the state record does. */
     rc = LOCKSTEP_ECORRUPT;
     if (found != expected) goto fail;
+
     *ret = runs;
     return 0;
+
 fail:
     free(runs);
     return rc;
@@ -218,11 +239,19 @@ fail:
 
 int table_configuration_at(const struct kv *kv, struct kv_txn *txn, raft_index at, struct storage_configuration *ret)
 {
-    uint64_t found = 0, next = 0;
-    int rc;
-    while ((rc = kv->seek(txn, TABLE_CONFIGURATIONS, found + 1, &next)) == 0 && next <= at) found = next;
-    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
-    rc = found != 0 ? table_configuration_read(kv, txn, found, &ret->configuration) : 0;
-    if (rc == 0 && found != 0) ret->index = found;
+    /* kv.h can only seek forwards, so scan for the last row at or before `at`. */
+    uint64_t found = 0;
+    for (;;) {
+        uint64_t next = 0;
+        int rc = kv->seek(txn, TABLE_CONFIGURATIONS, found + 1, &next);
+        if (rc == LOCKSTEP_ENOTFOUND) break;
+        if (rc != 0) return rc;
+        if (next > at) break;
+        found = next;
+    }
+    if (found == 0) return 0;
+
+    int rc = table_configuration_read(kv, txn, found, &ret->configuration);
+    if (rc == 0) ret->index = found;
     return rc;
 }

@@ -41,14 +41,14 @@ struct table_state {
     struct entry_base base;
     raft_index last_index; /* newest entry in data.mdb; base.index if there is none */
     uint32_t last_crc;
-    struct journal_place
-        checkpoint;       /* up to here, all entries are stored or dead, and no hard state is newer than hard_state */
-    uint64_t flushed_seq; /* newest frame known to be flushed: a bad frame up to this seq is corruption */
-    uint64_t run_count;   /* the first run may begin at or below the base */
+    /* Up to here, all entries are stored or dead, and no hard state is newer than hard_state. */
+    struct journal_place checkpoint;
+    uint64_t flushed_seq;           /* newest frame known to be flushed: a bad frame up to this seq is corruption */
+    uint64_t run_count;             /* the first run may begin at or below the base */
     raft_index configuration_index; /* of the newest configuration entry; 0 = the bootstrap record's configuration */
     uint64_t entries_bytes;         /* of entries base + 1 .. last_index */
-    raft_index
-        install_index; /* entries in frames before this install's record are dead; 0 = the checkpoint has passed it */
+    /* Entries in frames before this install's record are dead; 0 = the checkpoint has passed the record. */
+    raft_index install_index;
     struct storage_snapshot snapshot; /* in force; index 0 = none */
 };
 
