@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* compress.c - see compress.h.
- * Level 1: the same processors apply commands at the same time, so speed matters more than size. The window limits how
+ * Level 1: the same CPUs apply commands at the same time, so speed matters more than size. The window limits how
  * much memory a reader allocates, even for corrupt input. */
 #include "storage/snapshot/compress.h"
 
@@ -32,6 +32,7 @@ int compress_open(struct compress **ret)
 {
     struct compress *stream = calloc(1, sizeof *stream);
     if (stream == NULL) return LOCKSTEP_ENOMEM;
+
     stream->context = ZSTD_createCCtx();
     if (stream->context == NULL ||
         ZSTD_isError(ZSTD_CCtx_setParameter(stream->context, ZSTD_c_compressionLevel, LEVEL)) ||
@@ -39,6 +40,7 @@ int compress_open(struct compress **ret)
         compress_close(stream);
         return LOCKSTEP_ENOMEM;
     }
+
     *ret = stream;
     return 0;
 }
@@ -54,19 +56,33 @@ int compress_work(struct compress *stream, struct compress_in *in, struct compre
 {
     ZSTD_inBuffer from = {.src = in->bytes, .pos = in->done};
     ZSTD_outBuffer to = {.dst = out->bytes, .size = out->capacity, .pos = out->done};
-    ZSTD_EndDirective then;
     size_t rc;
+    bool has_work;
+
     do {
-        size_t before = from.pos, left = COMPRESS_BLOCK_BYTES - stream->block_bytes;
-        bool all = in->count - before < left;
-        from.size = all ? in->count : before + left;
-        then = !all ? ZSTD_e_flush : end ? ZSTD_e_end : ZSTD_e_continue;
-        rc = ZSTD_compressStream2(stream->context, &to, &from, then);
+        /* Feed zstd up to the next block boundary, and flush there. Boundaries depend only on the position in the
+         * stream, so the output does not depend on how the caller splits the input. */
+        size_t before = from.pos;
+        size_t block_left = COMPRESS_BLOCK_BYTES - stream->block_bytes;
+        ZSTD_EndDirective directive;
+        if (in->count - before >= block_left) {
+            from.size = before + block_left;
+            directive = ZSTD_e_flush;
+        } else {
+            from.size = in->count;
+            directive = end ? ZSTD_e_end : ZSTD_e_continue;
+        }
+
+        /* For a flush or the end, zstd returns 0 once all buffered output has been written. */
+        rc = ZSTD_compressStream2(stream->context, &to, &from, directive);
         stream->block_bytes += from.pos - before;
-        if (then == ZSTD_e_flush && rc == 0) stream->block_bytes = 0;
-        *ret_ended = then == ZSTD_e_end && rc == 0;
-    } while (!ZSTD_isError(rc) && to.pos < to.size &&
-             (from.pos < in->count || (then != ZSTD_e_continue && rc > 0) || (end && !*ret_ended)));
+        if (directive == ZSTD_e_flush && rc == 0) stream->block_bytes = 0;
+        *ret_ended = directive == ZSTD_e_end && rc == 0;
+
+        bool output_pending = directive != ZSTD_e_continue && rc > 0;
+        has_work = from.pos < in->count || output_pending || (end && !*ret_ended);
+    } while (!ZSTD_isError(rc) && to.pos < to.size && has_work);
+
     in->done = from.pos;
     out->done = to.pos;
     return from_zstd(rc);
@@ -76,12 +92,14 @@ int expand_open(struct expand **ret)
 {
     struct expand *stream = calloc(1, sizeof *stream);
     if (stream == NULL) return LOCKSTEP_ENOMEM;
+
     stream->context = ZSTD_createDCtx();
     if (stream->context == NULL ||
         ZSTD_isError(ZSTD_DCtx_setParameter(stream->context, ZSTD_d_windowLogMax, WINDOW_LOG))) {
         expand_close(stream);
         return LOCKSTEP_ENOMEM;
     }
+
     *ret = stream;
     return 0;
 }
@@ -98,6 +116,7 @@ int expand_work(struct expand *stream, struct compress_in *in, struct compress_o
     ZSTD_inBuffer from = {.src = in->bytes, .size = in->count, .pos = in->done};
     ZSTD_outBuffer to = {.dst = out->bytes, .size = out->capacity, .pos = out->done};
     size_t rc = 1, before;
+
     /* Call the library at least once, even without new input: output that did not fit before may be waiting. */
     do {
         before = from.pos + to.pos;
@@ -105,6 +124,7 @@ int expand_work(struct expand *stream, struct compress_in *in, struct compress_o
         rc = ZSTD_decompressStream(stream->context, &to, &from);
         stream->ended = rc == 0;
     } while (!ZSTD_isError(rc) && to.pos < to.size && from.pos + to.pos > before);
+
     in->done = from.pos;
     out->done = to.pos;
     *ret_ended = stream->ended;

@@ -22,6 +22,7 @@ int storage_content_open(struct storage_reader *reader, enum storage_which which
 {
     struct storage_content *content = calloc(1, sizeof *content);
     if (content == NULL) return LOCKSTEP_ENOMEM;
+
     content->reader = reader;
     content->which = which;
     content->in.bytes = content->chunk;
@@ -30,6 +31,7 @@ int storage_content_open(struct storage_reader *reader, enum storage_which which
         free(content);
         return rc;
     }
+
     *ret = content;
     return 0;
 }
@@ -45,11 +47,15 @@ static int content_next_chunk(struct storage_content *content)
 {
     struct storage_snapshot is;
     if (content->next > 0 && content->next == content->is.bytes) return LOCKSTEP_ECORRUPT; /* the stream has no end */
+
     content->in.done = content->in.count = 0;
     int rc =
         storage_chunk_read(content->reader, content->which, content->next, &is, content->chunk, &content->in.count);
     if (rc != 0) return rc;
+
+    /* Each chunk is read by opening the file again, so a newer snapshot may have taken its place. */
     if (content->next > 0 && is.checksum != content->is.checksum) return LOCKSTEP_EGONE;
+
     content->is = is;
     content->next += content->in.count;
     return 0;
@@ -59,14 +65,19 @@ int storage_content_read(struct storage_content *content, void *to, size_t capac
 {
     struct compress_out out = {.bytes = to, .capacity = capacity};
     *ret_count = 0;
+
     while (!content->ended && out.done < capacity) {
         size_t before = out.done;
         int rc = expand_work(content->stream, &content->in, &out, &content->ended);
+
+        /* No output, despite free capacity, means that zstd needs more input. */
         if (rc == 0 && !content->ended && out.done == before) rc = content_next_chunk(content);
         if (rc != 0) return rc;
     }
+
     if (content->ended && (content->in.done < content->in.count || content->next != content->is.bytes))
         return LOCKSTEP_ECORRUPT; /* data after the end of the stream */
+
     *ret_count = out.done;
     return 0;
 }

@@ -96,6 +96,8 @@ bool snapshot_file_index(const char *name, raft_index *ret)
 {
     char again[SNAPSHOT_NAME_BYTES];
     if (strncmp(name, PREFIX, sizeof PREFIX - 1) != 0) return false;
+
+    /* Format the number again and compare, to reject signs, leading zeros, suffixes and overflow. */
     *ret = strtoull(name + sizeof PREFIX - 1, NULL, 10);
     snapshot_file_name(again, *ret);
     return strcmp(name, again) == 0;
@@ -109,14 +111,17 @@ static int file_open(const struct disk *disk, const char *directory, const char 
     char path[STORAGE_PATH_BYTES_MAX];
     int rc = storage_path(path, directory, name);
     if (rc != 0) return rc;
+
     struct snapshot_file *file = calloc(1, sizeof *file);
     if (file == NULL) return LOCKSTEP_ENOMEM;
     file->disk = disk;
+
     rc = disk->open(disk->context, path, flags, &file->file);
     if (rc != 0) {
         free(file);
         return rc;
     }
+
     *ret = file;
     return 0;
 }
@@ -135,14 +140,18 @@ static int snapshot_header_read(struct snapshot_file *file, struct snapshot_file
     if (rc != 0) return rc;
     if (count != sizeof bytes || bytes.magic != MAGIC || bytes.crc != storage_record_crc(&bytes, sizeof bytes))
         return LOCKSTEP_ECORRUPT;
+
     *ret = (struct snapshot_file_header){.version = bytes.version};
     if (!FORMAT_IS_READ(SNAPSHOT_FILE, bytes.version)) return LOCKSTEP_EVERSION;
     ret->group = bytes.group;
     ret->chunk_bytes = bytes.chunk_bytes;
     ret->is = snapshot_from_bytes(&bytes.is);
+
     if (ret->is.base.index == 0 || ret->is.bytes == 0 || ret->chunk_bytes == 0) return LOCKSTEP_ECORRUPT;
     if (ret->chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX || ret->chunk_bytes > ret->is.bytes) return LOCKSTEP_ECORRUPT;
-    return (ret->is.bytes - 1) / ret->chunk_bytes > UINT32_MAX ? LOCKSTEP_ECORRUPT : 0;
+
+    uint64_t last_chunk_number = (ret->is.bytes - 1) / ret->chunk_bytes;
+    return last_chunk_number > UINT32_MAX ? LOCKSTEP_ECORRUPT : 0;
 }
 
 int snapshot_file_open(const struct disk *disk, const char *directory, const char *name, bool writable,
@@ -155,6 +164,7 @@ int snapshot_file_open(const struct disk *disk, const char *directory, const cha
         snapshot_file_close(file);
         return rc;
     }
+
     *ret = file;
     return 0;
 }
@@ -174,6 +184,7 @@ int snapshot_file_write_header(struct snapshot_file *file, const struct snapshot
                                  .is = snapshot_to_bytes(&header->is),
                                  .chunk_bytes = header->chunk_bytes};
     bytes.crc = storage_record_crc(&bytes, sizeof bytes);
+
     const struct iovec part = {.iov_base = &bytes, .iov_len = sizeof bytes};
     return file->disk->pwritev(file->file, &part, 1, 0);
 }
@@ -183,6 +194,7 @@ int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32
 {
     struct chunk_header header = {.number = number, .count = count};
     header.crc = chunk_crc(&header, bytes);
+
     const struct iovec parts[] = {{.iov_base = &header, .iov_len = sizeof header},
                                   {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count}};
     return file->disk->pwritev(file->file, parts, 2, snapshot_chunk_place(chunk_bytes, number));
@@ -197,10 +209,13 @@ int snapshot_file_publish(const struct disk *disk, const char *directory, const 
 {
     char from[STORAGE_PATH_BYTES_MAX], to[STORAGE_PATH_BYTES_MAX], name_now[SNAPSHOT_NAME_BYTES];
     snapshot_file_name(name_now, index);
+
     int rc = storage_path(from, directory, name);
     if (rc == 0) rc = storage_path(to, directory, name_now);
     if (rc == 0) rc = disk->rename(disk->context, from, to);
     if (rc != 0) return rc;
+
+    /* If the new name cannot be made durable, restore the old one, so that the caller can retry or remove the file. */
     rc = disk->flush_directory(disk->context, directory);
     if (rc != 0 && disk->rename(disk->context, to, from) != 0) return LOCKSTEP_EIO;
     return rc;
@@ -218,17 +233,23 @@ int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_he
                        size_t *ret_count)
 {
     if (offset >= header->is.bytes || offset % header->chunk_bytes != 0) return LOCKSTEP_ENOTFOUND;
-    uint64_t left = header->is.bytes - offset, number = offset / header->chunk_bytes;
+
+    uint64_t left = header->is.bytes - offset;
+    uint64_t number = offset / header->chunk_bytes;
     uint64_t place = snapshot_chunk_place(header->chunk_bytes, number);
-    size_t expected = left < header->chunk_bytes ? (size_t)left : header->chunk_bytes, count = 0;
+    size_t expected = left < header->chunk_bytes ? (size_t)left : header->chunk_bytes;
+
+    size_t count = 0;
     struct chunk_header chunk;
     int rc = file->disk->pread(file->file, &chunk, sizeof chunk, place, &count);
     if (rc != 0) return rc;
     if (count != sizeof chunk || chunk.number != number || chunk.count != expected || chunk.zero != 0)
         return LOCKSTEP_ECORRUPT;
+
     rc = file->disk->pread(file->file, to, expected, place + sizeof chunk, &count);
     if (rc != 0) return rc;
     if (count != expected || chunk.crc != chunk_crc(&chunk, to)) return LOCKSTEP_ECORRUPT;
+
     *ret_count = expected;
     return 0;
 }
@@ -238,11 +259,13 @@ int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_he
 {
     *ret_offset = 0;
     *ret_checksum = 0;
+
     while (*ret_offset < header->is.bytes) {
         size_t count = 0;
         int rc = snapshot_file_read(file, header, *ret_offset, buffer, &count);
         if (rc == LOCKSTEP_ECORRUPT) return 0;
         if (rc != 0) return rc;
+
         *ret_checksum = crc32c_extend(*ret_checksum, buffer, count);
         *ret_offset += count;
     }

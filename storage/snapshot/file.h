@@ -70,6 +70,7 @@ struct snapshot_file;
 
 /* Create a file; an existing file of that name is replaced. Allocates. EIO, ENOSPC, EINVAL, ENOMEM. */
 int snapshot_file_create(const struct disk *disk, const char *directory, const char *name, struct snapshot_file **ret);
+
 /* Open a file, and read and check its header. writable: the caller may add chunks. Allocates.
  * ENOTFOUND; ECORRUPT; EVERSION (ret_header->version is the file's); EIO, EINVAL, ENOMEM. */
 int snapshot_file_open(const struct disk *disk, const char *directory, const char *name, bool writable,
@@ -81,21 +82,26 @@ void snapshot_file_close(struct snapshot_file *file); /* takes NULL */
 int snapshot_file_write_header(struct snapshot_file *file, const struct snapshot_file_header *header);
 int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32_t number, const void *bytes,
                         uint32_t count);
+
 /* Flush the content and the file's size. EIO, ENOSPC: written data may be lost, and another flush would not report that
  * (R8): remove the file. */
 int snapshot_file_flush(struct snapshot_file *file);
+
 /* Rename a flushed file to snapshot-INDEX, durably. ENOSPC: the file keeps its old name. EIO. */
 int snapshot_file_publish(const struct disk *disk, const char *directory, const char *name, raft_index index);
+
 /* Returns 0 if there is no such file. EIO. */
 int snapshot_file_remove(const struct disk *disk, const char *directory, const char *name);
 
 /* Read and check the chunk at `offset`. to: space for chunk_bytes. ENOTFOUND: no chunk begins there; ECORRUPT; EIO. */
 int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_header *header, uint64_t offset, void *to,
                        size_t *ret_count);
+
 /* Find the end of the intact chunks, counted from the first, and the checksum up to there. buffer: space for
  * chunk_bytes. EIO. */
 int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_header *header, void *buffer,
                        uint64_t *ret_offset, uint32_t *ret_checksum);
+
 /* Drop all cached data of a flushed file. EIO: some data is still cached. */
 int snapshot_file_uncache(struct snapshot_file *file);
 

@@ -5,8 +5,8 @@
  *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, state record
  *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
  *
- * The log thread handles one batch of chunks, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
- * never wait for long.
+ * The log thread handles one batch of chunks, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time,
+ * so entries never wait for long.
  * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
  *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the
  *   next start removes the others.
@@ -15,7 +15,7 @@
  * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes
  *   the newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none
  *   that is older than the snapshot by more than `keep_ns` of log time. Readers can delay compaction (J10).
- * - An install moves the base forward at once; the entries below are erased later.
+ * - An install moves the base forward in one step; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
  * - J7: a corrupt snapshot allows no entry to be removed. The next snapshot replaces it, even one of the same
  *   entry. Corrupt entries are removed once a snapshot contains them.
@@ -52,10 +52,12 @@ void storage_snapshot_close(struct storage *s)
     taking_free(s);
 }
 
-/* Handle an error of a snapshot file: ENOSPC is temporary (J8), any different error is final (R8). Any thread. */
+/* Handle an error of a snapshot file. ENOSPC (J8) and ENOMEM are temporary; any other error is final (R8). Any
+ * thread. */
 static int file_error(struct storage *s, int rc)
 {
     if (rc == 0 || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM) return rc;
+
     storage_fail(
         s, LOCKSTEP_EIO,
         "a snapshot's file could not be written, flushed, renamed or removed: replace the disk, then start again");
@@ -75,6 +77,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     /* acquire: pairs with the release by which the log thread finishes the previous snapshot and frees the file's
      * name. */
     if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE) return LOCKSTEP_EFULL;
+
     s->taking.chunk = malloc(s->chunk_bytes);
     int rc = s->taking.chunk != NULL ? compress_open(&s->taking.stream) : LOCKSTEP_ENOMEM;
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->taking.file);
@@ -82,6 +85,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
         taking_free(s);
         return file_error(s, rc);
     }
+
     s->taking.number = s->taking.count = 0;
     s->taking.error = 0;
     s->taking.is = (struct storage_snapshot){.base = *base};
@@ -90,6 +94,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     return 0;
 }
 
+/* Write the buffered chunk. Flushing each chunk keeps dirty pages from piling up and delaying the journal's flushes. */
 static int taken_chunk(struct storage *s)
 {
     int rc = snapshot_file_write(s->taking.file, s->chunk_bytes, s->taking.number++, s->taking.chunk, s->taking.count);
@@ -105,12 +110,16 @@ static int taken_compress(struct storage *s, const void *bytes, size_t count, bo
     struct compress_in in = {.bytes = bytes, .count = count};
     bool ended = false;
     int rc = 0;
+
     while (rc == 0 && (end ? !ended : in.done < in.count)) {
         struct compress_out out = {.bytes = s->taking.chunk, .capacity = s->chunk_bytes, .done = s->taking.count};
         rc = compress_work(s->taking.stream, &in, &out, end, &ended);
         s->taking.count = (uint32_t)out.done;
-        if (rc == 0 && (out.done == out.capacity || (ended && out.done > 0))) rc = taken_chunk(s);
+
+        bool chunk_complete = out.done == out.capacity || (ended && out.done > 0);
+        if (rc == 0 && chunk_complete) rc = taken_chunk(s);
     }
+
     return file_error(s, rc);
 }
 
@@ -126,9 +135,12 @@ static int taken_finish(struct storage *s)
     const struct storage_snapshot *is = &s->taking.is;
     int rc = taken_compress(s, NULL, 0, true);
     if (rc != 0) return rc;
+
+    /* The header comes last, because the size and the checksum are known only now. */
     struct snapshot_file_header header = {
         .version = FORMAT_WRITTEN(SNAPSHOT_FILE, FORMAT_LEVEL_MIN), .group = s->group, .is = *is};
     header.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
+
     rc = snapshot_file_write_header(s->taking.file, &header);
     if (rc == 0) rc = snapshot_file_flush(s->taking.file);
     return file_error(s, rc);
@@ -147,10 +159,12 @@ int storage_snapshot_end(struct storage *s, bool keep)
     struct storage_snapshot is;
     int rc = keep ? storage_snapshot_finish(s, &is) : s->taking.error;
     bool complete = keep && rc == 0;
+
     taking_free(s);
     if (!complete) (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
     atomic_store_explicit(&s->snapshot_failed, rc != 0, memory_order_relaxed);
-    /* release: pairs with the acquire in taken_count(), and in storage_snapshot_begin(). */
+
+    /* release: pairs with the acquire in taken_activate(), and in storage_snapshot_begin(). */
     atomic_store_explicit(&s->taken, complete ? TAKEN_COMPLETE : TAKEN_NONE, memory_order_release);
     s->wake(s->wake_context, complete ? STORAGE_LOG : STORAGE_LOOP);
     return rc;
@@ -171,6 +185,7 @@ void storage_retain(struct storage *s, raft_index index, uint64_t budget_bytes)
     raft_index index_before = atomic_exchange(&s->retain_index, index);
     uint64_t bytes_before = atomic_exchange(&s->retain_bytes, budget_bytes);
 
+    /* Wake the log thread only if compaction had reached the old limit, and the new one is less strict. */
     bool may_have_stopped = index_before <= s->base_index;
     if (may_have_stopped && (index > index_before || budget_bytes < bytes_before))
         s->wake(s->wake_context, STORAGE_LOG);
@@ -194,14 +209,19 @@ int storage_install_chunk(struct storage *s, const struct storage_snapshot *snap
                           const uint8_t *bytes, size_t count)
 {
     if (command_runs(s)) return LOCKSTEP_EFULL;
+
     const struct storage_incoming *held = &s->incoming_shown;
     bool same = snapshot_same(&held->snapshot, snapshot);
     uint64_t held_offset = same ? held->offset : 0;
     if (offset != held_offset || count == 0) return LOCKSTEP_EEXIST;
-    uint64_t left = snapshot->bytes - offset, chunk_bytes = offset == 0 ? count : s->install.chunk_bytes;
+
+    /* The sizes come from a peer. Only the last chunk may be short, and chunk numbers must fit in 32 bits. */
+    uint64_t left = snapshot->bytes - offset;
+    uint64_t chunk_bytes = offset == 0 ? count : s->install.chunk_bytes;
     if (chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX || count > SNAPSHOT_INSTALL_BYTES_MAX) return LOCKSTEP_EINVAL;
     if (count > left || (count < left && count % chunk_bytes != 0)) return LOCKSTEP_EINVAL;
     if (snapshot->base.index == 0 || (snapshot->bytes - 1) / chunk_bytes > UINT32_MAX) return LOCKSTEP_EINVAL;
+
     s->install.chunk_bytes = (uint32_t)chunk_bytes;
     s->install.snapshot = *snapshot;
     s->install.offset = offset;
@@ -229,6 +249,7 @@ void storage_install(struct storage *s, const struct storage_install_configurati
     lk_assert(!command_runs(s) && !s->install.begun);
     lk_assert(s->incoming_shown.complete);
     lk_assert(s->incoming_shown.snapshot.base.index > atomic_load_explicit(&s->commit, memory_order_relaxed));
+
     s->install.configuration = *configuration;
     s->install.begun = true;
     s->install.base = s->incoming_shown.snapshot.base;
@@ -240,6 +261,7 @@ void storage_install_beside(struct storage *s)
     lk_assert(!command_runs(s) && !s->install.begun);
     lk_assert(s->incoming_shown.complete);
     lk_assert(s->incoming_shown.snapshot.base.index <= storage_stored(s));
+
     command_give(s, INSTALL_BESIDE);
 }
 
@@ -252,15 +274,20 @@ bool storage_install_done(struct storage *s, struct entry_base *ret)
 {
     if (!s->install.begun || command_runs(s)) return false;
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return false;
+
     *ret = s->install.base;
     s->install.begun = false;
     ring_restart(s->ring, ret);
+
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     s->submitted_pos = ring.tail;
     s->submitted_last = ret->index;
     s->submitted_crc = ret->crc;
     atomic_store(&s->commit, ret->index);
+
+    /* The install's record must enter the journal before any entry of the new log: a replay skips all earlier
+     * entries. */
     storage_submit_install(s, ret);
     return true;
 }
@@ -268,7 +295,7 @@ bool storage_install_done(struct storage *s, struct entry_base *ret)
 /* --- the log thread ----------------------------------------------------------------------------------------------- */
 
 /* Adds the changes of a transaction. next: the state record after the transaction. */
-typedef int fill(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context);
+typedef int transaction_fill(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context);
 
 /* Handle an error of a transaction. Every error is final but ENOSPC, which changes nothing. */
 static int transact_failed(struct storage *s, int rc)
@@ -280,24 +307,27 @@ static int transact_failed(struct storage *s, int rc)
     return rc;
 }
 
-/* Run a transaction with the changes of fill_it. */
-static int transact(struct storage *s, uint64_t bytes, fill *fill_it, void *context)
+/* Run a transaction with the changes that `fill` makes. */
+static int transact(struct storage *s, uint64_t bytes, transaction_fill *fill, void *context)
 {
     struct table_state next = s->table;
     struct kv_txn *txn = NULL;
     next.hard_state = s->hard_state_durable;
     next.flushed_seq = s->frames_seen;
+
     int rc = storage_grow(s, bytes);
     if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
-    if (rc == 0) rc = fill_it(s, txn, &next, context);
+    if (rc == 0) rc = fill(s, txn, &next, context);
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
     rc = table_finish(s->kv, txn, rc);
     if (rc != 0) return transact_failed(s, rc);
+
     s->table = next;
     atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
     return 0;
 }
 
+/* Publish the base and the snapshot of the state record to the other threads. */
 static void show_snapshot(struct storage *s)
 {
     atomic_store_explicit(&s->base_index, s->table.base.index, memory_order_release);
@@ -308,7 +338,8 @@ static void show_snapshot(struct storage *s)
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
-/* Call before the previous snapshot's file is removed. */
+/* Point readers to the new snapshot. Call this before removing the previous file, or readers would take the missing
+ * file for corruption. */
 static void newest_show(struct storage *s)
 {
     pthread_mutex_lock(&s->newest_lock);
@@ -322,6 +353,7 @@ static void file_replaced(struct storage *s, const struct storage_snapshot *snap
 {
     char name[SNAPSHOT_NAME_BYTES];
     if (snapshot->base.index == 0 || snapshot->base.index == s->table.snapshot.base.index) return;
+
     snapshot_file_name(name, snapshot->base.index);
     (void)file_remove(s, name);
 }
@@ -334,17 +366,19 @@ static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_sta
     return 0;
 }
 
-/* Begin to remove entries. */
+/* Work out how much of the log to compact. compaction_step() does the work. */
 static void compact_begin(struct storage *s)
 {
     const struct table_state *table = &s->table;
     uint64_t keep_bytes = s->keep_bytes;
     if (keep_bytes != UINT64_MAX) keep_bytes += s->keep_more_bytes;
+
     s->compact_bytes_due = table->entries_bytes > keep_bytes ? table->entries_bytes - keep_bytes : 0;
     s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
 }
 
-/* J8: replace the log by the snapshot, and with it the next entries, for which the disk has no space. */
+/* Restart the log after the snapshot, skipping the entries that the disk had no space for (J8). Otherwise the
+ * snapshot would wait for those entries, and the entries for the space that the snapshot frees. */
 static int log_replace(struct storage *s, const struct storage_snapshot *is)
 {
     raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
@@ -355,6 +389,7 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is)
         atomic_store_explicit(&s->base_index, base_before, memory_order_release);
         return transact_failed(s, rc);
     }
+
     s->dead_entries_due = true;
     atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* erasing the old entries will free space */
     if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
@@ -366,13 +401,19 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is)
 static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is)
 {
     struct storage_snapshot before = s->table.snapshot, next = *is;
+
     if (file_error(s, snapshot_file_publish(s->disk, s->directory, name, is->base.index)) != 0) {
         (void)file_remove(s, name);
         return false;
     }
+
     int rc = next.base.index > s->table.last_index ? log_replace(s, &next) : transact(s, 0, fill_snapshot, &next);
+
+    /* Only ENOSPC guarantees that the transaction changed nothing. After another error, the state record on disk may
+     * name the new file, so both files stay. */
     if (rc == LOCKSTEP_ENOSPC) file_replaced(s, &next);
     if (rc != 0) return false;
+
     newest_show(s);
     file_replaced(s, &before);
     atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
@@ -383,7 +424,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
 
 /* Whether the snapshot that this node took can come into force: data.mdb holds its entry, or has no space for that
  * entry (J8). */
-static bool taken_may_count(struct storage *s, raft_index index)
+static bool taken_may_activate(struct storage *s, raft_index index)
 {
     if (index <= s->table.last_index) return true;
     return atomic_load_explicit(&s->log_stalled, memory_order_relaxed) && !command_runs(s) &&
@@ -391,20 +432,23 @@ static bool taken_may_count(struct storage *s, raft_index index)
 }
 
 /* Put the snapshot that this node took into force. False: not yet. */
-static bool taken_count(struct storage *s)
+static bool taken_activate(struct storage *s)
 {
     /* acquire: pairs with the release in storage_snapshot_end(). */
     if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_COMPLETE) return false;
+
     const struct storage_snapshot *is = &s->taking.is;
     raft_index newest = s->table.snapshot.base.index;
     bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
-    if (!taken_may_count(s, is->base.index)) return false;
+    if (!taken_may_activate(s, is->base.index)) return false;
+
     if (is->base.index <= newest && !heals) /* an install was faster (T41) */
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
     else if (newest_replace(s, SNAPSHOT_NAME_TAKEN, is))
         atomic_fetch_add_explicit(&s->snapshots, 1, memory_order_relaxed);
     else
         atomic_store_explicit(&s->snapshot_failed, true, memory_order_relaxed);
+
     atomic_store_explicit(&s->taken, TAKEN_NONE, memory_order_release);
     s->wake(s->wake_context, STORAGE_LOOP);
     return true;
@@ -434,6 +478,7 @@ static int incoming_begin(struct storage *s)
                                           .group = s->group,
                                           .chunk_bytes = s->install.chunk_bytes,
                                           .is = s->install.snapshot};
+
     int rc = incoming_drop(s);
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, &in->file);
     if (rc == 0) rc = snapshot_file_write_header(in->file, &header);
@@ -442,23 +487,26 @@ static int incoming_begin(struct storage *s)
     return rc;
 }
 
-/* Record a written chunk, and flush the file if a flush is due. After a failed flush the file is not used any more
- * (R8). */
+/* Flush the chunks just written, and advance the offset. After a failed flush the file is discarded (R8). */
 static int chunk_written(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     uint64_t offset = in->offset + s->install.count;
     uint32_t checksum = crc32c_extend(in->checksum, s->install.bytes, s->install.count);
     bool complete = offset == in->header.is.bytes;
+
+    /* The chunks' own checksums were computed here, so only the sender's checksum verifies the transfer. */
     if (complete && checksum != in->header.is.checksum) {
         s->incoming_shown.discarded++;
         return incoming_drop(s);
     }
+
     int rc = snapshot_file_flush(in->file);
     if (rc != 0) {
         (void)incoming_drop(s);
         return rc;
     }
+
     in->offset = offset;
     in->checksum = checksum;
     return 0;
@@ -468,23 +516,31 @@ static int chunk_written(struct storage *s)
 static void command_chunk(struct storage *s)
 {
     struct incoming *in = &s->incoming;
-    bool other = in->file == NULL || !snapshot_same(&in->header.is, &s->install.snapshot);
-    int rc = other ? incoming_begin(s) : 0;
+    bool is_new = in->file == NULL || !snapshot_same(&in->header.is, &s->install.snapshot);
+    int rc = is_new ? incoming_begin(s) : 0;
+
     uint32_t chunk_bytes = in->header.chunk_bytes;
-    for (size_t at = 0; rc == 0 && at < s->install.count; at += chunk_bytes)
-        rc = snapshot_file_write(in->file, chunk_bytes, (uint32_t)((in->offset + at) / chunk_bytes),
-                                 s->install.bytes + at, (uint32_t)MIN(chunk_bytes, s->install.count - at));
+    for (size_t at = 0; rc == 0 && at < s->install.count; at += chunk_bytes) {
+        uint32_t number = (uint32_t)((in->offset + at) / chunk_bytes);
+        uint32_t count = (uint32_t)MIN(chunk_bytes, s->install.count - at);
+        rc = snapshot_file_write(in->file, chunk_bytes, number, s->install.bytes + at, count);
+    }
+
+    /* After a failed write, chunks from earlier calls remain valid. A new file has none, and may lack its header. */
     if (rc == 0)
         rc = chunk_written(s);
-    else if (other)
+    else if (is_new)
         (void)incoming_drop(s);
-    atomic_store_explicit(&s->install_full, file_error(s, rc) == LOCKSTEP_ENOSPC, memory_order_relaxed);
+
+    rc = file_error(s, rc);
+    atomic_store_explicit(&s->install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
 }
 
 static int fill_install(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     const struct storage_install_configuration *configuration = &s->install.configuration;
     (void)context;
+
     next->snapshot = s->incoming.header.is;
     next->base = next->snapshot.base;
     next->last_index = next->base.index;
@@ -492,17 +548,21 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
     next->entries_bytes = 0;
     next->install_index = next->base.index;
     next->configuration_index = configuration->index;
+
     int rc = table_runs_trim(s->kv, txn, next, true);
     if (rc == 0 && configuration->index != 0)
         rc = s->kv->put(txn, TABLE_CONFIGURATIONS, configuration->index, configuration->bytes, configuration->count);
     return rc;
 }
 
-/* False: no space now; tried again later. An install frees space, so it may use the reserved space. */
+/* Replace the log with the received snapshot. An install frees space, and so may use the reserved space. Returns
+ * false if there is no space and the command must be retried; true after success or a final error. */
 static bool command_install(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     struct storage_snapshot before = s->table.snapshot;
+
+    /* An earlier attempt may have renamed the file, and then found no space for the transaction. */
     if (!in->published) {
         int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, in->header.is.base.index);
         if (file_error(s, rc) == LOCKSTEP_EIO) return true;
@@ -510,6 +570,8 @@ static bool command_install(struct storage *s)
         if (rc != 0) return false;
         in->published = true;
     }
+
+    /* Raise base_index before the commit, so that a reader does not take a missing entry for corruption. */
     raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
     atomic_store_explicit(&s->base_index, in->header.is.base.index, memory_order_release);
     int rc = transact(s, 0, fill_install, NULL);
@@ -517,14 +579,17 @@ static bool command_install(struct storage *s)
         atomic_store_explicit(&s->base_index, base_before, memory_order_release);
         return rc != LOCKSTEP_ENOSPC;
     }
+
     snapshot_file_close(in->file);
     *in = (struct incoming){0};
     newest_show(s);
     file_replaced(s, &before);
+
     s->install_seq = 0;
     s->stored_base = s->table.base;
     s->dead_entries_due = true;
     s->compact_due = false;
+
     atomic_store_explicit(&s->stored, s->table.last_index, memory_order_release);
     atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
     show_snapshot(s);
@@ -540,11 +605,13 @@ static void command_beside(struct storage *s)
         atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
 }
 
+/* Run the loop's pending command. Returns whether a command was completed. */
 static bool run_command(struct storage *s)
 {
     /* acquire: pairs with the release in command_give(). */
     int command = atomic_load_explicit(&s->install.command, memory_order_acquire);
     if (command == INSTALL_NONE) return false;
+
     if (command == INSTALL_CHUNK) command_chunk(s);
     if (command == INSTALL_DROP) (void)incoming_drop(s);
     if (command == INSTALL_BESIDE) command_beside(s);
@@ -553,19 +620,23 @@ static bool run_command(struct storage *s)
         atomic_store_explicit(&s->install_full, !done, memory_order_relaxed);
         if (!done) return false;
     }
+
     storage_incoming_show(s);
     atomic_store_explicit(&s->install.command, INSTALL_NONE, memory_order_release);
     s->wake(s->wake_context, STORAGE_LOOP);
     return true;
 }
 
+/* Erase a batch of the entries that were left below the base when the base jumped forward. */
 static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     uint32_t *erased = context;
     uint64_t key = 0;
     int rc = 0;
-    while (*erased < COMPACT_ENTRIES_MAX && (rc = s->kv->first(txn, TABLE_ENTRIES, &key)) == 0) {
-        if (key > next->base.index) break;
+    while (*erased < COMPACT_ENTRIES_MAX) {
+        rc = s->kv->first(txn, TABLE_ENTRIES, &key);
+        if (rc != 0 || key > next->base.index) break;
+
         rc = s->kv->erase(txn, TABLE_ENTRIES, key);
         if (rc != 0) return rc;
         ++*erased;
@@ -577,10 +648,10 @@ static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table
 struct compaction {
     bool due;
     uint64_t bytes_due;
-    raft_index corrupt; /* J7: remove all entries up to this index, whatever keep_bytes says; 0 = none */
+    raft_index corrupt; /* remove all entries up to this index, regardless of keep_bytes (J7); 0 = none */
 };
 
-/* J10: whether a reader needs the first entry of this log, and may have it. */
+/* Whether a reader still needs the first entry of the log, and the log is within the budget for readers (J10). */
 static bool compaction_must_wait(const struct storage *s, const struct table_state *table)
 {
     uint64_t budget_bytes = s->retain_bytes;
@@ -592,41 +663,53 @@ static bool compaction_must_wait(const struct storage *s, const struct table_sta
  * continues to the next good entry, or to the snapshot's entry (J7). */
 static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
-    struct compaction *going = context;
+    struct compaction *progress = context;
     const struct entry_base *snapshot = &next->snapshot.base;
-    raft_index erased = next->base.index, enough = erased + COMPACT_ENTRIES_MAX;
+    raft_index erased = next->base.index;
+    raft_index enough = erased + COMPACT_ENTRIES_MAX;
+
+    /* `erased` runs ahead of the base while entries are corrupt. The transaction must not end in that state. */
     while (erased < snapshot->index && (erased < enough || erased != next->base.index)) {
         const void *value = NULL;
         size_t count = 0;
         struct entry_header header;
+
         int rc = s->kv->get(txn, TABLE_ENTRIES, erased + 1, &value, &count);
         if (rc != 0) return rc == LOCKSTEP_EIO ? rc : LOCKSTEP_ECORRUPT;
+
         bool follows = erased == next->base.index;
         bool intact = entry_header_read(value, count, &header) == 0 && header.index == erased + 1;
         if (intact && follows) intact = entry_chain_check(&next->base, &header) == 0;
+
         /* An entry from before a rewind of log time may be later than the snapshot. It counts as old, too. */
         bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
-        if (intact && follows && !is_old && count > going->bytes_due && erased >= going->corrupt) {
-            going->due = false;
+        bool may_stop = intact && follows && erased >= progress->corrupt;
+        if (may_stop && !is_old && count > progress->bytes_due) {
+            progress->due = false;
             break;
         }
-        if (intact && follows && erased >= going->corrupt && compaction_must_wait(s, next)) break;
-        going->bytes_due -= count < going->bytes_due ? count : going->bytes_due;
+        if (may_stop && compaction_must_wait(s, next)) break;
+
+        progress->bytes_due -= MIN(count, progress->bytes_due);
         next->entries_bytes -= MIN(count, next->entries_bytes); /* the size may be corrupt, too */
-        rc = s->kv->erase(txn, TABLE_ENTRIES, ++erased);
+        erased++;
+        rc = s->kv->erase(txn, TABLE_ENTRIES, erased);
         if (rc != 0) return rc;
         if (intact) next->base = entry_base_after(&header);
     }
+
     if (erased == snapshot->index) {
         next->base = *snapshot;
-        going->due = false;
+        progress->due = false;
     }
-    /* before the commit: a reader that misses an entry then sees that it was compacted */
+
+    /* Publish the base before the commit, so that a reader that misses an entry sees that the entry was compacted. */
     atomic_store_explicit(&s->base_index, next->base.index, memory_order_release);
     return table_runs_trim(s->kv, txn, next, false);
 }
 
-static bool clean_up(struct storage *s)
+/* Run one transaction that erases old entries. Returns whether there was progress. */
+static bool compaction_step(struct storage *s)
 {
     uint32_t erased = 0;
     if (s->dead_entries_due) {
@@ -634,23 +717,30 @@ static bool clean_up(struct storage *s)
         s->dead_entries_due = erased > 0;
         return true;
     }
-    struct compaction going = {.due = true, .bytes_due = s->compact_bytes_due};
-    going.corrupt = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
-    if (going.corrupt <= s->table.base.index || going.corrupt > s->table.snapshot.base.index) going.corrupt = 0;
-    if ((!s->compact_due && going.corrupt == 0) || storage_snapshot_is_corrupt(s, s->table.snapshot.base.index))
-        return false;
-    if (going.corrupt == 0 && compaction_must_wait(s, &s->table)) return false;
-    if (transact(s, 0, fill_compact, &going) != 0) {
+
+    /* A corrupt entry forces a compaction, but only once the snapshot covers the entry. */
+    struct compaction progress = {.due = true, .bytes_due = s->compact_bytes_due};
+    progress.corrupt = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
+    if (progress.corrupt <= s->table.base.index || progress.corrupt > s->table.snapshot.base.index)
+        progress.corrupt = 0;
+    if (!s->compact_due && progress.corrupt == 0) return false;
+
+    /* A corrupt snapshot is no substitute for the entries (J7). */
+    if (storage_snapshot_is_corrupt(s, s->table.snapshot.base.index)) return false;
+    if (progress.corrupt == 0 && compaction_must_wait(s, &s->table)) return false;
+
+    if (transact(s, 0, fill_compact, &progress) != 0) {
         show_snapshot(s); /* restores base_index */
         return false;
     }
-    s->compact_due = going.due;
-    s->compact_bytes_due = going.bytes_due;
+
+    s->compact_due = progress.due;
+    s->compact_bytes_due = progress.bytes_due;
     show_snapshot(s);
     return true;
 }
 
-/* --- receiving without threads -------------------------------------------------------------------------------------- */
+/* --- receiving without threads ------------------------------------------------------------------------------------ */
 
 int storage_receive_drop(struct storage *s)
 {
@@ -681,10 +771,12 @@ static int newest_read(struct storage *s, const char *name, uint32_t *ret_versio
     struct snapshot_file_header header = {0};
     uint64_t offset = 0;
     uint32_t checksum = 0;
+
     int rc = snapshot_file_open(s->disk, s->directory, name, false, &file, &header);
     if (rc == 0 && (header.group != s->group || !snapshot_same(&header.is, &s->table.snapshot))) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0) rc = snapshot_file_scan(file, &header, s->install.bytes, &offset, &checksum);
     if (rc == 0 && (offset != header.is.bytes || checksum != header.is.checksum)) rc = LOCKSTEP_ECORRUPT;
+
     snapshot_file_close(file);
     *ret_version = header.version;
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
@@ -696,19 +788,24 @@ int storage_snapshot_check(struct storage *s, bool without, char name[SNAPSHOT_N
     struct snapshot_file_header header = {0};
     raft_index newest = s->table.snapshot.base.index;
     int rc = 0;
+
     snapshot_file_name(name, newest);
     if (newest != 0 && !without) rc = newest_read(s, name, ret_version);
     if (rc != 0) return rc;
+
+    /* The incoming snapshot prevents a start only if it has a format that this build cannot read. */
     rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, false, &file, &header);
     snapshot_file_close(file);
     if (rc != LOCKSTEP_EVERSION) return 0; /* the leader can send the snapshot again */
+
     snprintf(name, SNAPSHOT_NAME_BYTES, "%s", SNAPSHOT_NAME_INCOMING);
     *ret_version = header.version;
     return rc;
 }
 
 struct leftovers {
-    raft_index named, index[64]; /* the next start removes further files */
+    raft_index named;     /* the snapshot in force */
+    raft_index index[64]; /* any further files are removed by the next start */
     unsigned count;
 };
 
@@ -720,6 +817,8 @@ static void note_leftover(void *context, const char *name)
     if (left->count < sizeof left->index / sizeof left->index[0]) left->index[left->count++] = index;
 }
 
+/* Remove the snapshot files that a crash left behind. Collect them first: a directory must not change while being
+ * listed. */
 static int files_clean(struct storage *s)
 {
     char name[SNAPSHOT_NAME_BYTES];
@@ -738,10 +837,12 @@ static int incoming_recover(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->header);
+
     /* J3: drop cached data that another process wrote, so that the next read comes from the disk. */
     if (rc == 0) rc = snapshot_file_flush(in->file);
     if (rc == 0) rc = snapshot_file_uncache(in->file);
     if (rc == 0) rc = snapshot_file_scan(in->file, &in->header, s->install.bytes, &in->offset, &in->checksum);
+
     bool usable = rc == 0 && in->offset > 0 && in->header.group == s->group &&
                   (in->offset < in->header.is.bytes || in->checksum == in->header.is.checksum);
     if (rc == LOCKSTEP_ENOTFOUND) return 0;
@@ -762,13 +863,17 @@ int storage_snapshot_recover(struct storage *s)
     const struct table_state *table = &s->table;
     struct kv_txn *txn = NULL;
     uint64_t key = 0;
+
     int rc = files_clean(s);
     if (rc == 0) rc = storage_incoming_recover(s);
     if (rc == 0) rc = s->kv->begin_read(s->map, &txn);
     if (rc != 0) return rc;
+
+    /* Resume the erasing that the previous process did not finish. */
     rc = s->kv->first(txn, TABLE_ENTRIES, &key);
     s->kv->abort(txn);
     s->dead_entries_due = rc == 0 && key <= table->base.index;
+
     compact_begin(s);
     newest_show(s);
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
@@ -776,5 +881,5 @@ int storage_snapshot_recover(struct storage *s)
 
 bool storage_snapshot_work(struct storage *s)
 {
-    return run_command(s) || taken_count(s) || clean_up(s);
+    return run_command(s) || taken_activate(s) || compaction_step(s);
 }

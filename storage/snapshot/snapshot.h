@@ -19,10 +19,10 @@
 struct storage;
 struct storage_reader;
 
-/* All chunks but the last have the same size. A chunk is also flushed at once, so the default size limits how long a
- * commit's flush has to wait. */
+/* All chunks but the last have the same size. Each chunk is flushed separately, so the default size limits how long
+ * a journal flush can be delayed. */
 enum { SNAPSHOT_CHUNK_BYTES = 128 << 10, SNAPSHOT_CHUNK_BYTES_MAX = 1 << 20 };
-/* The most bytes for one storage_install_chunk(). They share a flush, so that a slow disk can keep up with the network. */
+/* The most bytes for one storage_install_chunk(). They share a flush, so that a slow disk keeps up with the network. */
 enum { SNAPSHOT_INSTALL_BYTES_MAX = 4 << 20 };
 /* The size of a storage_snapshot_write() call for callers that must return quickly. */
 enum { SNAPSHOT_STEP_BYTES = 16 << 10 };
@@ -38,20 +38,26 @@ struct storage_snapshot {
 
 /* Begin. EFULL: the previous snapshot is not in force yet. ENOMEM, ENOSPC; EIO is final. Allocates. */
 int storage_snapshot_begin(struct storage *storage, const struct entry_base *base);
+
 /* Write the next bytes; they are compressed with zstd. After ENOSPC or ENOMEM, call storage_snapshot_end(); EIO is
  * final. */
 int storage_snapshot_write(struct storage *storage, const void *bytes, size_t count);
+
 /* Complete and flush the file, which can then be read as STORAGE_SNAPSHOT_WRITTEN until storage_snapshot_end(). Returns
  * the first error since the beginning. */
 int storage_snapshot_finish(struct storage *storage, struct storage_snapshot *ret);
+
 /* Keep the snapshot, or with keep = false drop it. The file is finished when this returns; the snapshot is in force
  * once its entry is in data.mdb, too. Returns the first error since the beginning; then the snapshot is dropped. */
 int storage_snapshot_end(struct storage *storage, bool keep);
+
 /* Whether a snapshot is being taken, or is finished and not in force yet. Any thread. */
 bool storage_snapshot_busy(const struct storage *storage);
 
-/* From the next snapshot on, keep so many bytes in addition. They reduce no reserve of space (J8). Any thread. */
+/* From the next snapshot on, keep this many bytes of log in addition to keep_bytes. The disk space reserved for
+ * snapshots is unaffected (J8). Any thread. */
 void storage_keep_more(struct storage *storage, uint64_t bytes);
+
 /* J10: compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of
  * storage_keep_more(), or a later entry is corrupt. It continues when the index rises. UINT64_MAX = no limit. Loop. */
 void storage_retain(struct storage *storage, raft_index index, uint64_t budget_bytes);
@@ -71,12 +77,13 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
 
 /* J10: a snapshot that stays readable after a newer one has replaced it. The pin is an open file, so the space is freed
- * when the pin is closed or the process ends. One thread. */
+ * when the pin is closed or the process exits. One thread. */
 struct storage_pin {
     struct snapshot_file *file; /* NULL = closed */
     struct storage_snapshot is;
     uint32_t chunk_bytes;
 };
+
 /* Pin the newest snapshot, and read its chunks. Arguments and errors as for storage_chunk_read(). */
 int storage_pin_open(struct storage_reader *reader, struct storage_pin *ret);
 int storage_pin_read(struct storage *storage, const struct storage_pin *pin, uint64_t offset, void *to,
@@ -94,6 +101,7 @@ void storage_snapshot_uncache(struct storage_reader *reader);
 struct storage_content;
 int storage_content_open(struct storage_reader *reader, enum storage_which which, struct storage_content **ret);
 void storage_content_close(struct storage_content *content); /* takes NULL */
+
 /* Fills `to`, except at the end.
  * Errors as for storage_chunk_read(); ECORRUPT also if intact chunks do not expand; EGONE:
  * another snapshot has replaced this one. */
@@ -114,6 +122,7 @@ struct storage_incoming {
     bool complete;                    /* fully received, flushed, and with the right checksum */
     uint32_t discarded;               /* number of snapshots that arrived completely but were corrupt, since start */
 };
+
 /* The state of the snapshot from the leader. False: a command is in progress, and *ret is unchanged. */
 bool storage_incoming(const struct storage *storage, struct storage_incoming *ret);
 
@@ -130,9 +139,11 @@ struct storage_install_configuration {
 /* Replace the log by the snapshot. The log is then empty after the snapshot's entry, which is above the commit index.
  * The loop must not publish an entry until storage_install_done() returns true. */
 void storage_install(struct storage *storage, const struct storage_install_configuration *configuration);
+
 /* J7: the log holds the snapshot's entry, so the log stays and only the newest snapshot is replaced. storage_incoming()
  * returns true when this is done. If there was no space to rename the file, the newest snapshot is unchanged. */
 void storage_install_beside(struct storage *storage);
+
 /* Returns true once, when the install is durable. Ring and journal then restart after *ret. Call between
  * ring_epoch_begin and ring_epoch_end. */
 bool storage_install_done(struct storage *storage, struct entry_base *ret);
