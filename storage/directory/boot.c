@@ -19,6 +19,8 @@ void boot_advance(struct boot *boot, uint32_t random)
 {
     memmove(boot->earlier + 1, boot->earlier, sizeof boot->earlier - sizeof boot->earlier[0]);
     boot->earlier[0] = (uint32_t)boot->boot;
+
+    /* The random half tells this start apart from a start with the same counter in a copy of the directory. */
     boot->boot = (boot_counter(boot->boot) + 1) << 32 | random;
 }
 
@@ -26,6 +28,7 @@ bool boot_knows(const struct boot *boot, uint64_t start)
 {
     uint64_t newest = boot_counter(boot->boot), counter = boot_counter(start);
     if (counter >= newest) return start == boot->boot;
+
     uint64_t place = newest - counter - 1;
     return place >= BOOT_EARLIER_MAX || boot->earlier[place] == (uint32_t)start;
 }
@@ -38,15 +41,20 @@ bool boot_counts_as_wiped(const struct boot *boot, enum durability_level level, 
 
 static int boot_parse(void *context, const uint8_t *at, size_t capacity)
 {
-    struct boot *ret = context, boot;
+    struct boot *ret = context;
+    struct boot boot;
     if (capacity < sizeof boot) return LOCKSTEP_ECORRUPT;
     memcpy(&boot, at, sizeof boot);
+
+    /* Use the stored length for the checksum, so that a record in another format gives EVERSION, not ECORRUPT. */
     if (boot.magic != BOOT_MAGIC || boot.bytes < offsetof(struct boot, boot) || boot.bytes > capacity)
         return LOCKSTEP_ECORRUPT;
     if (boot.crc != storage_record_crc(at, boot.bytes)) return LOCKSTEP_ECORRUPT;
+
     *ret = (struct boot){.version = boot.version};
     if (!FORMAT_IS_READ(BOOT, boot.version)) return LOCKSTEP_EVERSION;
     if (boot.bytes != sizeof boot) return LOCKSTEP_ECORRUPT;
+
     *ret = boot;
     return 0;
 }

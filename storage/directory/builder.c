@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* builder.c - see builder.h.
  * Nothing here waits for time to pass. A work function that asks for a later call only waits for more entries, and none
- * will come; so the builder calls again at once, with a later time. */
+ * will come; so the builder calls again immediately, with a later time. */
 #include "storage/directory/builder.h"
 
 #include <inttypes.h>
@@ -51,18 +51,21 @@ int builder_open(const struct storage_options *options, struct builder **ret, ch
     struct storage_options own = *options;
     struct builder *b = calloc(1, sizeof *b);
     if (b == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+
     own.wake = no_wake;
     int rc = storage_open(&own, &b->storage, &b->recovered, why, why_capacity);
     if (rc != 0) {
         free(b);
         return rc;
     }
+
     b->ring = storage_ring(b->storage);
     uint64_t largest = own.ring_bytes / RING_PER_UNCOMMITTED;
     b->entry_bytes_max = largest < own.entry_bytes_max ? (uint32_t)largest : own.entry_bytes_max;
     b->hard_state = b->recovered.hard_state;
     b->persisted = b->recovered.last.index;
     storage_commit(b->storage, b->recovered.commit);
+
     *ret = b;
     return 0;
 }
@@ -93,17 +96,23 @@ struct storage *builder_storage(struct builder *b)
 static int builder_work(struct builder *b)
 {
     const char *why = "";
+
     b->now_ns += LATER_NS;
     while (storage_journal_work(b->storage, b->now_ns) == 0) continue;
     storage_reclaim(b->storage);
-    for (int idle = 0;
-         idle < 2;) { /* twice: a transaction that moves the checkpoint can make space for another transaction */
-        idle = storage_log_work(b->storage, b->now_ns) == 0 ? 0 : idle + 1;
+
+    /* Stop only after two idle calls in a row: a transaction that moves the checkpoint can make space for another. */
+    int idle_calls = 0;
+    while (idle_calls < 2) {
+        bool has_worked = storage_log_work(b->storage, b->now_ns) == 0;
+        idle_calls = has_worked ? 0 : idle_calls + 1;
         b->now_ns += LATER_NS;
     }
     storage_reclaim(b->storage);
+
     int rc = storage_failed(b->storage, &why);
     if (rc != 0) return builder_refuse(b, rc, "%s", why);
+
     struct storage_status status;
     storage_status_read(b->storage, &status);
     if (status.log_stalled) return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for data.mdb to grow; free some");
@@ -115,13 +124,16 @@ static int builder_persist(struct builder *b)
 {
     raft_index last = ring_last(b->ring).index;
     if (last == b->persisted) return builder_work(b);
+
     const struct storage_persist persist = {
         .seq = ++b->seq, .first = b->persisted + 1, .last = last, .has_hard_state = true, .hard_state = b->hard_state};
     storage_persist(b->storage, &persist);
     b->persisted = last;
     b->unsubmitted_bytes = 0;
+
     int rc = builder_work(b);
     if (rc != 0) return rc;
+
     storage_commit(b->storage, last);
     return builder_work(b);
 }
@@ -129,16 +141,22 @@ static int builder_persist(struct builder *b)
 int builder_snapshot(struct builder *b, const struct storage_snapshot *snapshot, const uint8_t *bytes, size_t count)
 {
     struct storage_incoming held;
-    if (!storage_incoming(b->storage, &held)) lk_assert(false); /* builder_work() has finished every command */
+    bool is_idle = storage_incoming(b->storage, &held);
+    lk_assert(is_idle); /* builder_work() has finished every command */
     uint64_t before = snapshot_same(&held.snapshot, snapshot) ? held.offset : 0;
     uint32_t discarded = held.discarded;
+
     int rc = storage_install_chunk(b->storage, snapshot, before, bytes, count);
     if (rc != 0)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "byte %" PRIu64 " of the snapshot cannot have a chunk of %zu bytes",
                               before, count);
+
     rc = builder_work(b);
     if (rc != 0) return rc;
-    if (!storage_incoming(b->storage, &held)) lk_assert(false);
+
+    /* The write has no return code. The offset and the count of discarded snapshots show the outcome. */
+    is_idle = storage_incoming(b->storage, &held);
+    lk_assert(is_idle);
     if (held.offset == before + count) return 0;
     if (held.discarded != discarded)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot's bytes are not those that its record names");
@@ -153,6 +171,7 @@ int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
     struct entry_base base;
     if (!storage_incoming(b->storage, &held) || !held.complete || held.snapshot.base.index != snapshot->base.index)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is incomplete or corrupt");
+
     int rc = 0;
     if (snapshot->base.term > b->hard_state.term) { /* a member's term is at least the term of its log */
         b->hard_state = (struct storage_hard_state){.term = snapshot->base.term};
@@ -161,28 +180,34 @@ int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
         rc = builder_work(b);
     }
     if (rc != 0) return rc;
+
     storage_install(b->storage, configuration);
     rc = builder_work(b);
     if (rc != 0) return rc;
+
     ring_epoch_begin(b->ring);
     bool done = storage_install_done(b->storage, &base);
     ring_epoch_end(b->ring, b->hard_state.term, false);
     if (!done)
         return builder_refuse(b, LOCKSTEP_ENOSPC, "no space to make the snapshot the beginning of the log; free some");
+
     b->persisted = base.index;
     return builder_work(b);
 }
 
-static int claim(struct builder *b, uint32_t bytes, uint8_t **ret)
+/* Claim ring space for an entry. Earlier entries are persisted first if they fill a frame, or if space is short. */
+static int builder_claim(struct builder *b, uint32_t bytes, uint8_t **ret)
 {
     if (b->unsubmitted_bytes + bytes > PERSIST_BYTES || !storage_persist_fits(b->storage, bytes)) {
         int rc = builder_persist(b);
         if (rc != 0) return rc;
     }
+
     if (bytes > b->entry_bytes_max || !storage_persist_fits(b->storage, bytes) || ring_claim(b->ring, bytes, ret) != 0)
         return builder_refuse(
             b, LOCKSTEP_EFULL,
             "an entry of %" PRIu32 " bytes does not fit; set [limits] ring and [storage] journal larger", bytes);
+
     b->unsubmitted_bytes += bytes;
     return 0;
 }
@@ -194,7 +219,8 @@ int builder_entry(struct builder *b, const uint8_t *entry, const struct entry_he
     int rc = entry_chain_check(&last, header);
     if (rc != 0)
         return builder_refuse(b, rc, "entry %" PRIu64 " does not follow entry %" PRIu64, header->index, last.index);
-    rc = claim(b, header->bytes, &to);
+
+    rc = builder_claim(b, header->bytes, &to);
     if (rc != 0) return rc;
     memcpy(to, entry, header->bytes);
     ring_publish(b->ring, header);
@@ -206,10 +232,14 @@ int builder_finish(struct builder *b)
 {
     const raft_index last = ring_last(b->ring).index;
     int rc = builder_persist(b);
+
+    /* With nothing new to persist, builder_persist() commits nothing, but recovery may have left entries in the
+     * ring. */
     if (rc == 0 && storage_stored(b->storage) != last) {
         storage_commit(b->storage, last);
         rc = builder_work(b);
     }
+
     if (rc != 0 || storage_stored(b->storage) == last) return rc;
     return builder_refuse(b, LOCKSTEP_EIO, "entry %" PRIu64 " did not reach data.mdb", last);
 }

@@ -31,7 +31,29 @@ enum {
     BOOTSTRAP_MAGIC = 0x5442534c, /* "LSBT" */
     BOOTSTRAP_HEADER_BYTES = 160,
 };
+
+/* Offsets of the fields in the two records; see the top of the file. Both records begin with the RECORD_ fields. */
+enum {
+    RECORD_AT_CRC = 4,
+    RECORD_AT_VERSION = 8,
+    RECORD_AT_BYTES = 12,
+
+    IDENTITY_AT_MEMBER_ID = 16,
+    IDENTITY_AT_STATE = 24,
+    IDENTITY_AT_BOOTSTRAP_BYTES = 28,
+    IDENTITY_AT_NAME = 32,
+    IDENTITY_AT_JOINED_INDEX = 96,
+    IDENTITY_AT_JOINED_BYTES = 104,
+    IDENTITY_AT_FLAGS = 108,
+
+    BOOTSTRAP_AT_CLUSTER_ID = 16,
+    BOOTSTRAP_AT_TIME = 24,
+    BOOTSTRAP_AT_CLUSTER = 32,
+    BOOTSTRAP_AT_MACHINE = 96,
+};
+
 enum identity_flag { HAS_HEARD = 2 };
+
 static_assert((int)BOOTSTRAP_RECORD_BYTES_MAX == BOOTSTRAP_HEADER_BYTES + (int)CONFIGURATION_BYTES_MAX,
               "the header promises space for every record");
 static_assert(IDENTITY_HEADER_BYTES + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX <=
@@ -61,26 +83,33 @@ struct entry_base bootstrap_record_base(const struct bootstrap_record *record)
 uint32_t bootstrap_record_write(const struct bootstrap_record *record, uint8_t to[BOOTSTRAP_RECORD_BYTES_MAX])
 {
     uint32_t bytes = BOOTSTRAP_HEADER_BYTES + configuration_write(&record->configuration, to + BOOTSTRAP_HEADER_BYTES);
+
     little_put32(to, BOOTSTRAP_MAGIC);
-    little_put32(to + 8, FORMAT_WRITTEN(BOOTSTRAP, record->configuration.format_level));
-    little_put32(to + 12, bytes);
-    little_put64(to + 16, record->cluster_id);
-    little_put64(to + 24, record->time_ns);
-    put_name(to + 32, record->cluster);
-    put_name(to + 96, record->machine);
-    little_put32(to + 4, storage_record_crc(to, bytes));
+    little_put32(to + RECORD_AT_VERSION, FORMAT_WRITTEN(BOOTSTRAP, record->configuration.format_level));
+    little_put32(to + RECORD_AT_BYTES, bytes);
+    little_put64(to + BOOTSTRAP_AT_CLUSTER_ID, record->cluster_id);
+    little_put64(to + BOOTSTRAP_AT_TIME, record->time_ns);
+    put_name(to + BOOTSTRAP_AT_CLUSTER, record->cluster);
+    put_name(to + BOOTSTRAP_AT_MACHINE, record->machine);
+
+    little_put32(to + RECORD_AT_CRC, storage_record_crc(to, bytes));
     return bytes;
 }
 
 int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_record *ret)
 {
     if (bytes < BOOTSTRAP_HEADER_BYTES || little_get32(at) != BOOTSTRAP_MAGIC) return LOCKSTEP_ECORRUPT;
-    if (little_get32(at + 12) != bytes || little_get32(at + 4) != storage_record_crc(at, bytes))
+    if (little_get32(at + RECORD_AT_BYTES) != bytes) return LOCKSTEP_ECORRUPT;
+    if (little_get32(at + RECORD_AT_CRC) != storage_record_crc(at, bytes)) return LOCKSTEP_ECORRUPT;
+    if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + RECORD_AT_VERSION))) return LOCKSTEP_EVERSION;
+
+    struct bootstrap_record record = {.cluster_id = little_get64(at + BOOTSTRAP_AT_CLUSTER_ID),
+                                      .time_ns = little_get64(at + BOOTSTRAP_AT_TIME)};
+    if (!configuration_text_read(at + BOOTSTRAP_AT_CLUSTER, sizeof record.cluster, record.cluster))
         return LOCKSTEP_ECORRUPT;
-    if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + 8))) return LOCKSTEP_EVERSION;
-    struct bootstrap_record record = {.cluster_id = little_get64(at + 16), .time_ns = little_get64(at + 24)};
-    if (!configuration_text_read(at + 32, sizeof record.cluster, record.cluster)) return LOCKSTEP_ECORRUPT;
-    if (!configuration_text_read(at + 96, sizeof record.machine, record.machine)) return LOCKSTEP_ECORRUPT;
+    if (!configuration_text_read(at + BOOTSTRAP_AT_MACHINE, sizeof record.machine, record.machine))
+        return LOCKSTEP_ECORRUPT;
+
     int rc = configuration_read(at + BOOTSTRAP_HEADER_BYTES, bytes - BOOTSTRAP_HEADER_BYTES, &record.configuration);
     if (rc == 0) *ret = record;
     return rc;
@@ -88,7 +117,7 @@ int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_re
 
 uint32_t bootstrap_record_unread_version(const uint8_t *at)
 {
-    if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + 8))) return little_get32(at + 8);
+    if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + RECORD_AT_VERSION))) return little_get32(at + RECORD_AT_VERSION);
     return configuration_unread_version(at + BOOTSTRAP_HEADER_BYTES);
 }
 
@@ -105,19 +134,21 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     if (identity->state == IDENTITY_COMPLETE && identity->joined.index != 0)
         joined_bytes =
             configuration_write(&identity->joined.configuration, to + IDENTITY_HEADER_BYTES + bootstrap_bytes);
+
     uint32_t bytes = IDENTITY_HEADER_BYTES + bootstrap_bytes + joined_bytes;
     memset(to, 0, IDENTITY_HEADER_BYTES);
     little_put32(to, IDENTITY_MAGIC);
-    little_put32(to + 8, FORMAT_WRITTEN(STORAGE, identity_format_level(identity)));
-    little_put32(to + 12, bytes);
-    little_put64(to + 16, identity->member_id);
-    little_put32(to + 24, identity->state);
-    little_put32(to + 28, bootstrap_bytes);
-    put_name(to + 32, identity->name);
-    little_put64(to + 96, joined_bytes != 0 ? identity->joined.index : 0);
-    little_put32(to + 104, joined_bytes);
-    little_put32(to + 108, identity->has_heard ? HAS_HEARD : 0);
-    little_put32(to + 4, storage_record_crc(to, bytes));
+    little_put32(to + RECORD_AT_VERSION, FORMAT_WRITTEN(STORAGE, identity_format_level(identity)));
+    little_put32(to + RECORD_AT_BYTES, bytes);
+    little_put64(to + IDENTITY_AT_MEMBER_ID, identity->member_id);
+    little_put32(to + IDENTITY_AT_STATE, identity->state);
+    little_put32(to + IDENTITY_AT_BOOTSTRAP_BYTES, bootstrap_bytes);
+    put_name(to + IDENTITY_AT_NAME, identity->name);
+    little_put64(to + IDENTITY_AT_JOINED_INDEX, joined_bytes != 0 ? identity->joined.index : 0);
+    little_put32(to + IDENTITY_AT_JOINED_BYTES, joined_bytes);
+    little_put32(to + IDENTITY_AT_FLAGS, identity->has_heard ? HAS_HEARD : 0);
+
+    little_put32(to + RECORD_AT_CRC, storage_record_crc(to, bytes));
     return bytes;
 }
 
@@ -133,29 +164,37 @@ static int identity_replace(struct identity_directory *directory, const struct i
 static int identity_read(const uint8_t *at, size_t capacity, struct identity *ret)
 {
     if (capacity < IDENTITY_HEADER_BYTES || little_get32(at) != IDENTITY_MAGIC) return LOCKSTEP_ECORRUPT;
-    uint32_t bytes = little_get32(at + 12);
-    if (bytes < IDENTITY_HEADER_BYTES || bytes > capacity || little_get32(at + 4) != storage_record_crc(at, bytes))
-        return LOCKSTEP_ECORRUPT;
-    if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return LOCKSTEP_EVERSION;
-    struct identity identity = {.member_id = little_get64(at + 16)};
-    uint32_t state = little_get32(at + 24), bootstrap_bytes = little_get32(at + 28),
-             joined_bytes = little_get32(at + 104);
-    uint32_t flags = little_get32(at + 108);
+    uint32_t bytes = little_get32(at + RECORD_AT_BYTES);
+    if (bytes < IDENTITY_HEADER_BYTES || bytes > capacity) return LOCKSTEP_ECORRUPT;
+    if (little_get32(at + RECORD_AT_CRC) != storage_record_crc(at, bytes)) return LOCKSTEP_ECORRUPT;
+    if (!FORMAT_IS_READ(STORAGE, little_get32(at + RECORD_AT_VERSION))) return LOCKSTEP_EVERSION;
+
+    struct identity identity = {.member_id = little_get64(at + IDENTITY_AT_MEMBER_ID)};
+    uint32_t state = little_get32(at + IDENTITY_AT_STATE);
+    uint32_t bootstrap_bytes = little_get32(at + IDENTITY_AT_BOOTSTRAP_BYTES);
+    uint32_t joined_bytes = little_get32(at + IDENTITY_AT_JOINED_BYTES);
+    uint32_t flags = little_get32(at + IDENTITY_AT_FLAGS);
     uint32_t known_flags = state == IDENTITY_COMPLETE ? 0 : HAS_HEARD;
     if (state > IDENTITY_COMPLETE || (flags & ~known_flags) != 0) return LOCKSTEP_ECORRUPT;
     if ((uint64_t)bootstrap_bytes + joined_bytes != bytes - IDENTITY_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
-    identity.joined.index = little_get64(at + 96);
+
+    /* The optional parts must match the state: only a fresh identity lacks the bootstrap record, and only a complete
+     * one can have joined. */
+    identity.joined.index = little_get64(at + IDENTITY_AT_JOINED_INDEX);
     if ((identity.joined.index != 0) != (joined_bytes != 0)) return LOCKSTEP_ECORRUPT;
     if (joined_bytes != 0 && state != IDENTITY_COMPLETE) return LOCKSTEP_ECORRUPT;
     if (identity.member_id == 0 || (state == IDENTITY_FRESH) != (bootstrap_bytes == 0)) return LOCKSTEP_ECORRUPT;
+
     identity.state = (enum identity_state)state;
     identity.has_heard = (flags & HAS_HEARD) != 0;
-    int rc = configuration_text_read(at + 32, sizeof identity.name, identity.name) ? 0 : LOCKSTEP_ECORRUPT;
+    int rc =
+        configuration_text_read(at + IDENTITY_AT_NAME, sizeof identity.name, identity.name) ? 0 : LOCKSTEP_ECORRUPT;
     if (rc == 0 && bootstrap_bytes != 0)
         rc = bootstrap_record_read(at + IDENTITY_HEADER_BYTES, bootstrap_bytes, &identity.bootstrap);
     if (rc == 0 && joined_bytes != 0)
         rc = configuration_read(at + IDENTITY_HEADER_BYTES + bootstrap_bytes, joined_bytes,
                                 &identity.joined.configuration);
+
     if (rc == 0) *ret = identity;
     return rc;
 }
@@ -166,11 +205,16 @@ struct identity_parsed {
     uint32_t version; /* with EVERSION: of the part that this build cannot read */
 };
 
+/* After EVERSION: the version of the first part that this build cannot read. */
 static uint32_t identity_unread_version(const uint8_t *at)
 {
-    if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return little_get32(at + 8);
+    if (!FORMAT_IS_READ(STORAGE, little_get32(at + RECORD_AT_VERSION))) return little_get32(at + RECORD_AT_VERSION);
+
     const uint32_t version = bootstrap_record_unread_version(at + IDENTITY_HEADER_BYTES);
-    return version != 0 ? version : configuration_unread_version(at + IDENTITY_HEADER_BYTES + little_get32(at + 28));
+    if (version != 0) return version;
+
+    uint32_t bootstrap_bytes = little_get32(at + IDENTITY_AT_BOOTSTRAP_BYTES);
+    return configuration_unread_version(at + IDENTITY_HEADER_BYTES + bootstrap_bytes);
 }
 
 static int identity_parse(void *context, const uint8_t *at, size_t capacity)
@@ -219,13 +263,15 @@ static int identity_check_name(const struct identity_directory *directory, const
                      directory->path, identity->name, name, identity->name);
 }
 
-/* ret_alike  false: one of the file's two copies is corrupt
+/* Read the file `identity`.
+ * ret_alike  false: one of the file's two copies is corrupt
  * ENOTFOUND: there is no such file; `why` is not set. */
 static int identity_load(struct identity_directory *directory, struct identity *ret, bool *ret_alike, char *why,
                          size_t why_capacity)
 {
     struct identity_parsed parsed = {.identity = ret};
     int rc = record_file_read(directory->disk, directory->path, "identity", identity_parse, &parsed, ret_alike);
+
     switch (rc) {
     case 0:
     case LOCKSTEP_ENOTFOUND: return rc;
@@ -243,8 +289,8 @@ static int identity_load(struct identity_directory *directory, struct identity *
 }
 
 /* Read the identity of the node with this name; create the identity if there is none. */
-static int identity_of(struct identity_directory *directory, const char *name, uint64_t random_id, struct identity *ret,
-                       char *why, size_t why_capacity)
+static int identity_load_or_create(struct identity_directory *directory, const char *name, uint64_t random_id,
+                                   struct identity *ret, char *why, size_t why_capacity)
 {
     struct identity identity;
     bool alike;
@@ -252,6 +298,9 @@ static int identity_of(struct identity_directory *directory, const char *name, u
     if (rc == LOCKSTEP_ENOTFOUND) {
         rc = identity_check_new(directory, why, why_capacity);
         if (rc != 0) return rc;
+
+        /* The directory may have just been created. Flush its name too, or a crash could lose the directory and with
+         * it a member id that others have already seen (I1). */
         identity = (struct identity){.member_id = random_id, .state = IDENTITY_FRESH};
         memcpy(identity.name, name, strlen(name) + 1);
         rc = storage_name_flush(directory->disk, directory->path);
@@ -260,22 +309,26 @@ static int identity_of(struct identity_directory *directory, const char *name, u
         if (rc == 0) rc = identity_check_name(directory, &identity, name, why, why_capacity);
         if (rc != 0) return rc;
         directory->state = identity.state;
+
         /* Repair a corrupt copy while the other copy is good. */
         if (!alike) rc = identity_replace(directory, &identity);
     }
+
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
                          lockstep_error_text(rc), ADVICE_DISK);
+
     *ret = identity;
     return 0;
 }
 
-/* flags  for opening the file `lock` */
+/* Lock the directory through the file `lock`, opened with these flags. */
 static int directory_lock(struct identity_directory *directory, int flags, char *why, size_t why_capacity)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     int rc = storage_path(path, directory->path, "lock");
     if (rc == 0) rc = directory->disk->open(directory->disk->context, path, flags | DISK_LOCK, &directory->lock);
+
     if (rc == LOCKSTEP_ELOCKED)
         snprintf(why, why_capacity,
                  "data directory %s: in use by another process, which holds its file 'lock'; stop that one first",
@@ -287,16 +340,19 @@ static int directory_lock(struct identity_directory *directory, int flags, char 
     return rc;
 }
 
-static int directory_make(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
-                          size_t why_capacity)
+/* Allocate the handle. Does not touch the disk. The limit on the path leaves space for the names of the files. */
+static int directory_allocate(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
+                              size_t why_capacity)
 {
     if (strlen(path) > STORAGE_PATH_BYTES_MAX / 2)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "data directory: its path is longer than %d bytes; choose a shorter one",
                          STORAGE_PATH_BYTES_MAX / 2);
+
     struct identity_directory *directory = calloc(1, sizeof *directory);
     if (directory == NULL)
         return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "data directory %s: out of memory; free some", path);
+
     directory->disk = disk;
     memcpy(directory->path, path, strlen(path) + 1);
     *ret = directory;
@@ -321,11 +377,14 @@ int identity_open(const struct disk *disk, const char *path, const char *name, u
     if (name_bytes == 0 || name_bytes >= IDENTITY_NAME_BYTES_MAX)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "node name '%s': must have 1 to %d bytes; choose another",
                          name, IDENTITY_NAME_BYTES_MAX - 1);
+
     struct identity_directory *directory;
-    int rc = directory_make(disk, path, &directory, why, why_capacity);
+    int rc = directory_allocate(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
+
     rc = directory_take(directory, why, why_capacity);
-    if (rc == 0) rc = identity_of(directory, name, random_id, ret_identity, why, why_capacity);
+    if (rc == 0) rc = identity_load_or_create(directory, name, random_id, ret_identity, why, why_capacity);
+
     if (rc == 0)
         *ret = directory;
     else
@@ -342,6 +401,7 @@ static int directory_check_unused(const struct identity_directory *directory, ch
     if (rc != 0 && rc != LOCKSTEP_EEXIST)
         return text_fail(rc, why, why_capacity, "data directory %s: cannot be looked at: %s; check its permissions",
                          directory->path, lockstep_error_text(rc));
+
     if (rc == 0) rc = others_absent(directory, &other, why, why_capacity);
     if (rc == LOCKSTEP_EEXIST)
         snprintf(why, why_capacity,
@@ -355,10 +415,12 @@ int identity_claim(const struct disk *disk, const char *path, struct identity_di
                    size_t why_capacity)
 {
     struct identity_directory *directory;
-    int rc = directory_make(disk, path, &directory, why, why_capacity);
+    int rc = directory_allocate(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
+
     rc = directory_take(directory, why, why_capacity);
     if (rc == 0) rc = directory_check_unused(directory, why, why_capacity);
+
     if (rc == 0)
         *ret = directory;
     else
@@ -372,8 +434,9 @@ int identity_look(const struct disk *disk, const char *path, struct identity_dir
     struct identity_directory *directory;
     bool alike;
     *ret = NULL;
-    int rc = directory_make(disk, path, &directory, why, why_capacity);
+    int rc = directory_allocate(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
+
     rc = directory_lock(directory, DISK_READ_ONLY, why, why_capacity);
     if (rc == LOCKSTEP_ENOTFOUND) rc = 0; /* a copy of a directory without the file `lock`: no node runs there */
     if (rc == 0) rc = identity_load(directory, ret_identity, &alike, why, why_capacity);
@@ -382,9 +445,11 @@ int identity_look(const struct disk *disk, const char *path, struct identity_dir
                  "data directory %s: holds no file 'identity': no node was ever started there; name the folder that "
                  "'data' names in the node's configuration",
                  path);
-    bool is_one = rc == 0 || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION || rc == LOCKSTEP_EIO;
-    if (!is_one) identity_close(directory);
-    *ret = is_one ? directory : NULL;
+
+    /* With an unreadable identity this is still a data directory, and the caller can inspect the other files. */
+    bool is_data_directory = rc == 0 || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION || rc == LOCKSTEP_EIO;
+    if (!is_data_directory) identity_close(directory);
+    *ret = is_data_directory ? directory : NULL;
     return rc;
 }
 
@@ -393,8 +458,9 @@ int identity_peek(const struct disk *disk, const char *path, const char *name, s
 {
     struct identity_directory *directory;
     bool alike;
-    int rc = directory_make(disk, path, &directory, why, why_capacity);
+    int rc = directory_allocate(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
+
     *ret = (struct identity){.state = IDENTITY_FRESH};
     rc = identity_load(directory, ret, &alike, why, why_capacity);
     if (rc == 0) rc = identity_check_name(directory, ret, name, why, why_capacity);

@@ -2,25 +2,31 @@
 /* incarnation.c - see incarnation.h. */
 #include "storage/directory/incarnation.h"
 
+#include <sys/param.h>
+
 uint32_t incarnation_steps(const struct incarnation *incarnation, const struct configuration *newest,
                            struct configuration ret[INCARNATION_STEPS_MAX])
 {
     struct configuration now = *newest;
-    uint32_t count = 0, before = newest->incarnation > incarnation->number_before ? newest->incarnation
-                                                                                  : incarnation->number_before;
     now.cluster_id = incarnation->cluster_id;
-    now.incarnation = before + 1;
-    if (now.format_level < FORMAT_LEVEL_MIN) now.format_level = FORMAT_LEVEL_MIN; /* U9: a backup may be of any level */
+    now.incarnation = MAX(newest->incarnation, incarnation->number_before) + 1;
+    if (now.format_level < FORMAT_LEVEL_MIN) now.format_level = FORMAT_LEVEL_MIN; /* a backup may have any level (U9) */
+
+    /* A membership change that was in progress must finish before another one begins (R6). */
+    uint32_t count = 0;
     if (configuration_is_joint(&now)) {
         configuration_end_joint(&now);
         ret[count++] = now;
     }
-    /* Any step may remove learners. Voters leave through a joint configuration. */
-    struct configuration *joint = &ret[count], alone = now;
-    *joint = now;
-    alone.member_count = joint->member_count = 1;
-    alone.members[0] = joint->members[0] = incarnation->member;
+
+    struct configuration alone = now;
+    alone.member_count = 1;
+    alone.members[0] = incarnation->member;
     alone.members[0].role = CONFIGURATION_VOTER;
+
+    /* Any step may remove learners. Voters leave through a joint configuration. */
+    struct configuration *joint = &ret[count];
+    *joint = alone;
     joint->members[0].role = CONFIGURATION_INCOMING;
     for (uint32_t i = 0; i < now.member_count; i++) {
         if (now.members[i].role != CONFIGURATION_VOTER) continue;
@@ -28,12 +34,16 @@ uint32_t incarnation_steps(const struct incarnation *incarnation, const struct c
             joint->members[0].role = CONFIGURATION_VOTER;
             continue;
         }
+
         if (joint->member_count == RAFT_MEMBERS_MAX) return 0;
         joint->members[joint->member_count] = now.members[i];
         joint->members[joint->member_count++].role = CONFIGURATION_LEAVING;
     }
+
+    /* If the member already was the only voter, the joint step is unnecessary and is overwritten. */
     if (configuration_is_joint(joint)) count++;
     ret[count++] = alone;
+
     for (uint32_t i = 0; i < count; i++) configuration_removed_update(&ret[i], i == 0 ? newest : &ret[i - 1]);
     return count;
 }

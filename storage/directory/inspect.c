@@ -37,29 +37,30 @@ struct inspection {
     uint8_t entry[ENTRY_BYTES_MAX]; /* an entry from the journal, or a chunk of a snapshot */
 };
 
-/* Add an issue. Issues after the first ISSUES_MAX are dropped: the first ones already say which steps to
- * take. */
-__attribute__((format(printf, 6, 7))) static void found(struct inspection *i, int error, const char *file,
-                                                        uint64_t offset, raft_index index, const char *format, ...)
+/* Record an issue. Only the first ISSUES_MAX are kept, which is enough to tell the user how to proceed. */
+__attribute__((format(printf, 6, 7))) static void issue_add(struct inspection *i, int error, const char *file,
+                                                            uint64_t offset, raft_index index, const char *format, ...)
 {
     if (i->issue_count == ISSUES_MAX) return;
+
     struct inspect_issue *issue = &i->issues[i->issue_count++];
     *issue = (struct inspect_issue){.error = error, .file = file, .offset = offset, .index = index};
+
     va_list arguments;
     va_start(arguments, format);
     vsnprintf(issue->text, sizeof issue->text, format, arguments);
     va_end(arguments);
 }
 
-static void found_format(struct inspection *i, const char *file, uint64_t offset, raft_index index, const char *what,
-                         uint32_t version)
+static void issue_add_format(struct inspection *i, const char *file, uint64_t offset, raft_index index,
+                             const char *what, uint32_t version)
 {
-    found(i, LOCKSTEP_EVERSION, file, offset, index, "%s%s", what, format_refusal(version).text);
+    issue_add(i, LOCKSTEP_EVERSION, file, offset, index, "%s%s", what, format_refusal(version).text);
 }
 
 /* --- reading the parts -------------------------------------------------------------------------------------------- */
 
-static void look_at_boot(struct inspection *i)
+static void inspect_load_boot(struct inspection *i)
 {
     struct boot boot;
     int rc = boot_read(i->options.disk, i->options.directory, &boot);
@@ -68,45 +69,51 @@ static void look_at_boot(struct inspection *i)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (v->has_identity && v->identity.state == IDENTITY_COMPLETE)
-            found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
-                  "is missing, and the node was part of a cluster: it never started, or promises were lost; %s",
-                  ADVICE_LOST);
+            issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
+                      "is missing, and the node was part of a cluster: it never started, or promises were lost; %s",
+                      ADVICE_LOST);
         return;
-    case LOCKSTEP_ECORRUPT: found(i, rc, "boot", 0, 0, "is corrupt; %s", ADVICE_LOST); return;
-    case LOCKSTEP_EVERSION: found_format(i, "boot", 0, 0, "", boot.version); return;
+    case LOCKSTEP_ECORRUPT: issue_add(i, rc, "boot", 0, 0, "is corrupt; %s", ADVICE_LOST); return;
+    case LOCKSTEP_EVERSION: issue_add_format(i, "boot", 0, 0, "", boot.version); return;
     default:
-        found(i, rc, "boot", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        issue_add(i, rc, "boot", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         return;
     }
-    if (boot.format_level > FORMAT_LEVEL_READ_MAX) found_format(i, "boot", 0, 0, "its cluster ", boot.format_level);
+
+    if (boot.format_level > FORMAT_LEVEL_READ_MAX) issue_add_format(i, "boot", 0, 0, "its cluster ", boot.format_level);
     i->view.has_boot = true;
     i->view.boot = boot;
+
     uint64_t host_boot = 0;
     enum durability_level level =
         v->has_identity ? (enum durability_level)v->identity.bootstrap.configuration.level : 0;
     (void)i->options.disk->host_boot(i->options.disk->context, &host_boot);
     i->view.power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, level, host_boot);
     if (i->view.power_lost)
-        found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
-              "the host started anew without a clean stop of this node, or the directory was copied from a host where "
-              "it was not stopped: what it promised last was not flushed, and it counts as wiped; " ADVICE_POWER_LOST);
-    if (boot.outdated) found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0, "%s", ADVICE_OUTDATED);
+        issue_add(
+            i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
+            "the host started anew without a clean stop of this node, or the directory was copied from a host where "
+            "it was not stopped: what it promised last was not flushed, and it counts as wiped; " ADVICE_POWER_LOST);
+
+    if (boot.outdated) issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0, "%s", ADVICE_OUTDATED);
     if (v->has_identity && boot.member_id != v->identity.member_id)
-        found(i, LOCKSTEP_EFOREIGN, "boot", 0, 0,
-              "belongs to member %016" PRIx64 ", the directory to %016" PRIx64 "; %s", boot.member_id,
-              v->identity.member_id, ADVICE_LOST);
+        issue_add(i, LOCKSTEP_EFOREIGN, "boot", 0, 0,
+                  "belongs to member %016" PRIx64 ", the directory to %016" PRIx64 "; %s", boot.member_id,
+                  v->identity.member_id, ADVICE_LOST);
 }
 
-static void look_at_table(struct inspection *i)
+static void inspect_load_table(struct inspection *i)
 {
     const struct kv *kv = i->options.kv;
     char why[512];
     int rc = kv->open(kv->context, i->options.directory, KV_READ, 0, TABLES, &i->map, why, sizeof why);
-    if (rc == LOCKSTEP_ENOTFOUND && !(i->view.has_boot && i->view.boot.stored != 0)) return; /* new */
+    if (rc == LOCKSTEP_ENOTFOUND && !(i->view.has_boot && i->view.boot.stored != 0))
+        return; /* no start has completed yet */
     if (rc != 0) {
-        found(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, "data.mdb", 0, 0, "%s", why);
+        issue_add(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, "data.mdb", 0, 0, "%s", why);
         return;
     }
+
     i->view.data_bytes = kv->file_bytes(i->map);
     rc = kv->begin_read(i->map, &i->txn);
     struct table_state table = {0};
@@ -115,39 +122,47 @@ static void look_at_table(struct inspection *i)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (i->view.has_boot && i->view.boot.stored != 0)
-            found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0, "is empty: the log was lost; %s", ADVICE_LOST);
+            issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0, "is empty: the log was lost; %s", ADVICE_LOST);
         return;
-    case LOCKSTEP_EVERSION: found_format(i, "data.mdb", UINT64_MAX, 0, "its state record ", table.format); return;
+    case LOCKSTEP_EVERSION: issue_add_format(i, "data.mdb", UINT64_MAX, 0, "its state record ", table.format); return;
     case LOCKSTEP_ECORRUPT:
-        found(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is corrupt, votes may be lost; %s", ADVICE_LOST);
+        issue_add(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is corrupt, votes may be lost; %s", ADVICE_LOST);
         return;
     default:
-        found(i, rc, "data.mdb", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        issue_add(i, rc, "data.mdb", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         return;
     }
+
+    /* Begin with the log as data.mdb has it. A successful replay of the journal extends these values. */
     struct inspect_view *v = &i->view;
     v->has_table = true;
     v->table = table;
     v->first = table.base.index + 1;
-    v->stored = v->last = v->commit = table.last_index;
+    v->stored = table.last_index;
+    v->last = table.last_index;
+    v->commit = table.last_index;
     v->last_term = table.base.term;
     v->hard_state = table.hard_state;
     v->journal = table.shape;
     i->stored = table.base;
+
     if (v->has_identity && table.member_id != v->identity.member_id)
-        found(i, LOCKSTEP_EFOREIGN, "data.mdb", UINT64_MAX, 0,
-              "belongs to member %016" PRIx64 ", the directory to %016" PRIx64 "; %s", table.member_id,
-              v->identity.member_id, ADVICE_LOST);
+        issue_add(i, LOCKSTEP_EFOREIGN, "data.mdb", UINT64_MAX, 0,
+                  "belongs to member %016" PRIx64 ", the directory to %016" PRIx64 "; %s", table.member_id,
+                  v->identity.member_id, ADVICE_LOST);
     if (v->has_boot && table.boot != v->boot.boot && table.boot != v->boot.stored)
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "is of start %" PRIu64 " and the file 'boot' of start %" PRIu64 ": " ADVICE_TIMES,
-              boot_counter(table.boot), boot_counter(v->boot.boot));
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
+                  "is of start %" PRIu64 " and the file 'boot' of start %" PRIu64 ": " ADVICE_TIMES,
+                  boot_counter(table.boot), boot_counter(v->boot.boot));
+
     raft_index snapshot = table.snapshot.base.index;
     if (table.base.index > snapshot || snapshot > table.last_index)
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "its log begins after entry %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
-              ADVICE_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
+                  "its log begins after entry %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
+                  ADVICE_LOST);
     if (table.last_index == table.base.index) return;
+
+    /* If the last entry is corrupt, the index and checksum in the state record are enough for the replay. */
     const uint8_t *entry;
     struct entry_header header;
     i->stored = (struct entry_base){.index = table.last_index, .crc = table.last_crc};
@@ -155,7 +170,7 @@ static void look_at_table(struct inspection *i)
     v->last_term = i->stored.term;
 }
 
-static void look_at_journal(struct inspection *i)
+static void inspect_load_journal(struct inspection *i)
 {
     struct inspect_view *v = &i->view;
     const char *directory = i->options.journal_directory;
@@ -164,35 +179,44 @@ static void look_at_journal(struct inspection *i)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (v->has_table)
-            found(i, LOCKSTEP_ECORRUPT, "journal", UINT64_MAX, 0,
-                  "is not in %s; if the configuration names a journal_dir, give --journal with the node's folder in "
-                  "it; if not, promises were lost: %s",
-                  directory, ADVICE_LOST);
+            issue_add(
+                i, LOCKSTEP_ECORRUPT, "journal", UINT64_MAX, 0,
+                "is not in %s; if the configuration names a journal_dir, give --journal with the node's folder in "
+                "it; if not, promises were lost: %s",
+                directory, ADVICE_LOST);
         return;
-    case LOCKSTEP_ECORRUPT: found(i, rc, "journal", 0, 0, "its first page is corrupt; %s", ADVICE_LOST); return;
-    case LOCKSTEP_EVERSION: found_format(i, "journal", 0, 0, "", i->journal.version); return;
+    case LOCKSTEP_ECORRUPT: issue_add(i, rc, "journal", 0, 0, "its first page is corrupt; %s", ADVICE_LOST); return;
+    case LOCKSTEP_EVERSION: issue_add_format(i, "journal", 0, 0, "", i->journal.version); return;
     default:
-        found(i, rc, "journal", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        issue_add(i, rc, "journal", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         return;
     }
+
     if (!v->has_table) return;
     if (i->journal.id != v->table.journal_id) {
-        found(i, LOCKSTEP_EFOREIGN, "journal", 0, 0, "belongs to another directory; name the right one, or %s",
-              ADVICE_LOST);
+        issue_add(i, LOCKSTEP_EFOREIGN, "journal", 0, 0, "belongs to another directory; name the right one, or %s",
+                  ADVICE_LOST);
         return;
     }
+
     char why[512] = "";
     rc = recovery_replay(&i->journal, i->options.kv, i->txn, &v->table, &i->stored, v->has_boot ? &v->boot : NULL, NULL,
                          0, v->power_lost, &i->recovery, why, sizeof why);
     if (rc != 0) {
         uint64_t lap, offset;
         journal_next(&v->table.shape, &i->recovery.end, &lap, &offset); /* the frame at which the replay stopped */
-        /* the text begins with the corrupt file's name */
-        bool log = strncmp(why, "log: ", 5) == 0;
-        const char *text = log ? why + 5 : strncmp(why, "journal: ", 9) == 0 ? why + 9 : why;
-        found(i, rc, log ? "data.mdb" : "journal", log ? UINT64_MAX : offset, 0, "%s", text);
+
+        /* The message begins with the corrupt file's name, which an issue carries in a separate field. */
+        static const char log_prefix[] = "log: ", journal_prefix[] = "journal: ";
+        if (strncmp(why, log_prefix, strlen(log_prefix)) == 0)
+            issue_add(i, rc, "data.mdb", UINT64_MAX, 0, "%s", why + strlen(log_prefix));
+        else if (strncmp(why, journal_prefix, strlen(journal_prefix)) == 0)
+            issue_add(i, rc, "journal", offset, 0, "%s", why + strlen(journal_prefix));
+        else
+            issue_add(i, rc, "journal", offset, 0, "%s", why);
         return;
     }
+
     v->has_tail = true;
     v->hard_state = i->recovery.hard_state;
     v->commit = i->recovery.commit;
@@ -203,21 +227,23 @@ static void look_at_journal(struct inspection *i)
 }
 
 /* Follow the machine changes in data.mdb from the snapshot on. */
-static void look_at_versions(struct inspection *i)
+static void inspect_load_versions(struct inspection *i)
 {
     struct version_needs *needs = &i->view.versions;
     struct storage_configuration next;
     needs->base = i->view.table.snapshot.base.index;
     inspect_configuration(i, needs->base, &next);
     version_needs_follow(needs, &next);
-    while (i->options.kv->seek(i->txn, TABLE_CONFIGURATIONS, next.index + 1, &next.index) == 0 &&
-           next.index <= i->view.stored)
+
+    while (i->options.kv->seek(i->txn, TABLE_CONFIGURATIONS, next.index + 1, &next.index) == 0) {
+        if (next.index > i->view.stored) break;
         if (table_configuration_read(i->options.kv, i->txn, next.index, &next.configuration) == 0)
             version_needs_follow(needs, &next);
+    }
 }
 
 /* Find the newest readable configuration: in the journal's tail, else in data.mdb, else in the bootstrap record. */
-static void look_at_configuration(struct inspection *i)
+static void inspect_load_configuration(struct inspection *i)
 {
     struct inspect_view *v = &i->view;
     struct storage_configuration *to = &v->configuration;
@@ -225,30 +251,37 @@ static void look_at_configuration(struct inspection *i)
         to->configuration = v->identity.bootstrap.configuration;
     if (v->has_identity && v->identity.joined.index != 0) *to = v->identity.joined;
     if (!v->has_table) return;
+
+    /* A member that is still catching up knows a newer configuration, from joining, than any in the log. */
     raft_index index = v->table.configuration_index;
     struct storage_configuration read = {.index = index};
     int rc = LOCKSTEP_ENOTFOUND;
     if (index != 0) rc = table_configuration_read(i->options.kv, i->txn, index, &read.configuration);
     if (rc == 0 && !configuration_is_newer(to, &read)) *to = read;
     if (rc == LOCKSTEP_ECORRUPT)
-        found(i, rc, "data.mdb", UINT64_MAX, index, "the configuration of entry %" PRIu64 " is corrupt or missing; %s",
-              index, ADVICE_LOST);
+        issue_add(i, rc, "data.mdb", UINT64_MAX, index,
+                  "the configuration of entry %" PRIu64 " is corrupt or missing; %s", index, ADVICE_LOST);
     if (rc == LOCKSTEP_EVERSION) {
         const void *value;
         size_t count;
         if (i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, index, &value, &count) == 0)
-            found_format(i, "data.mdb", i->options.kv->offset_of(i->txn, value), index, "a configuration ",
-                         configuration_unread_version(value));
+            issue_add_format(i, "data.mdb", i->options.kv->offset_of(i->txn, value), index, "a configuration ",
+                             configuration_unread_version(value));
     }
+
     v->committed = *to; /* data.mdb holds only committed entries */
-    look_at_versions(i);
+    inspect_load_versions(i);
+
+    /* Configurations in the journal's tail are in force too, but may not be committed (R6). */
     for (index = v->stored + 1; index <= v->last; index++) {
         const uint8_t *entry;
         struct entry_header header;
         if (inspect_entry(i, index, &entry, &header, NULL, NULL) != 0 || header.type != ENTRY_CONFIGURATION) continue;
+
         read.index = index;
         if (configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &read.configuration) == 0)
             *to = read;
+
         if (index > v->commit) continue;
         v->committed = *to;
         version_needs_follow(&v->versions, to);
@@ -259,19 +292,24 @@ int inspect_open(const struct inspect_options *options, struct inspection **ret,
 {
     struct inspection *i = calloc(1, sizeof *i);
     if (i == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+
     i->options = *options;
     if (i->options.journal_directory == NULL) i->options.journal_directory = i->options.directory;
+
+    /* As long as the directory could be locked, a bad identity is only an issue. */
     int rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_capacity);
     if (i->directory == NULL) {
         inspect_close(i);
         return rc;
     }
+
     i->view.has_identity = rc == 0;
-    if (rc != 0) found(i, rc, "identity", rc == LOCKSTEP_EIO ? UINT64_MAX : 0, 0, "%s", why);
-    look_at_boot(i);
-    look_at_table(i);
-    look_at_journal(i);
-    look_at_configuration(i);
+    if (rc != 0) issue_add(i, rc, "identity", rc == LOCKSTEP_EIO ? UINT64_MAX : 0, 0, "%s", why);
+    inspect_load_boot(i);
+    inspect_load_table(i);
+    inspect_load_journal(i);
+    inspect_load_configuration(i);
+
     *ret = i;
     return 0;
 }
@@ -307,10 +345,12 @@ static int tail_entry(struct inspection *i, raft_index index, const uint8_t **re
     const struct recovery_entry *from = &i->recovery.entries[index - i->view.stored - 1];
     size_t count = 0;
     struct entry_header header;
+
     int rc = i->options.disk->pread(i->journal.file, i->entry, from->bytes, from->offset, &count);
     if (rc == 0) rc = entry_header_read(i->entry, count, &header);
     if (rc == 0) rc = header.header_crc == from->crc ? entry_body_check(i->entry, &header) : LOCKSTEP_ECORRUPT;
     if (rc != 0) return rc;
+
     *ret_entry = i->entry;
     *ret_header = header;
     *ret_offset = from->offset;
@@ -322,6 +362,7 @@ int inspect_entry(struct inspection *i, raft_index index, const uint8_t **ret_en
 {
     const struct inspect_view *v = &i->view;
     if (!v->has_table || index < v->first || index > v->last) return LOCKSTEP_ENOTFOUND;
+
     bool in_log = index <= v->stored;
     uint64_t offset = UINT64_MAX;
     int rc;
@@ -332,6 +373,7 @@ int inspect_entry(struct inspection *i, raft_index index, const uint8_t **ret_en
     } else {
         rc = tail_entry(i, index, ret_entry, ret_header, &offset);
     }
+
     if (ret_file != NULL) *ret_file = in_log ? "data.mdb" : "journal";
     if (ret_offset != NULL) *ret_offset = offset;
     return rc;
@@ -351,40 +393,44 @@ void inspect_configuration(struct inspection *i, raft_index at, struct storage_c
 
 /* --- verify ------------------------------------------------------------------------------------------------------- */
 
-static void found_entry(struct inspection *i, raft_index index, int rc, const struct entry_header *header)
+/* Record an issue for an entry in data.mdb that could not be read, with the entry's file offset if there is one. */
+static void issue_add_entry(struct inspection *i, raft_index index, int rc, const struct entry_header *header)
 {
     const void *value = NULL;
     size_t count = 0;
     uint64_t offset = UINT64_MAX;
     if (i->options.kv->get(i->txn, TABLE_ENTRIES, index, &value, &count) == 0)
         offset = i->options.kv->offset_of(i->txn, value);
+
     if (rc == LOCKSTEP_EVERSION)
-        found_format(i, "data.mdb", offset, index, "an entry ", header->version);
+        issue_add_format(i, "data.mdb", offset, index, "an entry ", header->version);
     else if (rc == LOCKSTEP_EIO)
-        found(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
+        issue_add(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
     else
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
-              value == NULL ? "missing" : "corrupt", ADVICE_REPAIR);
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
+                  value == NULL ? "missing" : "corrupt", ADVICE_REPAIR);
 }
 
-/* Check the rows that belong to an entry: the run of its term, and its configuration. */
-static void verify_beside(struct inspection *i, const uint8_t *entry, const struct entry_header *header, bool new_term,
-                          const struct storage_term_run **run, const struct storage_term_run *end)
+/* Check the rows that belong to an entry: the term run, and the configuration. *run advances through the runs up to
+ * `end`; both are NULL if the runs could not be read. */
+static void verify_entry_rows(struct inspection *i, const uint8_t *entry, const struct entry_header *header,
+                              bool new_term, const struct storage_term_run **run, const struct storage_term_run *end)
 {
     while (*run < end && (*run)->first_index < header->index) ++*run;
-    if (new_term && end != NULL &&
-        (*run == end || (*run)->first_index != header->index || (*run)->term != header->term))
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, header->index,
-              "term %" PRIu64 ", which begins with entry %" PRIu64 ", is not in the table of terms; %s", header->term,
-              header->index, ADVICE_LOST);
+    bool run_matches = *run != end && (*run)->first_index == header->index && (*run)->term == header->term;
+    if (new_term && end != NULL && !run_matches)
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, header->index,
+                  "term %" PRIu64 ", which begins with entry %" PRIu64 ", is not in the table of terms; %s",
+                  header->term, header->index, ADVICE_LOST);
+
     if (header->type != ENTRY_CONFIGURATION) return;
     const void *row = NULL;
     size_t count = 0;
     int rc = i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, header->index, &row, &count);
     if (rc != 0 || count != header->bytes - ENTRY_HEADER_BYTES || memcmp(row, entry + ENTRY_HEADER_BYTES, count) != 0)
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", rc == 0 ? i->options.kv->offset_of(i->txn, row) : UINT64_MAX,
-              header->index, "the configuration kept beside entry %" PRIu64 " is not the one in it; %s", header->index,
-              ADVICE_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", rc == 0 ? i->options.kv->offset_of(i->txn, row) : UINT64_MAX,
+                  header->index, "the configuration kept beside entry %" PRIu64 " is not the one in it; %s",
+                  header->index, ADVICE_LOST);
 }
 
 static int verify_log(struct inspection *i)
@@ -393,40 +439,48 @@ static int verify_log(struct inspection *i)
     struct storage_term_run *runs = NULL;
     int rc = table_runs_read(i->options.kv, i->txn, &v->table, 0, &runs);
     if (rc == LOCKSTEP_ENOMEM) return rc;
-    if (rc != 0) found(i, rc, "data.mdb", UINT64_MAX, 0, "the table of terms is corrupt; %s", ADVICE_LOST);
-    const struct storage_term_run *run = runs, *end = runs != NULL ? runs + v->table.run_count : NULL;
+    if (rc != 0) issue_add(i, rc, "data.mdb", UINT64_MAX, 0, "the table of terms is corrupt; %s", ADVICE_LOST);
+
+    const struct storage_term_run *run = runs;
+    const struct storage_term_run *end = runs != NULL ? runs + v->table.run_count : NULL;
     struct entry_base base = v->table.base;
-    bool chained = true;
+    bool chained = true; /* `base` describes the previous entry; false after an unreadable one */
     uint64_t bytes = 0, last = 0;
+
     for (raft_index index = v->first; index <= v->stored; index++) {
         const uint8_t *entry;
         struct entry_header header = {0};
         rc = table_entry_read(i->options.kv, i->txn, index, &entry, &header);
         if (rc != 0) {
-            found_entry(i, index, rc, &header);
+            issue_add_entry(i, index, rc, &header);
             chained = false;
             continue;
         }
+
         if (chained && entry_chain_check(&base, &header) != 0)
-            found(i, LOCKSTEP_ECORRUPT, "data.mdb", i->options.kv->offset_of(i->txn, entry), index,
-                  "entry %" PRIu64 " does not follow entry %" PRIu64 "; %s", index, index - 1, ADVICE_LOST);
-        verify_beside(i, entry, &header, chained && header.term != base.term, &run, end);
+            issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", i->options.kv->offset_of(i->txn, entry), index,
+                      "entry %" PRIu64 " does not follow entry %" PRIu64 "; %s", index, index - 1, ADVICE_LOST);
+        verify_entry_rows(i, entry, &header, chained && header.term != base.term, &run, end);
+
         base = entry_base_after(&header);
         chained = true;
         bytes += header.bytes;
     }
     free(runs);
+
     if (v->stored >= v->first && chained && base.crc != v->table.last_crc)
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, v->stored,
-              "entry %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, v->stored,
+                  "entry %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
     if (i->options.kv->last(i->txn, TABLE_ENTRIES, &last) == 0 && last > v->stored)
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
-              "entry %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last, v->stored,
-              ADVICE_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
+                  "entry %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last,
+                  v->stored, ADVICE_LOST);
+
+    /* Unreadable entries are missing from the sum, so a mismatch means something only if there is no other issue. */
     if (i->issue_count == 0 && bytes != v->table.entries_bytes)
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "its entries have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes,
-              v->table.entries_bytes, ADVICE_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
+                  "its entries have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes,
+                  v->table.entries_bytes, ADVICE_LOST);
     return 0;
 }
 
@@ -439,9 +493,11 @@ int inspect_snapshot_read(struct inspection *i, int (*chunk)(void *context, cons
     uint32_t checksum = 0;
     *header = (struct snapshot_file_header){0};
     *ret_offset = 0;
+
     snapshot_file_name(i->snapshot_name, is->base.index);
     int rc = snapshot_file_open(i->options.disk, i->options.directory, i->snapshot_name, false, &file, header);
     if (rc == 0 && !snapshot_same(&header->is, is)) rc = LOCKSTEP_ECORRUPT;
+
     while (rc == 0 && *ret_offset < is->bytes) {
         size_t count = 0;
         rc = snapshot_file_read(file, header, *ret_offset, i->entry, &count);
@@ -451,6 +507,7 @@ int inspect_snapshot_read(struct inspection *i, int (*chunk)(void *context, cons
         *ret_offset += count;
     }
     snapshot_file_close(file);
+
     if (rc != 0 || checksum == is->checksum) return rc;
     *ret_offset = 0; /* every chunk is intact, but they belong to another snapshot */
     return LOCKSTEP_ECORRUPT;
@@ -461,22 +518,25 @@ static void inspect_verify_snapshot(struct inspection *i)
     const struct storage_snapshot is = i->view.table.snapshot;
     uint64_t offset;
     if (is.base.index == 0) return;
+
     int rc = inspect_snapshot_read(i, NULL, NULL, &offset);
     if (rc == 0) return;
+
     if (rc == LOCKSTEP_EVERSION) {
-        found_format(i, i->snapshot_name, 0, 0, "", i->snapshot_header.version);
+        issue_add_format(i, i->snapshot_name, 0, 0, "", i->snapshot_header.version);
         return;
     }
     if (rc == LOCKSTEP_ENOTFOUND) {
-        found(i, LOCKSTEP_ECORRUPT, i->snapshot_name, UINT64_MAX, is.base.index,
-              "is missing, and data.mdb names it; %s", ADVICE_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, i->snapshot_name, UINT64_MAX, is.base.index,
+                  "is missing, and data.mdb names it; %s", ADVICE_LOST);
         return;
     }
+
     const uint32_t chunk_bytes = i->snapshot_header.chunk_bytes;
     uint64_t at = chunk_bytes != 0 ? snapshot_chunk_place(chunk_bytes, offset / chunk_bytes) : 0;
-    found(i, rc, i->snapshot_name, at, is.base.index,
-          "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
-          ADVICE_REPAIR);
+    issue_add(i, rc, i->snapshot_name, at, is.base.index,
+              "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
+              ADVICE_REPAIR);
 }
 
 int inspect_version(struct inspection *i, const struct version_id *id, struct version_file *ret)
@@ -492,9 +552,10 @@ void inspect_verify_versions(struct inspection *i)
         int rc = inspect_version(i, &version->id, &file);
         free(file.bytes);
         if (rc == 0) continue;
-        found(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, VERSION_FOLDER, UINT64_MAX, 0,
-              "%s.so %s, and the log needs this version (%s) of the machine; copy the file from another node",
-              version_hex(&version->id).text, version_file_problem(rc), version->text);
+
+        issue_add(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, VERSION_FOLDER, UINT64_MAX, 0,
+                  "%s.so %s, and the log needs this version (%s) of the machine; copy the file from another node",
+                  version_hex(&version->id).text, version_file_problem(rc), version->text);
     }
 }
 
@@ -502,17 +563,21 @@ int inspect_verify(struct inspection *i)
 {
     const struct inspect_view *v = &i->view;
     if (!v->has_table) return 0;
+
     int rc = verify_log(i);
     if (rc != 0) return rc;
-    for (raft_index index = v->stored + 1; index <= v->last; index++) { /* the replay has checked their chain */
+
+    /* The replay has already checked the chain of the entries in the journal. */
+    for (raft_index index = v->stored + 1; index <= v->last; index++) {
         const uint8_t *entry;
         struct entry_header header;
         uint64_t offset = UINT64_MAX;
         rc = inspect_entry(i, index, &entry, &header, NULL, &offset);
         if (rc != 0)
-            found(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "entry %" PRIu64 " is corrupt; %s", index,
-                  ADVICE_LOST);
+            issue_add(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "entry %" PRIu64 " is corrupt; %s", index,
+                      ADVICE_LOST);
     }
+
     inspect_verify_snapshot(i);
     return 0;
 }
@@ -526,6 +591,7 @@ void inspect_incoming(struct inspection *i, struct storage_snapshot *ret, uint64
     uint32_t checksum;
     *ret = (struct storage_snapshot){0};
     *ret_held_bytes = 0;
+
     int rc =
         snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &file_header);
     if (rc == 0) rc = snapshot_file_scan(file, &file_header, i->entry, ret_held_bytes, &checksum);

@@ -63,7 +63,7 @@ struct inspect_view {
     struct version_needs versions;              /* for the committed entries after the snapshot */
 };
 
-/* ELOCKED, ENOTFOUND (no data directory), EINVAL, ENOMEM; why: a sentence for the user. */
+/* ELOCKED, ENOTFOUND (no data directory), EINVAL, ENOMEM; why: a message for the user. */
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity);
 void inspect_close(struct inspection *inspection); /* takes NULL */
 

@@ -32,15 +32,17 @@ uint32_t storage_record_crc(const void *record, size_t bytes)
     return crc32c((const uint8_t *)record + 8, bytes - 8);
 }
 
-/* Read a copy and its checksum. parse  NULL: only the checksum is needed */
+/* Read one copy of the record, and compute a checksum to compare the copies by. parse: NULL = do not parse. */
 static int copy_read(const struct disk *disk, struct disk_file *file, uint64_t from, uint64_t bytes,
                      int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, uint32_t *ret_sum)
 {
     uint8_t copy[RECORD_FILE_BYTES_MAX];
     size_t count = 0;
     if (bytes > sizeof copy) return LOCKSTEP_ECORRUPT;
+
     int rc = disk->pread(file, copy, (size_t)bytes, from, &count);
     if (rc != 0) return rc;
+
     *ret_sum = crc32c(copy, count);
     return parse != NULL ? parse(context, copy, count) : 0;
 }
@@ -54,10 +56,13 @@ static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t
                        int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike)
 {
     uint32_t sum = 0, other_sum = 0;
+
+    /* Read the second copy even if the first is good, to detect corruption while it can still be repaired. */
     int rc = copy_read(disk, file, 0, size / 2, parse, context, &sum);
     int other = copy_read(disk, file, size / 2, size / 2, is_unreadable(rc) ? parse : NULL, context, &other_sum);
     *ret_alike = !is_unreadable(rc) && !is_unreadable(other) && sum == other_sum;
     if (is_unreadable(rc)) rc = other;
+
     /* Before format 3, files had a single copy. Parse such a file, too, so that the error names its format, not
      * corruption. */
     if (is_unreadable(rc)) rc = copy_read(disk, file, 0, size, parse, context, &sum);
@@ -70,9 +75,11 @@ int record_file_read(const struct disk *disk, const char *directory, const char 
     char path[STORAGE_PATH_BYTES_MAX];
     int rc = storage_path(path, directory, name);
     if (rc != 0) return rc;
+
     struct disk_file *file = NULL;
     rc = disk->open(disk->context, path, DISK_READ_ONLY, &file);
     if (rc != 0) return rc;
+
     uint64_t size = 0;
     rc = disk->flush(file, true);
     /* Flush the name, too: the process that renamed the file may have died before it flushed the directory. */
@@ -80,6 +87,7 @@ int record_file_read(const struct disk *disk, const char *directory, const char 
     if (rc == 0) rc = disk->drop_cache(file);
     if (rc == 0) rc = disk->size(file, &size);
     if (rc == 0) rc = copies_read(disk, file, size, parse, context, ret_alike);
+
     disk->close(file);
     return rc;
 }
@@ -98,6 +106,7 @@ int record_file_replace(const struct disk *disk, const char *directory, const ch
     static uint8_t zeros[RECORD_FILE_PAGE_BYTES]; /* never written */
     lk_assert(count <= RECORD_FILE_BYTES_MAX);
     lk_assert(copies == 1 || copies == 2);
+
     char path[STORAGE_PATH_BYTES_MAX], path_new[STORAGE_PATH_BYTES_MAX], name_new[64];
     int rc = storage_path(path, directory, name);
     if (rc != 0) return rc;
@@ -105,19 +114,25 @@ int record_file_replace(const struct disk *disk, const char *directory, const ch
     lk_assert(name_bytes > 0 && name_bytes < (int)sizeof name_new);
     rc = storage_path(path_new, directory, name_new);
     if (rc != 0) return rc;
+
     struct disk_file *file = NULL;
+
     /* A crash may have left this file. After a crash during a rename, it may even be a second name of the record
      * itself. So remove it, and never write to it. */
     rc = disk->unlink(disk->context, path_new);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
-    rc =
-        disk->open(disk->context, path_new, DISK_CREATE | DISK_EXCLUSIVE | (copies == 1 ? DISK_OVERWRITTEN : 0), &file);
+
+    int flags = DISK_CREATE | DISK_EXCLUSIVE;
+    if (copies == 1) flags |= DISK_OVERWRITTEN;
+    rc = disk->open(disk->context, path_new, flags, &file);
     if (rc != 0) return rc;
+
     const struct iovec record = {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count};
-    const struct iovec padding = {.iov_base = zeros,
-                                  .iov_len = (RECORD_FILE_PAGE_BYTES - count % RECORD_FILE_PAGE_BYTES) %
-                                             RECORD_FILE_PAGE_BYTES};
+    size_t padding_bytes = (RECORD_FILE_PAGE_BYTES - count % RECORD_FILE_PAGE_BYTES) % RECORD_FILE_PAGE_BYTES;
+    const struct iovec padding = {.iov_base = zeros, .iov_len = padding_bytes};
     const struct iovec parts[] = {record, padding, record, padding};
+
+    /* Flush before the rename, or a crash could leave the name pointing to an incomplete file. */
     rc = disk->pwritev(file, parts, 2 * copies, 0);
     if (rc == 0) rc = disk->flush(file, true);
     if (rc == 0) rc = disk->rename(disk->context, path_new, path);

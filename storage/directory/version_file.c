@@ -27,17 +27,21 @@ static struct version_path version_path(const char *directory, const struct vers
 void version_needs_follow(struct version_needs *needs, const struct storage_configuration *next)
 {
     const struct machine_record *record = &next->configuration.machine;
-    const struct machine_change *d = &record->newest;
-    bool is_after = next->index > needs->base;
     if (needs->count == 0) needs->of[needs->count++] = (struct version_need){{needs->base + 1, 0}, record->active};
-    if (!is_after || d->index != next->index) return;
-    if (d->at.index <= needs->base) needs->outdated = d->index;
-    if (d->kind == MACHINE_CHANGE_SKIP) return;
+
+    /* Every configuration repeats the newest machine change. Count a change only at the entry that made it. */
+    const struct machine_change *change = &record->newest;
+    if (next->index <= needs->base || change->index != next->index) return;
+
+    if (change->at.index <= needs->base) needs->outdated = change->index;
+    if (change->kind == MACHINE_CHANGE_SKIP) return;
+
     /* A version that is replaced at its own beginning applies nothing. */
-    while (needs->count > 0 && log_point_compare(needs->of[needs->count - 1].from, d->at) >= 0) needs->count--;
+    while (needs->count > 0 && log_point_compare(needs->of[needs->count - 1].from, change->at) >= 0) needs->count--;
+
     for (unsigned i = 0; i < needs->count; i++)
         if (version_same(&needs->of[i].version.id, &record->active.id)) return;
-    if (needs->count < VERSION_FILES_MAX) needs->of[needs->count++] = (struct version_need){d->at, record->active};
+    if (needs->count < VERSION_FILES_MAX) needs->of[needs->count++] = (struct version_need){change->at, record->active};
 }
 
 struct version_id version_id_of(const void *bytes, size_t count)
@@ -60,6 +64,7 @@ int version_file_chunk(const struct disk *disk, const char *directory, const str
     struct disk_file *file = NULL;
     int rc = disk->open(disk->context, version_path(directory, id, "so").text, DISK_READ_ONLY, &file);
     if (rc == 0) rc = disk->size(file, ret_total);
+
     *ret_count = 0;
     if (rc == 0 && capacity > 0 && offset < *ret_total) rc = disk->pread(file, to, capacity, offset, ret_count);
     disk->close(file);
@@ -71,13 +76,15 @@ int version_file_read(const struct disk *disk, const char *directory, const stru
 {
     struct version_file file = {.id = *id};
     uint64_t total = 0;
-    int rc = version_file_chunk(disk, directory, id, 0, NULL, 0, &file.count, &total);
+    int rc = version_file_chunk(disk, directory, id, 0, NULL, 0, &file.count, &total); /* only the size */
     if (rc != 0) return rc;
     if (total == 0 || total > VERSION_FILE_BYTES_MAX) return LOCKSTEP_ECORRUPT;
+
     file.bytes = malloc(total);
     if (file.bytes == NULL) return LOCKSTEP_ENOMEM;
     rc = version_file_chunk(disk, directory, id, 0, file.bytes, total, &file.count, &total);
     if (rc == 0 && !version_file_is_intact(&file)) rc = LOCKSTEP_ECORRUPT;
+
     if (rc == 0)
         *ret = file;
     else
@@ -87,20 +94,27 @@ int version_file_read(const struct disk *disk, const char *directory, const stru
 
 const char *version_file_problem(int error)
 {
-    return error == LOCKSTEP_ENOTFOUND ? "is missing" : error == LOCKSTEP_ECORRUPT ? "is corrupt" : "cannot be read";
+    switch (error) {
+    case LOCKSTEP_ENOTFOUND: return "is missing";
+    case LOCKSTEP_ECORRUPT: return "is corrupt";
+    default: return "cannot be read";
+    }
 }
 
+/* Write under a temporary name and then rename, so that a file with the final name is always complete. */
 static int version_file_write(const struct disk *disk, const char *directory, const struct version_file *from)
 {
     char unfinished[STORAGE_PATH_BYTES_MAX];
     struct disk_file *file = NULL;
     int rc = storage_path(unfinished, directory, VERSION_FOLDER "/unfinished");
     if (rc != 0) return rc;
+
     (void)disk->unlink(disk->context, unfinished); /* a crash may have left this file */
     rc = disk->open(disk->context, unfinished, DISK_CREATE | DISK_EXCLUSIVE, &file);
     if (rc == 0) rc = disk->pwritev(file, &(struct iovec){from->bytes, from->count}, 1, 0);
     if (rc == 0) rc = disk->flush(file, true);
     disk->close(file);
+
     if (rc == 0) rc = disk->rename(disk->context, unfinished, version_path(directory, &from->id, "so").text);
     if (rc != 0) (void)disk->unlink(disk->context, unfinished);
     return rc;
@@ -111,12 +125,14 @@ int version_file_store(const struct disk *disk, const char *directory, const str
     char folder[STORAGE_PATH_BYTES_MAX];
     struct version_file stored = {.bytes = NULL};
     if (!version_file_is_intact(file)) return LOCKSTEP_ECORRUPT;
+
     int rc = storage_path(folder, directory, VERSION_FOLDER);
     if (rc == 0) rc = disk->make_directory(disk->context, folder);
     if (rc == 0 && version_file_read(disk, directory, &file->id, &stored) != 0)
         rc = version_file_write(disk, directory, file);
     free(stored.bytes);
-    /* Also for a copy that was there: its writer may have died before this flush. */
+
+    /* Flush even if an intact copy existed: the process that wrote the copy may have died before flushing. */
     if (rc == 0) rc = disk->flush_directory(disk->context, folder);
     if (rc == 0) rc = disk->flush_directory(disk->context, directory);
     return rc;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* version_file.h - the files of a machine's versions in a data directory: plugins/SHA256.so.
- * A file's name proves its content, so a file may come from any member. Each function waits for the disk. Any thread,
- * but only one thread may change the folder. */
+/* version_file.h - the stored versions of the state machine in a data directory: plugins/SHA256.so.
+ * A file's name is the hash of the content, so a file may come from any member. Each function waits for the disk.
+ * Any thread, but only one thread may change the directory. */
 #ifndef LOCKSTEP_STORAGE_DIRECTORY_VERSION_FILE_H
 #define LOCKSTEP_STORAGE_DIRECTORY_VERSION_FILE_H
 
@@ -45,16 +45,21 @@ struct version_id version_id_of(const void *bytes, size_t count);
 /* Read and check a file. The caller frees ret->bytes. ENOTFOUND; ECORRUPT: the content has another id; EIO, ENOMEM. */
 int version_file_read(const struct disk *disk, const char *directory, const struct version_id *id,
                       struct version_file *ret);
+
 /* An error of version_file_read() as half a sentence, such as "is missing"; a static string. */
 const char *version_file_problem(int error);
+
 /* Read up to `capacity` bytes from `offset` on, unchecked. *ret_total is the size of the whole file. ENOTFOUND, EIO. */
 int version_file_chunk(const struct disk *disk, const char *directory, const struct version_id *id, uint64_t offset,
                        void *to, size_t capacity, size_t *ret_count, uint64_t *ret_total);
+
 /* Store a file durably. An intact copy stays, so this also works on a full disk; a corrupt copy is replaced.
  * ECORRUPT: the bytes do not have the id; ENOSPC, EIO. */
 int version_file_store(const struct disk *disk, const char *directory, const struct version_file *file);
+
 /* Remove a file. Returns 0 if there is none. EIO. */
 int version_file_remove(const struct disk *disk, const char *directory, const struct version_id *id);
+
 /* List up to VERSION_FILES_MAX stored files, in any order. Their content is not checked. EIO. */
 int version_files_list(const struct disk *disk, const char *directory, struct version_list *ret);
 
