@@ -38,8 +38,10 @@ static int archive_fail(int rc, const char *path, char *why, size_t why_capacity
 /* Each struct that is sorted begins with its key. */
 static int archive_compare(const void *one, const void *other)
 {
-    uint64_t a = *(const uint64_t *)one, b = *(const uint64_t *)other;
-    return (a > b) - (a < b);
+    uint64_t a = *(const uint64_t *)one;
+    uint64_t b = *(const uint64_t *)other;
+    if (a == b) return 0;
+    return a < b ? -1 : 1;
 }
 
 static void archive_sort(struct buffer *list, size_t item_bytes)
@@ -48,7 +50,8 @@ static void archive_sort(struct buffer *list, size_t item_bytes)
         qsort(list->memory + list->first, buffer_count(list) / item_bytes, item_bytes, archive_compare);
 }
 
-/* --- names. A name counts only if it is exactly what this file would write. --- */
+/* --- names ---
+ * Names are parsed leniently, formatted again and compared, so only names that this module would write are accepted. */
 
 struct archive_folder archive_folder_of(const char *directory, uint64_t number, uint64_t cluster_id)
 {
@@ -82,8 +85,10 @@ static bool archive_is_named(const struct archive_path *path, const char *name)
 static uint64_t archive_name_number(const char **at, int radix)
 {
     char *end = strchr(*at, '-');
-    uint64_t number = end != NULL ? strtoull(end + 1, &end, radix) : 0;
-    if (end != NULL) *at = end;
+    if (end == NULL) return 0;
+
+    uint64_t number = strtoull(end + 1, &end, radix);
+    *at = end;
     return number;
 }
 
@@ -96,8 +101,10 @@ static void archive_on_folder(void *context, const char *name)
 {
     const struct folder_listing *listing = context;
     const char *at = name;
-    const struct archive_folder folder =
-        archive_folder_of(listing->directory, strtoull(name, NULL, 10), archive_name_number(&at, 16));
+    uint64_t number = strtoull(name, NULL, 10);
+    uint64_t cluster_id = archive_name_number(&at, 16);
+
+    const struct archive_folder folder = archive_folder_of(listing->directory, number, cluster_id);
     if (archive_is_named(&folder.path, name)) (void)buffer_append(listing->folders, &folder, sizeof folder);
 }
 
@@ -106,8 +113,10 @@ int archive_folders(const struct disk *disk, const char *directory, struct buffe
     buffer_open(ret, SIZE_MAX / 4);
     if (strlen(directory) >= STORAGE_PATH_BYTES_MAX - NAMES_BYTES_MAX)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the folder's path is too long; choose a shorter one");
+
     int rc = disk->list(disk->context, directory, archive_on_folder, &(struct folder_listing){directory, ret});
     if (rc == 0 && ret->incomplete) rc = LOCKSTEP_ENOMEM;
+
     archive_sort(ret, sizeof(struct archive_folder));
     return rc == 0 ? 0 : archive_fail(rc, directory, why, why_capacity);
 }
@@ -118,8 +127,12 @@ void archive_open(struct archive *a, const struct disk *disk, const char *folder
 {
     *a = (struct archive){.disk = disk};
     text_append(a->folder.text, sizeof a->folder.text, "%s", folder);
+
     buffer_open(&a->bases, SIZE_MAX / 4);
-    a->logs = a->merged = a->changes = a->strays = a->bases;
+    buffer_open(&a->logs, SIZE_MAX / 4);
+    buffer_open(&a->merged, SIZE_MAX / 4);
+    buffer_open(&a->changes, SIZE_MAX / 4);
+    buffer_open(&a->strays, SIZE_MAX / 4);
     buffer_open(&a->entries, ARCHIVE_LOG_BYTES_MAX);
 }
 
@@ -135,9 +148,12 @@ void archive_close(struct archive *a)
 
 int archive_base_add(struct archive *a, const struct backup_head *head)
 {
-    const struct archive_base base = {backup_head_base(head), head->made_ns, head->snapshot.bytes,
-                                      head->bootstrap.cluster_id};
+    const struct archive_base base = {.snapshot = backup_head_base(head),
+                                      .made_ns = head->made_ns,
+                                      .snapshot_bytes = head->snapshot.bytes,
+                                      .first_cluster_id = head->bootstrap.cluster_id};
     if (!buffer_append(&a->bases, &base, sizeof base)) return LOCKSTEP_ENOMEM;
+
     archive_sort(&a->bases, sizeof base);
     return 0;
 }
@@ -149,8 +165,15 @@ int archive_change_add(struct archive *a, const uint8_t *entry, const struct ent
     if (header->type != ENTRY_CONFIGURATION) return 0;
     if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
         return LOCKSTEP_ECORRUPT;
+
+    /* A membership change only repeats the previous machine change. */
     if (r->newest.index != header->index) return 0;
-    struct archive_change change = {r->newest, r->previous, r->active, r->active_from, .group = header->group};
+
+    struct archive_change change = {.is = r->newest,
+                                    .previous = r->previous,
+                                    .active = r->active,
+                                    .active_from = r->active_from,
+                                    .group = header->group};
     if (r->newest.kind == MACHINE_CHANGE_SKIP) change.skipped = r->skipped[0];
     return buffer_append(&a->changes, &change, sizeof change) ? 0 : LOCKSTEP_ENOMEM;
 }
@@ -163,60 +186,71 @@ bool archive_base_is_outdated(const struct archive *a, const struct archive_base
     return false;
 }
 
-static int archive_log_compare(const void *index, const void *item)
+static int archive_log_compare(const void *key, const void *item)
 {
     const struct archive_log *log = item;
-    return (*(const raft_index *)index > log->last) - (*(const raft_index *)index < log->first);
+    raft_index index = *(const raft_index *)key;
+
+    if (index < log->first) return -1;
+    return index > log->last ? 1 : 0;
 }
 
 const struct archive_log *archive_log_find(const struct archive *a, raft_index index)
 {
-    size_t count = ARCHIVE_COUNT(struct archive_log, a->logs);
-    return count == 0 ? NULL
-                      : bsearch(&index, buffer_bytes(&a->logs), count, sizeof(struct archive_log), archive_log_compare);
+    size_t count = archive_log_count(a);
+    if (count == 0) return NULL;
+    return bsearch(&index, buffer_bytes(&a->logs), count, sizeof(struct archive_log), archive_log_compare);
 }
 
 raft_index archive_reach(const struct archive *a, raft_index index)
 {
     const struct archive_log *log = archive_log_find(a, index + 1);
     if (log == NULL) return index;
-    const struct archive_log *end =
-        ARCHIVE_ITEMS(struct archive_log, a->logs) + ARCHIVE_COUNT(struct archive_log, a->logs);
+
+    const struct archive_log *end = archive_logs(a) + archive_log_count(a);
     while (log + 1 < end && log[1].first == log->last + 1) log++;
     return log->last;
 }
 
-/* The bases are first collected among the strays. */
+/* Classify a file by name. Bases count as strays until archive_load() has read their headers. */
 static void archive_on_name(void *context, const char *name)
 {
     struct archive *a = context;
-    const char *at = name, *dot = strrchr(name, '.');
+    const char *at = name;
     struct archive_log log = {.first = archive_name_number(&at, 10)};
     log.last = archive_name_number(&at, 10);
     log.time_s = archive_name_number(&at, 10);
     log.has_change = *at != 0;
-    const struct archive_path as_log = archive_log_path(a, &log), as_base = archive_base_path(a, log.first);
-    bool is_unfinished =
-        dot != NULL && strcmp(dot, ".new") == 0 && (strncmp(name, "log-", 4) == 0 || strncmp(name, "base-", 5) == 0);
+
+    const char *dot = strrchr(name, '.');
+    bool has_our_prefix = strncmp(name, "log-", 4) == 0 || strncmp(name, "base-", 5) == 0;
+    bool is_unfinished = has_our_prefix && dot != NULL && strcmp(dot, ".new") == 0;
+
+    const struct archive_path as_log = archive_log_path(a, &log);
+    const struct archive_path as_base = archive_base_path(a, log.first);
     if (archive_is_named(&as_log, name) && log.first != 0 && log.first <= log.last)
         (void)buffer_append(&a->logs, &log, sizeof log);
     else if (archive_is_named(&as_base, name) || is_unfinished)
         (void)buffer_append(&a->strays, name, strlen(name) + 1);
 }
 
-/* ECORRUPT, ENOTFOUND: the name is a stray. */
+/* Read the header of a base, and add the base to the archive. ECORRUPT, ENOTFOUND: the file is a stray. */
 static int archive_base_load(struct archive *a, const char *name, struct archive_path *ret_path, uint32_t *ret_version)
 {
     uint8_t bytes[BACKUP_HEAD_BYTES_MAX];
     struct backup_head head = {0};
     struct disk_file *file = NULL;
     size_t count = 0;
-    raft_index index = archive_name_number(&(const char *){name}, 10);
+
+    const char *at = name;
+    raft_index index = archive_name_number(&at, 10);
     *ret_path = archive_base_path(a, index);
     if (!archive_is_named(ret_path, name)) return LOCKSTEP_ENOTFOUND;
+
     int rc = a->disk->open(a->disk->context, ret_path->text, DISK_READ_ONLY, &file);
     if (rc == 0) rc = a->disk->pread(file, bytes, sizeof bytes, 0, &count);
     a->disk->close(file);
+
     if (rc == 0) rc = backup_head_read(bytes, count, &head);
     if (rc == LOCKSTEP_EVERSION) *ret_version = head.version;
     if (rc == 0 && (head.snapshot.base.index != index || head.last != index)) rc = LOCKSTEP_ECORRUPT;
@@ -234,15 +268,20 @@ static int archive_log_order(const void *one, const void *other)
 static int archive_list(struct archive *a)
 {
     int rc = a->disk->list(a->disk->context, a->folder.text, archive_on_name, a);
-    struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, a->logs);
-    size_t count = ARCHIVE_COUNT(struct archive_log, a->logs), kept = 0;
+
+    struct archive_log *logs = archive_logs(a);
+    size_t count = archive_log_count(a), kept = 0;
     if (count > 0) qsort(logs, count, sizeof *logs, archive_log_order);
-    for (size_t i = 0; i < count; i++)
+
+    /* In this order the result of a merge precedes the files that went into the merge. */
+    for (size_t i = 0; i < count; i++) {
         if (kept > 0 && logs[i].last <= logs[kept - 1].last)
             (void)buffer_append(&a->merged, &logs[i], sizeof *logs);
         else
             logs[kept++] = logs[i];
+    }
     buffer_truncate(&a->logs, kept * sizeof *logs);
+
     return rc == 0 && (a->logs.incomplete || a->strays.incomplete) ? LOCKSTEP_ENOMEM : rc;
 }
 
@@ -253,9 +292,14 @@ bool archive_log_has_left(struct archive *a, struct archive_log log)
     int rc = archive_list(&now);
     const struct archive_log *there = archive_log_find(&now, log.first);
     const bool has_left = rc == 0 && (there == NULL || there->first != log.first || there->last != log.last);
-    const struct buffer before = a->logs;
-    if (has_left) a->logs = now.logs;
-    if (has_left) now.logs = before;
+
+    /* Swap the lists, so that closing `now` frees the old one. */
+    if (has_left) {
+        const struct buffer before = a->logs;
+        a->logs = now.logs;
+        now.logs = before;
+    }
+
     archive_close(&now);
     return has_left;
 }
@@ -265,6 +309,8 @@ int archive_load(struct archive *a, const struct disk *disk, const char *folder,
     archive_open(a, disk, folder);
     struct archive_path path = a->folder;
     int rc = archive_list(a);
+
+    /* Separate the readable bases from the real strays. */
     struct buffer names = a->strays;
     buffer_open(&a->strays, names.limit_bytes);
     while (rc == 0 && buffer_count(&names) > 0) {
@@ -277,19 +323,27 @@ int archive_load(struct archive *a, const struct disk *disk, const char *folder,
         buffer_consume(&names, strlen(name) + 1);
     }
     buffer_close(&names);
-    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
-        const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
-        const uint8_t *entry;
-        struct entry_header header;
+
+    /* Load all machine changes: they are retroactive, so even a restore to an earlier point may need them (BK4). */
+    for (size_t i = 0; rc == 0 && i < archive_log_count(a); i++) {
+        const struct archive_log *log = &archive_logs(a)[i];
         if (!log->has_change) continue;
+
         path = archive_log_path(a, log);
         rc = archive_log_read(a, log, NULL, why, why_capacity);
-        for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
+        for (size_t at = 0; rc == 0;) {
+            struct entry_header header;
+            const uint8_t *entry = archive_entry_next(a, &at, &header);
+            if (entry == NULL) break;
             rc = archive_change_add(a, entry, &header);
+        }
+
         if (rc == LOCKSTEP_ECORRUPT) a->corrupt_change = log->last;
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
-    return rc == 0 || rc == LOCKSTEP_EVERSION ? rc : archive_fail(rc, path.text, why, why_capacity);
+
+    if (rc == 0 || rc == LOCKSTEP_EVERSION) return rc;
+    return archive_fail(rc, path.text, why, why_capacity);
 }
 
 /* --- log files --- */
@@ -297,13 +351,14 @@ int archive_load(struct archive *a, const struct disk *disk, const char *folder,
 const uint8_t *archive_entry_next(const struct archive *a, size_t *offset, struct entry_header *ret)
 {
     if (*offset == buffer_count(&a->entries)) return NULL;
+
     const uint8_t *entry = buffer_bytes(&a->entries) + *offset;
     memcpy(ret, entry, sizeof *ret);
     *offset += ret->bytes;
     return entry;
 }
 
-/* ret_version  of the file's layout */
+/* Decompress a log file into a->entries. ret_version: the file's format version. */
 static int archive_log_expand(struct archive *a, struct disk_file *file, uint32_t *ret_version)
 {
     uint8_t bytes[STEP_BYTES];
@@ -311,28 +366,37 @@ static int archive_log_expand(struct archive *a, struct disk_file *file, uint32_
     struct expand *stream = NULL;
     struct compress_in in = {bytes, 0, 0};
     uint64_t offset = sizeof head, file_bytes = 0;
+
     int rc = a->disk->size(file, &file_bytes);
     if (rc == 0) rc = a->disk->pread(file, &head, sizeof head, 0, &in.count);
     if (rc != 0) return rc;
+
     if (in.count != sizeof head || head.magic != LOG_MAGIC) return LOCKSTEP_ECORRUPT;
     *ret_version = head.version;
     if (!FORMAT_IS_READ(BACKUP_LOG, head.version)) return LOCKSTEP_EVERSION;
     if (head.entries_bytes == 0 || head.entries_bytes >= ARCHIVE_LOG_BYTES_MAX) return LOCKSTEP_ECORRUPT;
+
     /* With a spare byte, the stream can always reach its end. */
-    struct compress_out out = {buffer_claim(&a->entries, head.entries_bytes + 1), head.entries_bytes + 1, 0};
+    size_t capacity = head.entries_bytes + 1;
+    struct compress_out out = {.bytes = buffer_claim(&a->entries, capacity), .capacity = capacity};
     rc = out.bytes == NULL ? LOCKSTEP_ENOMEM : expand_open(&stream);
-    in.done = in.count;
+
+    in.done = in.count; /* nothing is buffered yet */
     for (bool has_ended = false; rc == 0 && !has_ended;) {
         if (in.done == in.count) {
             rc = a->disk->pread(file, bytes, sizeof bytes, offset, &in.count);
             offset += in.count;
             in.done = 0;
         }
-        if (rc == 0)
-            rc = in.count == 0 || out.done == out.capacity ? LOCKSTEP_ECORRUPT
-                                                           : expand_work(stream, &in, &out, &has_ended);
+
+        bool is_truncated = in.count == 0;
+        bool is_too_long = out.done == out.capacity;
+        if (rc == 0 && (is_truncated || is_too_long)) rc = LOCKSTEP_ECORRUPT;
+        if (rc == 0) rc = expand_work(stream, &in, &out, &has_ended);
     }
     expand_close(stream);
+
+    /* The stream must have the declared size, and end exactly at the end of the file. */
     if (rc == 0 && (out.done != head.entries_bytes || in.done != in.count || offset != file_bytes))
         rc = LOCKSTEP_ECORRUPT;
     if (rc == 0) buffer_commit(&a->entries, out.done);
@@ -347,19 +411,26 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct en
     struct entry_base last = {0};
     struct entry_header header;
     uint32_t version = 0;
+
     buffer_clear(&a->entries);
     int rc = a->disk->open(a->disk->context, path.text, DISK_READ_ONLY, &file);
     if (rc == 0) rc = archive_log_expand(a, file, &version);
     a->disk->close(file);
+
+    /* The file has no checksum of its own. The entries' checksums and their chain protect the content, and the name
+     * gives the first and the last index. */
     for (size_t at = 0; rc == 0 && at < buffer_count(&a->entries); at += header.bytes) {
         rc = backup_entry_read(buffer_bytes(&a->entries) + at, buffer_count(&a->entries) - at, &header);
-        if (rc == LOCKSTEP_EINVAL ||
-            (rc == 0 && (at == 0 ? header.index != log->first : entry_chain_check(&last, &header) != 0)))
-            rc = LOCKSTEP_ECORRUPT;
+        if (rc == LOCKSTEP_EINVAL) rc = LOCKSTEP_ECORRUPT;
+        if (rc == 0) {
+            bool follows = at == 0 ? header.index == log->first : entry_chain_check(&last, &header) == 0;
+            if (!follows) rc = LOCKSTEP_ECORRUPT;
+        }
         if (rc == LOCKSTEP_EVERSION) version = header.version;
         if (rc != 0) break;
         last = entry_base_after(&header);
     }
+
     if (rc == LOCKSTEP_EVERSION) return archive_refuse_version(version, path.text, why, why_capacity);
     if (rc == 0 && last.index != log->last) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0 && ret_last != NULL) *ret_last = last;
@@ -372,13 +443,16 @@ static int archive_log_compress(const struct archive *a, struct backup_writer *w
     const struct log_head head = {LOG_MAGIC, FORMAT_WRITTEN(BACKUP_LOG, FORMAT_LEVEL_MIN), buffer_count(&a->entries)};
     struct compress_in in = {buffer_bytes(&a->entries), buffer_count(&a->entries), 0};
     struct compress *stream = NULL;
+
     int rc = compress_open(&stream);
     if (rc == 0) rc = backup_write_bytes(writer, &head, sizeof head, NULL, 0);
+
     for (bool has_ended = false; rc == 0 && !has_ended;) {
         struct compress_out out = {bytes, sizeof bytes, 0};
         rc = compress_work(stream, &in, &out, true, &has_ended);
         if (rc == 0 && out.done > 0) rc = backup_write_bytes(writer, bytes, out.done, NULL, 0);
     }
+
     compress_close(stream);
     return rc;
 }
@@ -387,27 +461,38 @@ static int archive_log_store(const struct archive *a, const struct archive_log *
 {
     struct backup_writer writer;
     const struct archive_path path = archive_log_path(a, log);
+
+    /* Compression fails without setting a message. The writer replaces this one if the disk fails instead. */
     snprintf(why, why_capacity, "%s: cannot be written: out of memory", path.text);
     int rc = backup_writer_open(&writer, &(struct backup_target){a->disk, path.text, NULL}, why, why_capacity);
-    return rc != 0 ? rc : backup_writer_close(&writer, archive_log_compress(a, &writer), why, why_capacity);
+    if (rc != 0) return rc;
+
+    rc = archive_log_compress(a, &writer);
+    return backup_writer_close(&writer, rc, why, why_capacity);
 }
 
 int archive_log_write(struct archive *a, char *why, size_t why_capacity)
 {
     const size_t changes_bytes = buffer_count(&a->changes);
     struct archive_log log = {.time_s = UINT64_MAX};
-    struct entry_header header;
-    const uint8_t *entry;
+
+    /* Reserve the list element first, so that nothing can fail once the file exists. */
     int rc = buffer_claim(&a->logs, sizeof log) != NULL ? 0 : LOCKSTEP_ENOMEM;
-    for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;) {
+    for (size_t at = 0; rc == 0;) {
+        struct entry_header header;
+        const uint8_t *entry = archive_entry_next(a, &at, &header);
+        if (entry == NULL) break;
+
         if (log.first == 0) log.first = header.index;
         log.last = header.index;
-        log.time_s = MIN(log.time_s, header.time_ns / 1000000000);
+        log.time_s = MIN(log.time_s, header.time_ns / ARCHIVE_NS_PER_S); /* log time can go backwards */
         rc = archive_change_add(a, entry, &header);
     }
+
     log.has_change = buffer_count(&a->changes) > changes_bytes;
     snprintf(why, why_capacity, "%s: cannot be written: out of memory, or a corrupt configuration", a->folder.text);
     if (rc == 0) rc = archive_log_store(a, &log, why, why_capacity);
+
     if (rc == 0)
         (void)buffer_append(&a->logs, &log, sizeof log);
     else
@@ -418,14 +503,15 @@ int archive_log_write(struct archive *a, char *why, size_t why_capacity)
 size_t archive_logs_fitting(const struct archive *a, size_t first, size_t count)
 {
     size_t fitting = 0;
-    for (uint64_t left_bytes = ARCHIVE_LOG_BYTES; fitting < count; fitting++) {
-        const struct archive_path path =
-            archive_log_path(a, ARCHIVE_ITEMS(struct archive_log, a->logs) + first + fitting);
-        struct log_head head = {.entries_bytes = UINT64_MAX};
+    uint64_t left_bytes = ARCHIVE_LOG_BYTES;
+    for (; fitting < count; fitting++) {
+        const struct archive_path path = archive_log_path(a, archive_logs(a) + first + fitting);
+        struct log_head head = {.entries_bytes = UINT64_MAX}; /* an unreadable file never fits */
         struct disk_file *file = NULL;
         if (a->disk->open(a->disk->context, path.text, DISK_READ_ONLY, &file) == 0)
             (void)a->disk->pread(file, &head, sizeof head, 0, &(size_t){0});
         a->disk->close(file);
+
         if (head.entries_bytes > left_bytes) break;
         left_bytes -= head.entries_bytes;
     }
@@ -434,22 +520,30 @@ size_t archive_logs_fitting(const struct archive *a, size_t first, size_t count)
 
 int archive_logs_merge(struct archive *a, size_t first, size_t count, char *why, size_t why_capacity)
 {
-    struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, a->logs) + first, whole = logs[0];
+    struct archive_log *logs = archive_logs(a) + first;
+    struct archive_log whole = logs[0];
+
+    /* Each read overwrites a->entries, so collect the entries in a separate buffer. */
     struct buffer entries;
     int rc = 0;
     buffer_open(&entries, ARCHIVE_LOG_BYTES_MAX);
     for (size_t i = 0; rc == 0 && i < count; i++) {
-        whole = (struct archive_log){whole.first, logs[i].last, MIN(whole.time_s, logs[i].time_s),
-                                     whole.has_change || logs[i].has_change};
+        whole.last = logs[i].last;
+        whole.time_s = MIN(whole.time_s, logs[i].time_s);
+        whole.has_change = whole.has_change || logs[i].has_change;
+
         rc = archive_log_read(a, &logs[i], NULL, why, why_capacity);
         if (rc == 0 && !buffer_append(&entries, buffer_bytes(&a->entries), buffer_count(&a->entries)))
             rc = archive_fail(LOCKSTEP_ENOMEM, a->folder.text, why, why_capacity);
     }
+
     buffer_close(&a->entries);
     a->entries = entries;
     if (rc == 0) rc = archive_log_store(a, &whole, why, why_capacity);
     if (rc != 0) return rc;
-    /* Without memory, the files stay until the next start. */
+
+    /* The old files are removed later, so that a copy in progress still finds them (BK7). If this append runs out of
+     * memory, they stay until the next start. */
     (void)buffer_append(&a->merged, logs, count * sizeof *logs);
     logs[0] = whole;
     memmove(logs + 1, logs + count, buffer_count(&a->logs) - (first + count) * sizeof *logs);
@@ -461,11 +555,13 @@ int archive_logs_merge(struct archive *a, size_t first, size_t count, char *why,
 
 int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_capacity)
 {
-    const struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, a->bases);
+    const struct archive_base *bases = archive_bases(a);
     buffer_open(ret, SIZE_MAX / 4);
-    for (size_t i = 0, count = ARCHIVE_COUNT(struct archive_base, a->bases); i < count; i++) {
+    for (size_t i = 0, count = archive_base_count(a); i < count; i++) {
         if (archive_base_is_outdated(a, &bases[i])) continue;
-        struct archive_range range = {bases[i].snapshot, bases[i].snapshot, 1, 0};
+
+        /* Read the last log file to learn where the range ends. If that file is corrupt, end one file earlier. */
+        struct archive_range range = {.from = bases[i].snapshot, .to = bases[i].snapshot, .bases = 1};
         raft_index reach = archive_reach(a, range.from.index);
         while (reach > range.from.index && range.logs == 0) {
             const struct archive_log *last = archive_log_find(a, reach);
@@ -477,7 +573,13 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
             if (rc != 0) return rc;
             range.logs = (size_t)(last - archive_log_find(a, range.from.index + 1)) + 1;
         }
-        for (; i + 1 < count && bases[i + 1].snapshot.index <= reach; i++) range.bases++;
+
+        /* Later bases within reach belong to the same range. */
+        while (i + 1 < count && bases[i + 1].snapshot.index <= reach) {
+            range.bases++;
+            i++;
+        }
+
         if (!buffer_append(ret, &range, sizeof range))
             return archive_fail(LOCKSTEP_ENOMEM, a->folder.text, why, why_capacity);
     }
@@ -488,19 +590,25 @@ static int archive_verify_logs(struct archive *a, char *why, size_t why_capacity
 {
     struct entry_base last = {0};
     raft_index checked = 0;
-    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
-        const struct archive_log log = ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
+    size_t next = 0;
+    while (next < archive_log_count(a)) {
+        const struct archive_log log = archive_logs(a)[next++];
         const struct entry_base before = last;
         struct entry_header first;
+
         if (log.last <= checked) continue;
         int rc = archive_log_read(a, &log, &last, why, why_capacity);
         if (rc == LOCKSTEP_ENOTFOUND && archive_log_has_left(a, log)) {
+            /* A concurrent merge or expiry has changed the list. Start over; `checked` skips the verified files. */
             last.index = 0;
-            i = SIZE_MAX; /* begin again, in the new list */
+            next = 0;
             continue;
         }
+
         if (rc != 0) return rc;
         checked = log.last;
+
+        /* A gap between two files is allowed. Without a gap, they must form one chain. */
         (void)archive_entry_next(a, &(size_t){0}, &first);
         if (before.index != 0 && log.first <= before.index + 1 && entry_chain_check(&before, &first) != 0)
             return archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, &log).text, why, why_capacity);
@@ -511,6 +619,8 @@ static int archive_verify_logs(struct archive *a, char *why, size_t why_capacity
 int archive_verify(struct archive *a, char *why, size_t why_capacity)
 {
     int rc = 0;
+
+    /* Unfinished files end in ".new" and are harmless. Any other stray is a corrupt base. */
     for (size_t at = 0; at < buffer_count(&a->strays);) {
         const char *name = (const char *)buffer_bytes(&a->strays) + at;
         struct archive_path path = a->folder;
@@ -518,18 +628,21 @@ int archive_verify(struct archive *a, char *why, size_t why_capacity)
         if (strchr(name, '.') == NULL) return archive_fail(LOCKSTEP_ECORRUPT, path.text, why, why_capacity);
         at += strlen(name) + 1;
     }
-    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
-        const struct archive_path path =
-            archive_base_path(a, ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot.index);
+
+    for (size_t i = 0; rc == 0 && i < archive_base_count(a); i++) {
+        const struct archive_path path = archive_base_path(a, archive_bases(a)[i].snapshot.index);
         struct backup_summary summary;
         rc = backup_read_file(a->disk, path.text, NULL, &summary, why, why_capacity);
     }
+
     if (rc == 0) rc = archive_verify_logs(a, why, why_capacity);
+
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, a->changes)[i];
         struct version_file file = {.bytes = NULL};
         struct archive_path path = a->folder;
         text_append(path.text, sizeof path.text, "/" VERSION_FOLDER "/%s.so", version_hex(&change->active.id).text);
+
         if (change->is.kind != MACHINE_CHANGE_SKIP)
             rc = version_file_read(a->disk, a->folder.text, &change->active.id, &file);
         free(file.bytes);

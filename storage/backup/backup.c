@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/buffer.h"
 #include "base/crc32c.h"
@@ -73,10 +74,12 @@ uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEA
                            .last = head->last,
                            .configuration_index = head->configuration.index};
     memcpy(h.node, head->node, strlen(head->node));
+
     h.bootstrap_bytes = bootstrap_record_write(&head->bootstrap, to + sizeof h);
     if (head->configuration.index != 0)
         h.configuration_bytes =
             configuration_write(&head->configuration.configuration, to + sizeof h + h.bootstrap_bytes);
+
     h.bytes = (uint32_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes;
     memcpy(to, &h, sizeof h);
     h.crc = storage_record_crc(to, h.bytes);
@@ -91,6 +94,7 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
     memcpy(&h, bytes, sizeof h);
     if (h.magic != HEAD_MAGIC || h.bytes < sizeof h || h.bytes > count) return LOCKSTEP_ECORRUPT;
     if (h.crc != storage_record_crc(bytes, h.bytes)) return LOCKSTEP_ECORRUPT;
+
     *ret = (struct backup_head){.version = h.version,
                                 .made_ns = h.made_ns,
                                 .member_id = h.member_id,
@@ -100,21 +104,26 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
                                 .last = h.last,
                                 .configuration.index = h.configuration_index};
     if (!FORMAT_IS_READ(BACKUP, h.version)) return LOCKSTEP_EVERSION;
-    if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
-        !configuration_text_valid(h.node, sizeof h.node) ||
-        (h.configuration_index != 0) != (h.configuration_bytes != 0))
-        return LOCKSTEP_ECORRUPT;
+
+    if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes != h.bytes) return LOCKSTEP_ECORRUPT;
+    if (h.zero != 0 || h.base_zero != 0) return LOCKSTEP_ECORRUPT;
+    if (!configuration_text_valid(h.node, sizeof h.node)) return LOCKSTEP_ECORRUPT;
+    if ((h.configuration_index != 0) != (h.configuration_bytes != 0)) return LOCKSTEP_ECORRUPT;
     memcpy(ret->node, h.node, sizeof ret->node);
-    const uint8_t *bootstrap = bytes + sizeof h, *configuration = bootstrap + h.bootstrap_bytes;
+
+    const uint8_t *bootstrap = bytes + sizeof h;
+    const uint8_t *configuration = bootstrap + h.bootstrap_bytes;
     int rc = bootstrap_record_read(bootstrap, h.bootstrap_bytes, &ret->bootstrap);
     if (rc == LOCKSTEP_EVERSION) ret->version = bootstrap_record_unread_version(bootstrap);
     if (rc == 0 && h.configuration_bytes != 0) {
         rc = configuration_read(configuration, h.configuration_bytes, &ret->configuration.configuration);
         if (rc == LOCKSTEP_EVERSION) ret->version = configuration_unread_version(configuration);
     }
+    if (rc == LOCKSTEP_EVERSION) return rc;
+
     raft_index base = ret->snapshot.base.index;
     bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
-    return rc == LOCKSTEP_EVERSION || (rc == 0 && is_possible) ? rc : LOCKSTEP_ECORRUPT;
+    return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
 }
 
 struct entry_base backup_head_base(const struct backup_head *head)
@@ -135,14 +144,17 @@ void backup_summary_begin(struct backup_summary *summary, const struct backup_he
 int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header)
 {
     if (entry_chain_check(&summary->base, header) != 0) return LOCKSTEP_ECORRUPT;
+
     if (header->type == ENTRY_CONFIGURATION) {
         struct storage_configuration *next = &summary->configuration;
-        if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &next->configuration) !=
-            0)
-            return LOCKSTEP_ECORRUPT;
+        int rc =
+            configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &next->configuration);
+        if (rc != 0) return LOCKSTEP_ECORRUPT;
+
         next->index = header->index;
         version_needs_follow(&summary->versions, next);
     }
+
     summary->base = entry_base_after(header);
     summary->entries++;
     return 0;
@@ -153,6 +165,8 @@ int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *r
     int rc = entry_header_read(bytes, count, ret);
     if (rc == 0) rc = ret->bytes > count ? LOCKSTEP_EINVAL : entry_body_check(bytes, ret);
     if (rc != 0 || ret->type != ENTRY_CONFIGURATION) return rc;
+
+    /* A configuration has a format of its own. Detect a newer one here: later steps would report it as corruption. */
     struct configuration configuration;
     const uint8_t *body = bytes + ENTRY_HEADER_BYTES;
     if (configuration_read(body, ret->bytes - ENTRY_HEADER_BYTES, &configuration) != LOCKSTEP_EVERSION) return 0;
@@ -168,36 +182,44 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
     bool there = false;
     *w = (struct backup_writer){.target = *target};
     if (target->stream != NULL) return 0;
+
     if (snprintf(w->unfinished, sizeof w->unfinished, "%s.new", target->path) >= (int)sizeof w->unfinished)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "the file's path is longer than %zu bytes; choose a shorter one",
                          STORAGE_PATH_BYTES_MAX - sizeof ".new");
+
     int rc = disk->exists(disk->context, target->path, &there);
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "%s: cannot be looked for: %s; check the folder and its permissions",
                          target->path, lockstep_error_text(rc));
     if (there)
         return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; name another file", target->path);
+
     /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
     rc = disk->open(disk->context, w->unfinished, DISK_READ_ONLY | DISK_LOCK, &w->file);
     if (rc == LOCKSTEP_ELOCKED)
         return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; name another file",
                          target->path);
     if (rc == 0) disk->close(w->file);
+
     rc = disk->unlink(disk->context, w->unfinished);
     if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
         rc = disk->open(disk->context, w->unfinished, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
     if (rc == 0) return 0;
+
     return text_fail(rc, why, why_capacity, "%s: cannot be made: %s; check the folder and its permissions",
                      w->unfinished, lockstep_error_text(rc));
 }
 
 static int backup_stream_error(FILE *stream)
 {
-    return ferror(stream) == 0 ? 0
-           : errno == ENOSPC   ? LOCKSTEP_ENOSPC
-           : errno == EPIPE    ? LOCKSTEP_ECLOSED
-                               : LOCKSTEP_EIO;
+    if (ferror(stream) == 0) return 0;
+
+    switch (errno) {
+    case ENOSPC: return LOCKSTEP_ENOSPC;
+    case EPIPE: return LOCKSTEP_ECLOSED;
+    default: return LOCKSTEP_EIO;
+    }
 }
 
 int backup_write_bytes(struct backup_writer *w, const void *first, size_t first_bytes, const void *second,
@@ -207,30 +229,39 @@ int backup_write_bytes(struct backup_writer *w, const void *first, size_t first_
                                   {.iov_base = (void *)(uintptr_t)second, .iov_len = second_bytes}};
     uint64_t offset = w->offset;
     if (w->error != 0) return w->error;
+
     w->offset += first_bytes + second_bytes;
     if (w->target.stream != NULL) {
         fwrite(first, 1, first_bytes, w->target.stream);
         if (second_bytes > 0) fwrite(second, 1, second_bytes, w->target.stream);
-        return w->error = backup_stream_error(w->target.stream);
+        w->error = backup_stream_error(w->target.stream);
+        return w->error;
     }
+
     w->error = w->target.disk->pwritev(w->file, parts, 2, offset);
     if (w->error != 0 || w->offset - w->flushed < FLUSH_BYTES) return w->error;
+
     w->flushed = w->offset;
-    return w->error = w->target.disk->flush(w->file, false);
+    w->error = w->target.disk->flush(w->file, false);
+    return w->error;
 }
 
 /* Flush the file, and give it its name. */
 static int backup_writer_publish(struct backup_writer *w)
 {
-    const struct disk *disk = w->target.disk;
-    const char *path = w->target.path, *slash = strrchr(path, '/');
-    char directory[STORAGE_PATH_BYTES_MAX];
     if (w->target.stream != NULL) return fflush(w->target.stream) == 0 ? 0 : backup_stream_error(w->target.stream);
-    snprintf(directory, sizeof directory, "%.*s", slash == NULL ? 1 : (int)(slash - path + 1),
-             slash == NULL ? "." : path);
+
+    const struct disk *disk = w->target.disk;
+    const char *path = w->target.path;
+    const char *slash = strrchr(path, '/');
+    char directory[STORAGE_PATH_BYTES_MAX] = ".";
+    if (slash != NULL) snprintf(directory, sizeof directory, "%.*s", (int)(slash - path + 1), path);
+
     int rc = disk->flush(w->file, true);
     if (rc == 0) rc = disk->rename(disk->context, w->unfinished, path);
     if (rc != 0) return rc;
+
+    /* A name that is not durable must not stay, because a file with its final name counts as complete (BK2). */
     rc = disk->flush_directory(disk->context, directory);
     if (rc != 0) (void)disk->unlink(disk->context, path);
     return rc;
@@ -243,6 +274,7 @@ int backup_writer_close(struct backup_writer *w, int error, char *why, size_t wh
     if (w->error != 0)
         error = text_fail(w->error, why, why_capacity, "%s: cannot be written: %s; check the %s", w->target.path,
                           lockstep_error_text(w->error), w->file != NULL ? "disk" : "program that reads the backup");
+
     if (w->file == NULL) return error;
     if (error != 0) (void)disk->unlink(disk->context, w->unfinished);
     disk->close(w->file);
@@ -282,8 +314,7 @@ int backup_write_file(struct backup_writer *w, const struct version_file *file)
 {
     int rc = 0;
     for (size_t at = 0; rc == 0 && at < file->count; at += FILE_CHUNK_BYTES)
-        rc = write_part(w, PART_FILE_CHUNK, file->bytes + at,
-                        file->count - at < FILE_CHUNK_BYTES ? file->count - at : FILE_CHUNK_BYTES);
+        rc = write_part(w, PART_FILE_CHUNK, file->bytes + at, MIN(file->count - at, (size_t)FILE_CHUNK_BYTES));
     return rc == 0 ? write_part(w, PART_FILE_END, &file->id, sizeof file->id) : rc;
 }
 
@@ -297,12 +328,14 @@ int backup_write_end(struct backup_writer *w, struct backup_summary *summary)
 
 /* --- a backup of a stopped node ----------------------------------------------------------------------------------- */
 
+/* Write all parts of the backup. Sets `why` for read errors; backup_writer_close() reports write errors. */
 static int backup_write_all(struct backup_writer *w, struct inspection *inspection, struct backup_summary *summary,
                             char *why, size_t why_capacity)
 {
     const struct backup_head *head = &summary->head;
     uint64_t offset = 0;
     int rc = backup_write_head(w, head);
+
     if (rc == 0 && head->snapshot.base.index != 0) {
         rc = inspect_snapshot_read(inspection, backup_write_chunk, w, &offset);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND)
@@ -314,6 +347,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
                              ": %s; look at the disk, and make the backup from another node",
                              offset, lockstep_error_text(rc));
     }
+
     for (raft_index index = summary->base.index + 1; rc == 0 && index <= head->last; index++) {
         const uint8_t *entry;
         struct entry_header header;
@@ -324,6 +358,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
                              lockstep_error_text(rc));
         rc = backup_write_entry(w, entry, header.bytes);
     }
+
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++) {
         const struct machine_version *version = &summary->versions.of[i].version;
         struct version_file file;
@@ -336,6 +371,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         rc = backup_write_file(w, &file);
         free(file.bytes);
     }
+
     return rc == 0 ? backup_write_end(w, summary) : rc;
 }
 
@@ -357,6 +393,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                          "the machine change of entry %" PRIu64
                          " has changed a command in this node's snapshot; make the backup from another node",
                          v->versions.outdated);
+
     struct backup_head head = {.made_ns = now_ns,
                                .member_id = v->identity.member_id,
                                .bootstrap = v->identity.bootstrap,
@@ -368,8 +405,10 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     inspect_configuration(inspection, head.snapshot.base.index, &head.configuration);
     head.version = backup_head_version(&head);
     backup_summary_begin(ret, &head);
+
     int rc = backup_writer_open(&writer, target, why, why_capacity);
     if (rc != 0) return rc;
+
     rc = backup_write_all(&writer, inspection, ret, reason, sizeof reason);
     if (rc != 0) snprintf(why, why_capacity, "%s: %s", target->path, reason);
     return backup_writer_close(&writer, rc, why, why_capacity);
@@ -433,14 +472,18 @@ static int backup_read_head(struct reading *r)
     struct head_bytes h;
     int rc = read_exactly(r, &h, sizeof h, 0);
     if (rc != 0) return rc;
+
     if (h.magic != HEAD_MAGIC)
         return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
     if (h.bytes < sizeof h || h.bytes > PART_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
+
+    /* A newer format may have a longer header. Read it whole, so that the checksum can be verified first. */
     rc = backup_read_content(r, h.bytes, 0);
     if (rc != 0) return rc;
     rc = backup_head_read(r->buffer, h.bytes, &head);
     if (rc == LOCKSTEP_EVERSION) return backup_refuse_version(r, head.version);
     if (rc != 0) return backup_corrupt(r, "its header is corrupt");
+
     backup_summary_begin(&r->summary, &head);
     if (r->sink.head != NULL) rc = r->sink.head(r->sink.context, &head);
     if (rc == 0) r->offset = h.bytes;
@@ -450,14 +493,18 @@ static int backup_read_head(struct reading *r)
 static int backup_take_chunk(struct reading *r, uint32_t count)
 {
     const struct storage_snapshot *is = &r->summary.head.snapshot;
+
+    /* Chunks come before all entries, and add up to exactly the size in the header. */
     if (r->summary.entries != 0 || count == 0 || count > SNAPSHOT_CHUNK_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
         return backup_corrupt(r, "a chunk of the snapshot where none can be");
+
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
     r->snapshot_bytes += count;
     bool last = r->snapshot_bytes == is->bytes;
     if (last && r->snapshot_checksum != is->checksum)
         return backup_corrupt(r, "the snapshot is not the one that the head names");
+
     int rc = 0;
     if (r->sink.chunk != NULL) rc = r->sink.chunk(r->sink.context, r->buffer, count);
     if (rc == 0 && last && r->sink.snapshot_end != NULL) rc = r->sink.snapshot_end(r->sink.context);
@@ -470,15 +517,18 @@ static int backup_take_entry(struct reading *r, uint32_t count)
     if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_corrupt(r, "the end of the snapshot is missing");
     if (r->entries_ended) return backup_corrupt(r, "an entry follows a machine's file");
+
     int rc = backup_entry_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION) return backup_refuse_version(r, header.version);
     if (rc != 0 || header.bytes != count) return backup_corrupt(r, "an entry is corrupt");
+
     if (entry_chain_check(&r->summary.base, &header) != 0)
         return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT,
                              "entry %" PRIu64 " does not follow entry %" PRIu64 "; use a different backup",
                              header.index, r->summary.base.index);
     if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
         return backup_corrupt(r, "a configuration is corrupt");
+
     return r->sink.entry != NULL ? r->sink.entry(r->sink.context, r->buffer, &header) : 0;
 }
 
@@ -498,27 +548,34 @@ static int backup_take_file_end(struct reading *r, uint32_t count)
     if (file.count == 0 || count != sizeof file.id) return backup_corrupt(r, "a machine's file is corrupt");
     file.id = version_id_of(file.bytes, file.count);
     if (memcmp(&file.id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
+
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file.id);
+
     int rc = r->sink.file != NULL ? r->sink.file(r->sink.context, &file) : 0;
     buffer_clear(&r->file);
     return rc;
 }
 
+/* The end record proves that the backup is complete: the counts match, and every plugin that the log needs was
+ * there. */
 static int take_end(struct reading *r, uint32_t count)
 {
     struct end_bytes end;
     if (count != sizeof end || buffer_count(&r->file) != 0) return backup_corrupt(r, "its end is corrupt");
     memcpy(&end, r->buffer, sizeof end);
+
     const struct base_bytes base = base_to_bytes(&r->summary.base);
-    if (end.zero != 0 || end.entries != r->summary.entries || memcmp(&base, &end.base, sizeof base) != 0 ||
-        base.index != r->summary.head.last || r->snapshot_bytes != r->summary.head.snapshot.bytes)
-        return backup_corrupt(r, "it is not all that its head names");
+    bool matches_end = end.zero == 0 && end.entries == r->summary.entries && memcmp(&base, &end.base, sizeof base) == 0;
+    bool matches_head = base.index == r->summary.head.last && r->snapshot_bytes == r->summary.head.snapshot.bytes;
+    if (!matches_end || !matches_head) return backup_corrupt(r, "it is not all that its head names");
+
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         if (!r->has_file[i])
             return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT,
                                  "version %.12s of the machine is missing; use a different backup",
                                  version_hex(&r->summary.versions.of[i].version.id).text);
+
     r->ended = true;
     return 0;
 }
@@ -530,9 +587,11 @@ static int read_part(struct reading *r)
     if (rc != 0) return rc;
     if (part.magic != PART_MAGIC || part.bytes > PART_BYTES_MAX || part.number != r->number + 1)
         return backup_corrupt(r, "a part is corrupt or missing");
+
     rc = backup_read_content(r, part.bytes, r->offset + sizeof part);
     if (rc != 0) return rc;
     if (part.crc != part_crc(&part, r->buffer)) return backup_corrupt(r, "a part is corrupt");
+
     switch (part.kind) {
     case PART_CHUNK: rc = backup_take_chunk(r, part.bytes); break;
     case PART_ENTRY: rc = backup_take_entry(r, part.bytes); break;
@@ -542,6 +601,7 @@ static int read_part(struct reading *r)
     default: rc = backup_corrupt(r, "a part of an unknown kind");
     }
     if (rc != 0) return rc;
+
     r->number = part.number;
     r->offset += sizeof part + part.bytes;
     return 0;
@@ -556,19 +616,24 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "%s: cannot be opened: %s; check its path and its permissions", path,
                          lockstep_error_text(rc));
+
     buffer_open(&r.space, SIZE_MAX / 4);
     buffer_open(&r.file, VERSION_FILE_BYTES_MAX);
     rc = backup_read_head(&r);
     while (rc == 0 && !r.ended) rc = read_part(&r);
+
+    /* Nothing may follow the end record. */
     uint8_t more;
     size_t count = 0;
     if (rc == 0) rc = backup_read_some(&r, &more, 1, r.offset, &count);
     if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
+
     disk->close(r.source);
     buffer_close(&r.space);
     buffer_close(&r.file);
     r.summary.bytes = r.offset;
     *ret = r.summary;
+
     if (r.reason[0] == 0) return rc;
     if (rc == LOCKSTEP_EVERSION) return text_fail(rc, why, why_capacity, "%s: %s", path, r.reason);
     return text_fail(rc, why, why_capacity, "%s: at byte %" PRIu64 ": %s", path, r.offset, r.reason);

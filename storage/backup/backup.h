@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup.h - a cluster's committed state in one file: the bootstrap record, the newest snapshot, the entries after the
- * snapshot, and the files of the machine's versions that apply those entries (U2).
+ * snapshot, and the plugins that apply those entries (U2).
  *
  *   head    0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 bytes u32  16 made_ns u64  24 member_id u64
  *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32, zero u32   152 last u64
@@ -28,8 +28,8 @@
 #include "storage/directory/record_file.h"
 #include "storage/snapshot/snapshot.h"
 
-/* A file in a data directory, as old as the newest backup that was made at this node; empty unless that backup is
- * continuous. It is only shown. */
+/* A marker file in the data directory, dated with the newest backup made from this node. The file is empty unless
+ * that backup is continuous. Used only for status reports. */
 #define BACKUP_MARK "backed-up"
 
 struct backup_head {
@@ -51,12 +51,14 @@ struct backup_summary {
     struct version_needs versions;
 };
 
-/* What the first log entry of the backup follows: the snapshot, or the bootstrap. */
+/* The base that the backup's first log entry follows: the snapshot's, or the bootstrap record's. */
 struct entry_base backup_head_base(const struct backup_head *head);
+
 /* Begin a summary with a head, and continue it with each checked log entry.
  * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
 int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header);
+
 /* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT;
  * EVERSION: the entry, or the configuration in it, needs the level ret->version. */
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);
@@ -74,7 +76,7 @@ struct backup_target {
     FILE *stream; /* not NULL: `path` is only a name for messages */
 };
 
-/* Writes the parts of a backup, which the caller gives in the right order. After an error, all writes return that error. */
+/* Writes the parts of a backup; the caller supplies them in order. After an error, every write returns that error. */
 struct backup_writer {
     struct backup_target target;
     struct disk_file *file;
@@ -83,24 +85,28 @@ struct backup_writer {
     int error;
 };
 
-/* After success, backup_writer_close() must follow. The target's pointers must stay valid until then; a stream stays open.
- * EEXIST; ELOCKED: another process writes this file; EINVAL, EIO, ENOSPC. why: a sentence for the user. */
+/* After success, backup_writer_close() must follow. The target's pointers must stay valid until then; a stream stays
+ * open.
+ * EEXIST; ELOCKED: another process is writing this file; EINVAL, EIO, ENOSPC. why: a message for the user. */
 int backup_writer_open(struct backup_writer *writer, const struct backup_target *target, char *why,
                        size_t why_capacity);
+
 int backup_write_head(struct backup_writer *writer, const struct backup_head *head);
 int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count);
 int backup_write_entry(struct backup_writer *writer, const uint8_t *entry, size_t bytes);
 int backup_write_file(struct backup_writer *writer, const struct version_file *file);
 int backup_write_end(struct backup_writer *writer, struct backup_summary *summary); /* sets summary->bytes */
+
 /* Write bytes without a frame, for files of another format. */
 int backup_write_bytes(struct backup_writer *writer, const void *first, size_t first_bytes, const void *second,
                        size_t second_bytes);
+
 /* With error 0, make the file durable under its name; otherwise remove the file. Returns `error`, or the writer's own
  * error. `why` is only changed in the second case. */
 int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_capacity);
 
 /* Write the committed state of a stopped node's directory.
- * Refuses a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
+ * Rejects a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */
 int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,

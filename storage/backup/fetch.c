@@ -29,12 +29,15 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
                                                        [BACKUP_SNAPSHOT] = "the rest of the snapshot",
                                                        [BACKUP_ENTRIES] = "the next log entries",
                                                        [BACKUP_FILE] = "a file of the machine that the log needs"};
+
     request.is_continuous = f->is_continuous;
     request.cluster_id = f->cluster_id;
     int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_capacity);
     if (rc == LOCKSTEP_EGONE && names[request.part] != NULL)
         return text_fail(rc, f->why, f->why_capacity, "no member that answers has %s; make the backup again",
                          names[request.part]);
+
+    /* BACKUP_NEWEST establishes the cluster id. All other parts must come from that same incarnation. */
     if (rc != 0 || request.part == BACKUP_NEWEST) return rc;
     if (ret->cluster_id != f->cluster_id)
         return text_fail(LOCKSTEP_EFOREIGN, f->why, f->why_capacity,
@@ -47,9 +50,12 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
 int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
 {
     struct backup_answer answer;
+
+    /* Take the time before the request: the backup covers only commands acknowledged by then. */
     uint64_t asked_ns = f->client->now_ns();
     int rc = fetch_part(f, (struct backup_request){.part = BACKUP_NEWEST, .is_stale = is_stale}, &answer);
     if (rc != 0) return rc;
+
     f->cluster_id = answer.cluster_id;
     f->newest = answer.index;
     f->asked_ns = asked_ns;
@@ -74,47 +80,56 @@ int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backu
     struct backup_answer answer;
     int rc = fetch_part(f, (struct backup_request){.part = BACKUP_HEAD, .index = index_min}, &answer);
     if (rc != 0) return rc;
+
     rc = backup_head_read(answer.bytes, answer.count, ret);
     if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f, ret->version);
     if (rc != 0 || ret->snapshot.base.index < index_min) return fetch_malformed(f, "a corrupt head");
+
     ret->made_ns = f->client->wall_ns();
     ret->last = ret->snapshot.base.index;
+    return 0;
+}
+
+/* Check the entries in `bytes` from *whole on, up to entry `last`, and advance *whole and *base past them. */
+static int fetch_check_entries(struct backup_fetch *f, const struct buffer *bytes, size_t *whole,
+                               struct entry_base *base, raft_index last)
+{
+    while (base->index < last) {
+        struct entry_header header;
+        int rc = backup_entry_read(buffer_bytes(bytes) + *whole, buffer_count(bytes) - *whole, &header);
+        if (rc == LOCKSTEP_EINVAL) return 0; /* the rest of the entry comes with the next answer */
+        if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f, header.version);
+        if (rc != 0) return fetch_malformed(f, "a corrupt log entry");
+
+        if (entry_chain_check(base, &header) != 0)
+            return text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
+                             "log entry %" PRIu64
+                             " of the cluster does not follow the backup's last entry: the cluster "
+                             "has lost committed entries; keep this backup, and begin another one",
+                             header.index);
+
+        *base = entry_base_after(&header);
+        *whole += header.bytes;
+    }
     return 0;
 }
 
 int backup_fetch_entries(struct backup_fetch *f, struct entry_base *base, raft_index last, size_t bytes_max,
                          struct buffer *to)
 {
-    size_t whole = buffer_count(to);
+    size_t whole = buffer_count(to); /* the end of the last complete entry */
     int rc = 0;
     while (rc == 0 && base->index < last && whole < bytes_max) {
+        /* An answer can end inside an entry. The offset continues that entry. */
         const struct backup_request request = {
             .part = BACKUP_ENTRIES, .index = base->index + 1, .last = last, .offset = buffer_count(to) - whole};
         struct backup_answer answer;
-        struct entry_header header;
+
         rc = fetch_part(f, request, &answer);
         if (rc == 0 && !buffer_append(to, answer.bytes, answer.count)) rc = fetch_no_memory(f);
-        while (rc == 0 && base->index < last) {
-            rc = backup_entry_read(buffer_bytes(to) + whole, buffer_count(to) - whole, &header);
-            if (rc == LOCKSTEP_EINVAL) { /* the rest of the entry comes with the next answer */
-                rc = 0;
-                break;
-            }
-            if (rc != 0) {
-                rc = rc == LOCKSTEP_EVERSION ? fetch_other_format(f, header.version)
-                                             : fetch_malformed(f, "a corrupt log entry");
-            } else if (entry_chain_check(base, &header) != 0) {
-                rc = text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
-                               "log entry %" PRIu64
-                               " of the cluster does not follow the backup's last entry: the cluster "
-                               "has lost committed entries; keep this backup, and begin another one",
-                               header.index);
-            } else {
-                *base = entry_base_after(&header);
-                whole += header.bytes;
-            }
-        }
+        if (rc == 0) rc = fetch_check_entries(f, to, &whole, base, last);
     }
+
     buffer_truncate(to, whole);
     return rc;
 }
@@ -122,14 +137,16 @@ int backup_fetch_entries(struct backup_fetch *f, struct entry_base *base, raft_i
 int backup_fetch_file(struct backup_fetch *f, const struct version_id *id, struct version_file *ret)
 {
     struct buffer bytes;
-    struct backup_answer answer = {.total_bytes = 1};
+    struct backup_answer answer = {.total_bytes = 1}; /* the first answer gives the real size */
     int rc = 0;
     buffer_open(&bytes, VERSION_FILE_BYTES_MAX);
+
     while (rc == 0 && buffer_count(&bytes) < answer.total_bytes) {
         rc = fetch_part(f, (struct backup_request){.part = BACKUP_FILE, .sha256 = *id, .offset = buffer_count(&bytes)},
                         &answer);
         if (rc == 0 && !buffer_append(&bytes, answer.bytes, answer.count)) rc = fetch_no_memory(f);
     }
+
     if (rc == 0) *ret = (struct version_file){version_id_of(bytes.memory, bytes.end), bytes.memory, bytes.end};
     if (rc == 0 && !version_same(&ret->id, id)) rc = fetch_malformed(f, "a corrupt file of the machine");
     if (rc != 0) buffer_close(&bytes);
@@ -148,14 +165,17 @@ static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, 
     const struct storage_snapshot *is = &summary->head.snapshot;
     struct backup_request request = {.part = BACKUP_SNAPSHOT, .index = is->base.index, .checksum = is->checksum};
     uint32_t checksum = 0;
+
     while (request.offset < is->bytes) {
         struct backup_answer a;
         int rc = fetch_part(f, request, &a);
         if (rc != 0) return rc;
         if (a.chunk_bytes == 0 || a.chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX || a.count > is->bytes - request.offset)
             return fetch_malformed(f, "a corrupt snapshot");
+
         for (size_t at = 0; at < a.count; at += a.chunk_bytes)
             if (backup_write_chunk(w, a.bytes + at, MIN(a.chunk_bytes, a.count - at)) != 0) return w->error;
+
         checksum = crc32c_extend(checksum, a.bytes, a.count);
         request.offset += a.count;
         fetch_tell(f, summary, request.offset);
@@ -168,23 +188,28 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
     struct buffer entries;
     int rc = 0;
     buffer_open(&entries, 4 * ENTRY_BYTES_MAX);
+
     while (rc == 0 && summary->base.index < summary->head.last) {
         struct entry_base base = summary->base;
         struct entry_header header;
         rc = backup_fetch_entries(f, &base, summary->head.last, ENTRY_BYTES_MAX, &entries);
         while (rc == 0 && entry_header_read(buffer_bytes(&entries), buffer_count(&entries), &header) == 0) {
-            rc = backup_summary_add(summary, buffer_bytes(&entries), &header) != 0
-                     ? fetch_malformed(f, "a corrupt configuration")
-                     : backup_write_entry(w, buffer_bytes(&entries), header.bytes);
+            if (backup_summary_add(summary, buffer_bytes(&entries), &header) != 0)
+                rc = fetch_malformed(f, "a corrupt configuration");
+            else
+                rc = backup_write_entry(w, buffer_bytes(&entries), header.bytes);
             buffer_consume(&entries, header.bytes);
         }
+
         fetch_tell(f, summary, summary->head.snapshot.bytes);
     }
     buffer_close(&entries);
     if (rc != 0 || summary->versions.outdated == 0) return rc;
+
+    /* A retroactive skip or upgrade has invalidated the snapshot (X6). */
     return text_fail(LOCKSTEP_EGONE, f->why, f->why_capacity,
                      "log entry %" PRIu64 " takes back a command that %s has in its snapshot; make the backup again",
-                     summary->versions.outdated, summary->head.node); /* X6 */
+                     summary->versions.outdated, summary->head.node);
 }
 
 int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, const struct backup_target *target,
@@ -193,10 +218,13 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
     struct backup_writer w;
     int rc = backup_writer_open(&w, target, f->why, f->why_capacity);
     if (rc != 0) return rc;
+
     backup_summary_begin(ret, head);
     rc = backup_write_head(&w, head);
     if (rc == 0) rc = fetch_copy_snapshot(f, &w, ret);
     if (rc == 0) rc = fetch_copy_log(f, &w, ret);
+
+    /* The plugins come last, because only the log tells which are needed. */
     for (unsigned i = 0; rc == 0 && i < ret->versions.count; i++) {
         struct version_file file;
         rc = backup_fetch_file(f, &ret->versions.of[i].version.id, &file);
@@ -204,6 +232,7 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
         rc = backup_write_file(&w, &file);
         free(file.bytes);
     }
+
     if (rc == 0) rc = backup_write_end(&w, ret);
     return backup_writer_close(&w, rc, f->why, f->why_capacity);
 }
@@ -213,13 +242,19 @@ int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct back
 {
     struct backup_head head;
     int rc = LOCKSTEP_EGONE;
-    for (int left = target->stream != NULL ? 1 : CREATE_ATTEMPTS_MAX; rc == LOCKSTEP_EGONE && left > 0; left--) {
+
+    /* A stream cannot be rewound, and so gets only one attempt. */
+    int attempts = target->stream != NULL ? 1 : CREATE_ATTEMPTS_MAX;
+    for (int attempt = 0; rc == LOCKSTEP_EGONE && attempt < attempts; attempt++) {
         rc = backup_fetch_newest(f, is_stale);
         if (rc == 0) rc = backup_fetch_head(f, 0, &head);
         if (rc != 0) return rc;
+
         head.last = MAX(head.last, f->newest);
         rc = backup_fetch_whole(f, &head, target, ret);
     }
+
+    /* A stale backup may lack acknowledged commands, and must not reset the reported backup age (BK5). */
     if (rc == 0 && !is_stale) backup_fetch_done(f);
     return rc;
 }

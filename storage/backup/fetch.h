@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fetch.h - makes a backup of a running cluster, by asking its members for one part after the other.
- * A member keeps no state for a backup, and all members have the same committed log. So a backup goes on at another
+ * A member keeps no state for a backup, and all members have the same committed log. So a backup continues at another
  * member when its member fails. Only a snapshot has to come from a single member.
  * Thread: the caller's. Waits for the cluster and the disk; allocates. Every answer is checked. */
 #ifndef LOCKSTEP_STORAGE_BACKUP_FETCH_H
@@ -35,7 +35,7 @@ struct backup_answer {
     uint64_t time_ns; /* M11: the majority's time; 0 = not known */
 };
 
-/* The way to a cluster. */
+/* The connection to a cluster. */
 struct backup_client {
     void *context;
     /* Ask the members until one gives the part. EGONE: no member has the part. Any other error comes with `why`. */
@@ -43,7 +43,7 @@ struct backup_client {
                size_t why_capacity);
     uint64_t (*now_ns)(void);  /* monotonic */
     uint64_t (*wall_ns)(void); /* since 1970 */
-    /* So much of a backup's snapshot and log has come. May be NULL. */
+    /* Reports how much of the snapshot and the log has arrived. May be NULL. */
     void (*progress)(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes);
 };
 
@@ -51,35 +51,40 @@ struct backup_client {
 struct backup_fetch {
     const struct backup_client *client;
     bool is_continuous;
-    char *why; /* gets a sentence for the user after each error */
+    char *why; /* gets a message for the user after each error */
     size_t why_capacity;
     uint64_t cluster_id; /* this field and the next three: of the last backup_fetch_newest() */
     raft_index newest;
     uint64_t asked_ns, time_ns;
 };
 
-/* Errors of all functions: those of `ask`; EFOREIGN: the cluster has got another id; EPROTO, EVERSION: an answer cannot
- * be used; ENOMEM. */
+/* Errors of all functions: those of `ask`; EFOREIGN: the cluster has a different id now; EPROTO, EVERSION: an answer
+ * cannot be used; ENOMEM. */
 
 /* BK1: learn an index that includes every command which was acknowledged before the call.
  * is_stale  take the asked member's commit index instead, which needs no leader */
 int backup_fetch_newest(struct backup_fetch *fetch, bool is_stale);
+
 /* Get the head of a backup that ends with a member's newest snapshot, which must reach `index_min`. */
 int backup_fetch_head(struct backup_fetch *fetch, raft_index index_min, struct backup_head *ret);
+
 /* Append whole, checked log entries to `to`, from the entry after *base on, and move *base. Ends at entry `last`, or
  * when `to` has bytes_max. ECORRUPT: the cluster's log does not follow *base. */
 int backup_fetch_entries(struct backup_fetch *fetch, struct entry_base *base, raft_index last, size_t bytes_max,
                          struct buffer *to);
+
 /* Get a version's file. The caller frees ret->bytes. */
 int backup_fetch_file(struct backup_fetch *fetch, const struct version_id *id, struct version_file *ret);
+
 /* Write the backup that has this head. Also returns the errors of a backup_writer.
  * EGONE: the snapshot was replaced or taken back meanwhile; start over with a new head. */
 int backup_fetch_whole(struct backup_fetch *fetch, const struct backup_head *head, const struct backup_target *target,
                        struct backup_summary *ret);
+
 /* BK5: tell the cluster that the backup is durable up to fetch->newest. A failure only leaves `status` outdated. */
 void backup_fetch_done(struct backup_fetch *fetch);
 
-/* All steps of a single backup. A file starts over a few times if its snapshot is replaced; a stream cannot be. */
+/* Run all steps of a single backup. If the snapshot is replaced, a backup to a file is retried a few times. */
 int backup_fetch_create(struct backup_fetch *fetch, bool is_stale, const struct backup_target *target,
                         struct backup_summary *ret);
 

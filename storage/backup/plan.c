@@ -17,8 +17,8 @@
 struct plan_reading {
     struct backup_plan *plan;
     struct backup_sink sink;
-    struct version_list given; /* the files that the sink has got */
-    bool has_left_base;
+    struct version_list given; /* the plugins that the sink has received */
+    bool has_left_base;        /* the base was read without error, so an older base would not help */
     char *why;
     size_t why_capacity;
 };
@@ -64,24 +64,30 @@ static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const s
     return r->sink.entry != NULL ? r->sink.entry(r->sink.context, entry, header) : 0;
 }
 
-/* Give an entry, or those of its commands that are not after the end. */
+/* Pass an entry to the sink, without any commands that lie after the end. */
 static int plan_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct plan_reading *r = context;
     const log_position end = r->plan->end.position;
     if (plan_has_ended(r->plan) || header->index <= r->plan->summary.base.index) return 0;
-    if (header->type != ENTRY_COMMANDS || header->first_position > end ||
-        entry_base_after(header).next_position - 1 <= end)
-        return plan_give_entry(r, entry, header);
+
+    bool spans_end = header->type == ENTRY_COMMANDS && header->first_position <= end &&
+                     entry_base_after(header).next_position - 1 > end;
+    if (!spans_end) return plan_give_entry(r, entry, header);
+
+    /* The restore ends inside this entry, so make a shorter entry with new checksums (BK4). */
     struct entry_header shorter = *header;
     struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view command;
     while (cursor.position <= end && entry_cursor_next(&cursor, &command)) continue;
     shorter.count = (uint32_t)(end - header->first_position + 1);
     shorter.bytes = (uint32_t)(cursor.at - entry);
+
     uint8_t *copy = malloc(shorter.bytes);
     if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some");
-    entry_seal(memcpy(copy, entry, shorter.bytes), &shorter);
+    memcpy(copy, entry, shorter.bytes);
+    entry_seal(copy, &shorter);
+
     int rc = plan_give_entry(r, copy, &shorter);
     free(copy);
     return rc;
@@ -92,36 +98,44 @@ static int plan_give_logs(struct plan_reading *r)
     struct backup_plan *plan = r->plan;
     struct archive *a = &plan->archive;
     const struct entry_base *base = &plan->summary.base;
+
     while (!plan_has_ended(plan)) {
         const struct archive_log *log = archive_log_find(a, base->index + 1);
-        const uint8_t *entry;
-        struct entry_header header;
         if (log == NULL)
             return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
                              "%s: the log %s after position %" PRIu64 "; restore with --until %" PRIu64
                              ", or to another point: " PLAN_ADVICE,
                              a->folder.text, plan->end.index == UINT64_MAX ? "ends, or has a gap," : "has a gap",
                              base->next_position - 1, base->next_position - 1);
+
+        /* `backup follow` may be merging files concurrently (BK7). */
         int rc = archive_log_read(a, log, NULL, r->why, r->why_capacity);
         if (rc == LOCKSTEP_ENOTFOUND && archive_log_has_left(a, *log)) continue;
         if (rc != 0)
             text_append(r->why, r->why_capacity, ", or restore with --until %" PRIu64, base->next_position - 1);
-        for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
+
+        for (size_t at = 0; rc == 0;) {
+            struct entry_header header;
+            const uint8_t *entry = archive_entry_next(a, &at, &header);
+            if (entry == NULL) break;
             rc = plan_on_entry(r, entry, &header);
+        }
         if (rc != 0) return rc;
     }
     return 0;
 }
 
-/* BK4: append a machine-change entry that came after the end. */
+/* Re-create a machine change from after the end as a new last entry of the history (BK4). */
 static int plan_give_change(struct plan_reading *r, const struct archive_change *change)
 {
     const struct entry_base *base = &r->plan->summary.base;
     struct configuration next = r->plan->summary.configuration.configuration;
     struct machine_record *record = &next.machine;
     uint8_t entry[ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
+
     configuration_end_joint(&next); /* R6: no other step may follow a joint configuration */
-    record->newest = (struct machine_change){change->is.kind, base->index + 1, record->newest.index, change->is.at};
+    record->newest = (struct machine_change){
+        .kind = change->is.kind, .index = base->index + 1, .previous = record->newest.index, .at = change->is.at};
     if (change->is.kind == MACHINE_CHANGE_SKIP) {
         memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
         record->skipped[0] = change->skipped;
@@ -133,9 +147,11 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
         record->active_index = base->index + 1;
         record->active_from = change->active_from;
     }
+
     if (!configuration_valid(&next))
         return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
                          "%s: has an impossible machine change; use a different backup", r->plan->archive.folder.text);
+
     struct entry_header header = {.bytes = ENTRY_HEADER_BYTES + configuration_write(&next, entry + ENTRY_HEADER_BYTES),
                                   .type = ENTRY_CONFIGURATION,
                                   .index = base->index + 1,
@@ -148,18 +164,21 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     return plan_give_entry(r, entry, &header);
 }
 
+/* Pass a plugin from the archive to the sink, unless the base already contained the plugin. */
 static int plan_give_version(struct plan_reading *r, const struct machine_version *version)
 {
     const struct archive *a = &r->plan->archive;
     struct version_file file;
     for (unsigned i = 0; i < r->given.count; i++)
         if (version_same(&r->given.ids[i], &version->id)) return 0;
+
     int rc = version_file_read(a->disk, a->folder.text, &version->id, &file);
     if (rc != 0)
         return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, r->why, r->why_capacity,
                          "%s: the log needs version %s of the machine, and " VERSION_FOLDER
                          "/%s.so %s; copy that file there",
                          a->folder.text, version->text, version_hex(&version->id).text, version_file_problem(rc));
+
     rc = plan_on_file(r, &file);
     free(file.bytes);
     return rc;
@@ -177,19 +196,29 @@ static int plan_give_all(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
     struct backup_summary *summary = &plan->summary;
-    const struct backup_sink filter = {r,           plan_on_head, plan_on_chunk, plan_on_snapshot_end, plan_on_entry,
-                                       plan_on_file};
+    const struct backup_sink filter = {.context = r,
+                                       .head = plan_on_head,
+                                       .chunk = plan_on_chunk,
+                                       .snapshot_end = plan_on_snapshot_end,
+                                       .entry = plan_on_entry,
+                                       .file = plan_on_file};
+
     int rc = plan_read_base(plan, &filter, r->why, r->why_capacity);
     r->has_left_base = rc == 0;
     if (rc == 0) rc = plan_give_logs(r);
+
+    /* A later skip or upgrade may affect commands before the end. Without that change, the restored cluster would
+     * apply those commands differently from the original. */
     const struct log_point end = {summary->base.index, summary->base.next_position - 1};
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, plan->archive.changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, plan->archive.changes)[i];
         if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0)
             rc = plan_give_change(r, change);
     }
+
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++)
         rc = plan_give_version(r, &summary->versions.of[i].version);
+
     summary->head.last = summary->base.index;
     return rc;
 }
@@ -205,15 +234,17 @@ struct plan_scan {
     struct archive *archive;
     uint64_t time_ns;
     raft_index last;    /* the newest entry or snapshot */
-    raft_index timely;  /* the same among those that are not later than time_ns, */
-    uint64_t timely_ns; /* and its time */
+    raft_index timely;  /* the newest of those that are not later than time_ns */
+    uint64_t timely_ns; /* the log time of `timely` */
 };
 
-/* M12: log time can fall, so a later entry may be timely again. */
+/* Account for an entry or snapshot. Log time can go backwards (M12), so a timely entry may follow one that is too
+ * late. */
 static void plan_scan_point(struct plan_scan *scan, raft_index index, uint64_t time_ns)
 {
     scan->last = MAX(scan->last, index);
     if (time_ns > scan->time_ns || index < scan->timely) return;
+
     scan->timely = index;
     scan->timely_ns = time_ns;
 }
@@ -230,21 +261,25 @@ static int plan_scan_entry(void *context, const uint8_t *entry, const struct ent
     return archive_change_add(scan->archive, entry, header);
 }
 
-/* Look at the bases, and read the log files backwards, as far as their names say that they may have a newer timely entry. */
+/* Scan the bases, and then the log files, newest first. A file is read only if its name allows for a newer timely
+ * entry. */
 static int plan_scan_archive(struct plan_scan *scan, bool needs_time, char *why, size_t why_capacity)
 {
     struct archive *a = scan->archive;
-    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
-        const struct entry_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
+    for (size_t i = 0; i < archive_base_count(a); i++) {
+        const struct entry_base *snapshot = &archive_bases(a)[i].snapshot;
         plan_scan_point(scan, snapshot->index, snapshot->time_ns);
     }
-    if (a->corrupt_base != 0) scan->last = MAX(scan->last, a->corrupt_base - 1);
-    for (size_t i = ARCHIVE_COUNT(struct archive_log, a->logs); i-- > 0;) {
-        const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
+    if (a->corrupt_base != 0)
+        scan->last = MAX(scan->last, a->corrupt_base - 1); /* a restore must not silently end earlier */
+
+    for (size_t i = archive_log_count(a); i-- > 0;) {
+        const struct archive_log *log = &archive_logs(a)[i];
         struct entry_header header;
         scan->last = MAX(scan->last, log->last);
         if (!needs_time || log->last <= scan->timely) break;
-        if (log->time_s > scan->time_ns / 1000000000) continue;
+        if (log->time_s > scan->time_ns / ARCHIVE_NS_PER_S) continue;
+
         int rc = archive_log_read(a, log, NULL, why, why_capacity);
         if (rc != 0) return rc;
         for (size_t at = 0; archive_entry_next(a, &at, &header) != NULL;)
@@ -257,73 +292,97 @@ static int plan_scan_archive(struct plan_scan *scan, bool needs_time, char *why,
 static uint64_t plan_timely_ns(struct archive *a, uint64_t time_ns)
 {
     struct plan_scan scan = {.archive = a, .time_ns = time_ns};
-    (void)plan_scan_archive(&scan, true, (char[1]){0}, 1);
+    char ignored[1];
+    (void)plan_scan_archive(&scan, true, ignored, sizeof ignored);
     return scan.timely_ns;
 }
 
-/* BK4: whether one of these folders has the incarnation that ran at that time, and not the later archive `a`. The log of an
- * incarnation begins with the entries that it was restored from, so only an entry that is newer than all earlier folders shows
- * that the incarnation had begun. */
+/* Whether the incarnation that ran at time_ns is in one of `folders` rather than in the later archive `a` (BK4). An
+ * incarnation's log begins with the entries it was restored from, so only an entry newer than all earlier archives
+ * proves that the incarnation had begun. */
 static bool plan_is_earlier(struct archive *a, const struct archive_folder *folders, size_t count, uint64_t time_ns)
 {
-    if (count == 0 || (buffer_count(&a->bases) > 0 && ARCHIVE_ITEMS(struct archive_base, a->bases)->made_ns <= time_ns))
-        return false;
+    if (count == 0) return false;
+    if (archive_base_count(a) > 0 && archive_bases(a)[0].made_ns <= time_ns) return false;
+
     uint64_t ended_ns = 0;
     for (size_t i = 0; i < count; i++) {
         struct archive earlier;
-        if (archive_load(&earlier, a->disk, folders[i].path.text, (char[1]){0}, 1) == 0) {
-            const struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, earlier.logs);
-            const size_t files = ARCHIVE_COUNT(struct archive_log, earlier.logs);
-            const uint64_t read_ns = plan_timely_ns(&earlier, UINT64_MAX); /* the last file may be corrupt */
-            ended_ns = MAX(ended_ns, MAX(read_ns, files > 0 ? logs[files - 1].time_s * 1000000000 : 0));
+        char ignored[1];
+        if (archive_load(&earlier, a->disk, folders[i].path.text, ignored, sizeof ignored) == 0) {
+            const struct archive_log *logs = archive_logs(&earlier);
+            const size_t files = archive_log_count(&earlier);
+
+            /* The last file may be corrupt, but the name still gives a lower bound. */
+            const uint64_t read_ns = plan_timely_ns(&earlier, UINT64_MAX);
+            const uint64_t named_ns = files > 0 ? logs[files - 1].time_s * ARCHIVE_NS_PER_S : 0;
+            ended_ns = MAX(ended_ns, MAX(read_ns, named_ns));
         }
         archive_close(&earlier);
     }
-    /* If `a` begins after that time, and the earlier folders end before, nothing tells which incarnation ran. */
+
+    /* If `a` begins after that time, and the earlier directories end before, nothing tells which incarnation ran. */
     const uint64_t timely_ns = plan_timely_ns(a, time_ns);
     return ended_ns != 0 && (timely_ns != 0 ? timely_ns : time_ns) <= ended_ns;
 }
 
-/* Load the incarnation that ran at the time of `until`, or else the newest that has a base. A folder without incarnations may
- * itself be one. */
+/* Load the incarnation that ran at the time of `until`, or else the newest that has a base. If `path` contains no
+ * incarnations, try `path` as the directory of a single incarnation. */
 static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, const char *path,
                             const struct buffer *list, struct backup_until until, char *why, size_t why_capacity)
 {
     const struct archive_folder *folders = ARCHIVE_ITEMS(struct archive_folder, *list);
     size_t left = ARCHIVE_COUNT(struct archive_folder, *list);
     do {
+        const char *candidate = path;
+        if (left > 0) {
+            left--;
+            candidate = folders[left].path.text;
+        }
+
         archive_close(&plan->archive);
-        int rc = archive_load(&plan->archive, disk, left > 0 ? folders[--left].path.text : path, why, why_capacity);
+        int rc = archive_load(&plan->archive, disk, candidate, why, why_capacity);
         if (rc == 0 && until.kind == BACKUP_UNTIL_TIME && plan_is_earlier(&plan->archive, folders, left, until.value))
             continue;
+
         if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;
+
+        /* Skip only an empty archive. Falling back from one that has data would silently restore an older state. */
         if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
             return text_fail(LOCKSTEP_EGONE, why, why_capacity,
                              "%s: this incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
                              plan->archive.folder.text);
     } while (left > 0);
+
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "%s: has no complete base; name a folder that `lockstep backup follow` has written", path);
 }
 
+/* Translate `until` into plan->end. */
 static int plan_find_end(struct backup_plan *plan, struct backup_until until, char *why, size_t why_capacity)
 {
     struct archive *a = &plan->archive;
     struct plan_scan scan = {.archive = a, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
     const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .entry = plan_scan_entry};
+
+    /* A single file is scanned into an archive with one base, so that the later steps treat both kinds alike. The
+     * sink sets no message of its own. */
     snprintf(why, why_capacity, "out of memory; free some");
     int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
     if (rc == 0) rc = plan_scan_archive(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
+
     plan->end = (struct log_point){scan.last, UINT64_MAX};
     if (until.kind == BACKUP_UNTIL_POSITION)
         plan->end = (struct log_point){UINT64_MAX, MIN(until.value, UINT64_MAX - 1)};
     if (rc != 0 || until.kind != BACKUP_UNTIL_TIME) return rc;
+
     plan->end.index = scan.timely;
     bool is_in_gap = plan->is_folder && scan.timely < scan.last && archive_log_find(a, scan.timely + 1) == NULL;
     if (scan.timely == scan.last)
         text_append(
             plan->doubts, sizeof plan->doubts,
             "the backup has nothing after that time; if the cluster was not idle, the backup had stopped earlier\n");
+
     if (scan.timely != 0 && !is_in_gap) return 0;
     return text_fail(LOCKSTEP_EGONE, why, why_capacity, "%s: that time is %s the backup; " PLAN_ADVICE, a->folder.text,
                      scan.timely != 0 ? "in a gap of" : "before the beginning of");
@@ -335,19 +394,26 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
 {
     const struct archive *a = &plan->archive;
     int rc = LOCKSTEP_ENOTFOUND;
-    for (size_t i = ARCHIVE_COUNT(struct archive_base, a->bases); i-- > 0;) {
-        const struct archive_base *base = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
+    for (size_t i = archive_base_count(a); i-- > 0;) {
+        const struct archive_base *base = &archive_bases(a)[i];
         struct plan_reading r = {.plan = plan, .why = why, .why_capacity = why_capacity};
         if (base->snapshot.index > plan->end.index || archive_base_is_outdated(a, base)) continue;
-        if (base->snapshot.next_position - !is_strict > plan->end.position) continue;
+
+        log_position next = base->snapshot.next_position;
+        log_position end_min = is_strict ? next : next - 1;
+        if (plan->end.position < end_min) continue;
+
+        /* A dry run, without a sink. */
         if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index);
         rc = plan_give_all(&r);
-        if (r.has_left_base || !plan->is_folder || (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EIO)) break;
+        bool base_is_bad = !r.has_left_base && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO);
+        if (!base_is_bad || !plan->is_folder) break;
         snprintf(plan->avoided, sizeof plan->avoided, "%s", why);
     }
     return rc;
 }
 
+/* Collect warnings for a restore that will succeed, but perhaps not exactly as requested. */
 static void plan_find_doubts(struct backup_plan *plan, struct backup_until until)
 {
     const struct machine_record *record = &plan->summary.configuration.configuration.machine;
@@ -355,10 +421,12 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
         plan->archive.corrupt_base - 1 <= plan->summary.base.index)
         snprintf(plan->avoided, sizeof plan->avoided, "%s: is corrupt",
                  archive_base_path(&plan->archive, plan->archive.corrupt_base - 1).text);
+
     if (plan->archive.corrupt_change > plan->summary.base.index)
         text_append(plan->doubts, sizeof plan->doubts,
                     "a later log file with a skip or an upgrade is corrupt; if the restored machine is halted at a "
                     "command, skip it again\n");
+
     bool is_in_base =
         until.kind == BACKUP_UNTIL_POSITION && record->active_index != 0 && record->active_from > until.value;
     bool is_from_start = until.kind != BACKUP_UNTIL_END && !plan->is_folder &&
@@ -378,15 +446,19 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0};
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
+
     int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, until, why, why_capacity) : 0;
     buffer_close(&folders);
     if (rc == 0) rc = plan_find_end(plan, until, why, why_capacity);
     if (rc != 0) return rc;
+
     snprintf(why, why_capacity, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
              plan->archive.folder.text);
     rc = plan_choose_base(plan, true, why, why_capacity);
     if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_capacity);
     if (rc == 0) plan_find_doubts(plan, until);
+
+    /* If the gap matters only because a newer base is corrupt, report the corruption. */
     if (rc == LOCKSTEP_EGONE && plan->avoided[0] != 0)
         return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity, "%s", plan->avoided);
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EGONE : rc;
@@ -394,8 +466,9 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
 
 static bool plan_is_before(const struct entry_base *base, struct backup_until point)
 {
-    return point.kind == BACKUP_UNTIL_TIME ? base->time_ns < point.value
-                                           : point.kind == BACKUP_UNTIL_END || base->next_position <= point.value;
+    if (point.kind == BACKUP_UNTIL_END) return true;
+    if (point.kind == BACKUP_UNTIL_TIME) return base->time_ns < point.value;
+    return base->next_position <= point.value;
 }
 
 int backup_plan_choose_range(struct backup_plan *plan, struct backup_until point, struct archive_range *ret, char *why,
@@ -404,9 +477,11 @@ int backup_plan_choose_range(struct backup_plan *plan, struct backup_until point
     struct buffer list = {0};
     int rc = plan->is_folder ? archive_ranges(&plan->archive, &list, why, why_capacity) : 0;
     const struct archive_range *ranges = ARCHIVE_ITEMS(struct archive_range, list);
+
     *ret = (struct archive_range){.from = backup_head_base(&plan->summary.head), .to = plan->summary.base};
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_range, list); i++)
         if (i == 0 || plan_is_before(&ranges[i].from, point)) *ret = ranges[i];
+
     plan->end = (struct log_point){ret->to.index, UINT64_MAX};
     buffer_close(&list);
     return rc;
@@ -415,8 +490,8 @@ int backup_plan_choose_range(struct backup_plan *plan, struct backup_until point
 void backup_plan_begin_before(struct backup_plan *plan, const struct archive_range *range, struct backup_until point)
 {
     const struct archive *a = &plan->archive;
-    for (size_t i = 0; plan->is_folder && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
-        const struct archive_base *base = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
+    for (size_t i = 0; plan->is_folder && i < archive_base_count(a); i++) {
+        const struct archive_base *base = &archive_bases(a)[i];
         const raft_index index = base->snapshot.index;
         const bool is_nearer = index > range->from.index && index <= range->to.index &&
                                plan_is_before(&base->snapshot, point) && !archive_base_is_outdated(a, base);

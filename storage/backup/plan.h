@@ -3,7 +3,7 @@
  *
  * BK4: the history ends exactly there, even within a log entry. A skip or an upgrade comes later in the log than the
  * commands that it is about. If the end lies between the two, that entry is written again after the end.
- * Thread: the caller's. Waits for the disk; allocates; writes nothing. `why` is a sentence for the user. */
+ * Thread: the caller's. Waits for the disk; allocates; writes nothing. `why` is a message for the user. */
 #ifndef LOCKSTEP_STORAGE_BACKUP_PLAN_H
 #define LOCKSTEP_STORAGE_BACKUP_PLAN_H
 
@@ -15,31 +15,36 @@ struct backup_until {
 };
 
 struct backup_plan {
-    /* Of the history that backup_plan_read() gives. After an error in the file `base`, summary.bytes is the place. */
+    /* Of the history that backup_plan_read() produces. After an error in the file `base`, summary.bytes is the
+     * offset. */
     struct backup_summary summary;
     struct archive archive;   /* of a file: its one base and its changes */
     struct archive_path base; /* the file with the snapshot */
     bool is_folder;
     char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
-    char doubts[1024];    /* lines "problem; advice" about what may differ from what the user has asked for */
+    char doubts[1024];    /* warnings, as lines of "problem; advice", where the result may differ from the request */
     struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */
 };
 
 /* Choose the base, and check every byte that is needed. backup_plan_close() must follow, also after an error.
- * path  a file; the folder of a continuous backup, for the incarnation that ran at the time, or else the newest;
- *       or the folder of one incarnation
+ * path  a file; the directory of a continuous backup, for the incarnation that ran at the time, or else the newest;
+ *       or the directory of one incarnation
  * EGONE: the backup does not reach that point. ECORRUPT, EVERSION, ENOTFOUND, EINVAL, EIO, ENOMEM. */
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
                      char *why, size_t why_capacity);
+
 /* Give the history to a sink. The head's field `last` is not final. Errors as above, and those of the sink, which
  * leave `why` unchanged. */
 int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
-/* For a reader of the whole past, after backup_plan_open() without a limit: choose the stretch of the archive without a gap that has
- * `point`, or else the nearest stretch, and let the history end with that stretch. Errors as archive_ranges(). */
+
+/* For readers of the whole history, after backup_plan_open() without a limit: choose the gapless range that contains
+ * `point`, or else the nearest one, and end the history with that range. Errors as for archive_ranges(). */
 int backup_plan_choose_range(struct backup_plan *plan, struct backup_until point, struct archive_range *ret, char *why,
                              size_t why_capacity);
-/* Let the history begin with the newest base of that stretch that has no command from `point` on, or else with its oldest base. */
+
+/* Begin the history with the range's newest base that lies entirely before `point`, or else with the oldest base. */
 void backup_plan_begin_before(struct backup_plan *plan, const struct archive_range *range, struct backup_until point);
+
 void backup_plan_close(struct backup_plan *plan);
 
 #endif

@@ -34,7 +34,7 @@ struct archive_path points_shard_folder(const char *directory, uint32_t shard)
     return path;
 }
 
-/* file  NULL = the folder */
+/* The path of a file of points, or of their directory if `file` is NULL. */
 static struct archive_path points_path(const char *directory, const struct points_file *file)
 {
     struct archive_path path = {""};
@@ -45,13 +45,18 @@ static struct archive_path points_path(const char *directory, const struct point
     return path;
 }
 
-/* Only the very names that this file would write count. */
+/* Parse a file name. The name is formatted again and compared, so only names that this module writes are accepted. */
 static void points_on_name(void *files, const char *name)
 {
     uint64_t numbers[3] = {0};
     char *end = (char *)(uintptr_t)name;
-    for (int i = 0; i < 3; i++) numbers[i] = strtoull(end + (*end == '-'), &end, 10);
-    const struct points_file file = {numbers[0], numbers[1], numbers[2], *end != 0};
+    for (int i = 0; i < 3; i++) {
+        if (*end == '-') end++;
+        numbers[i] = strtoull(end, &end, 10);
+    }
+
+    const struct points_file file = {
+        .block = numbers[0], .count = numbers[1], .time_s = numbers[2], .is_unfinished = *end != 0};
     const struct archive_path path = points_path("", &file);
     if (strcmp(strrchr(path.text, '/') + 1, name) == 0) (void)buffer_append(files, &file, sizeof file);
 }
@@ -59,16 +64,18 @@ static void points_on_name(void *files, const char *name)
 static int points_compare_files(const void *one, const void *other)
 {
     const struct points_file *a = one, *b = other;
-    return a->block != b->block ? (a->block < b->block) - (a->block > b->block)
-                                : (a->count < b->count) - (a->count > b->count);
+    if (a->block != b->block) return a->block > b->block ? -1 : 1;
+    if (a->count != b->count) return a->count > b->count ? -1 : 1;
+    return 0;
 }
 
-/* The newest first. The caller closes *ret. */
+/* List the files, newest first. The caller closes *ret. */
 static int points_list(const struct disk *disk, const char *directory, struct buffer *ret)
 {
     const struct archive_path folder = points_path(directory, NULL);
     buffer_open(ret, SIZE_MAX / 4);
     int rc = disk->list(disk->context, folder.text, points_on_name, ret);
+
     if (buffer_count(ret) > 0)
         qsort(ARCHIVE_ITEMS(struct points_file, *ret), ARCHIVE_COUNT(struct points_file, *ret),
               sizeof(struct points_file), points_compare_files);
@@ -92,9 +99,11 @@ static int points_load(const struct disk *disk, const char *path, struct points_
     if (rc == 0) rc = disk->pread(file, r->bytes, sizeof r->bytes, 0, &r->count);
     disk->close(file);
     if (rc != 0) return rc;
+
     memcpy(&head, r->bytes, sizeof head);
     if (r->count < sizeof head || head.magic != POINTS_MAGIC || head.crc != storage_record_crc(r->bytes, r->count))
         return LOCKSTEP_ECORRUPT;
+
     r->version = head.version;
     return FORMAT_IS_READ(BACKUP_POINTS, head.version) ? 0 : LOCKSTEP_EVERSION;
 }
@@ -104,9 +113,11 @@ static bool points_next(struct points_reading *r, size_t *at)
 {
     if (r->count - *at < point_bytes(0)) return false;
     memcpy(&r->point, r->bytes + *at, point_bytes(0));
+
     if (r->point.count > POINT_SHARDS_MAX || r->count - *at < point_bytes(r->point.count)) return false;
     memcpy(&r->point, r->bytes + *at, point_bytes(r->point.count));
     *at += point_bytes(r->point.count);
+
     for (struct point_shard *shard = r->point.shards; shard < r->point.shards + r->point.count; shard++) {
         shard->version[sizeof shard->version - 1] = 0;
         if (shard->number == 0 || shard->number > POINT_SHARDS_MAX) return false;
@@ -123,27 +134,37 @@ int points_read(const struct disk *disk, const char *directory,
     struct archive_path path = points_path(directory, NULL);
     int rc = points_list(disk, directory, &list);
     if (r == NULL) rc = LOCKSTEP_ENOMEM;
-    const struct points_file *files = ARCHIVE_ITEMS(struct points_file, list), *read = NULL;
-    bool goes_on = true;
+
+    const struct points_file *files = ARCHIVE_ITEMS(struct points_file, list);
+    const struct points_file *read = NULL;
+    bool wants_more = true;
     int corruption = 0;
-    for (size_t i = 0; rc == 0 && goes_on && i < ARCHIVE_COUNT(struct points_file, list); i++) {
+    for (size_t i = 0; rc == 0 && wants_more && i < ARCHIVE_COUNT(struct points_file, list); i++) {
+        /* A block's newest file has all of the block's points. The older files serve only if that one is unreadable. */
         if (files[i].is_unfinished || (read != NULL && read->block == files[i].block)) continue;
+
         path = points_path(directory, &files[i]);
         rc = points_load(disk, path.text, r);
         if (rc == 0) read = &files[i];
-        for (size_t at = sizeof(struct points_head); rc == 0 && goes_on && visit != NULL && points_next(r, &at);)
-            goes_on = visit(context, &r->point);
+
+        size_t at = sizeof(struct points_head);
+        if (rc == 0 && visit != NULL)
+            while (wants_more && points_next(r, &at)) wants_more = visit(context, &r->point);
+
         if (rc == LOCKSTEP_ECORRUPT)
             corruption =
                 text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path.text);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
+
     if (rc == LOCKSTEP_EVERSION)
         (void)text_fail(rc, why, why_capacity, "%s: %s", path.text, format_refusal(r->version).text);
     free(r);
     buffer_close(&list);
+
     if (rc == LOCKSTEP_EVERSION) return rc;
-    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL) return rc == 0 ? corruption : LOCKSTEP_ENOTFOUND;
+    if (rc == 0) return corruption;
+    if (rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL) return LOCKSTEP_ENOTFOUND;
     return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; check the disk", path.text,
                      lockstep_error_text(rc));
 }
@@ -164,26 +185,34 @@ int points_begin(const struct points_writer *w, char *why, size_t why_capacity)
     return rc == 0 ? 0 : points_fail(rc, w->directory, why, why_capacity);
 }
 
-/* The newest block stays whole. */
+/* Begin a new block, and remove unfinished, superseded and expired files. The newest existing block keeps all of its
+ * finished files. */
 static int points_begin_block(struct points_writer *w, uint64_t now_ns)
 {
     struct buffer list;
     int rc = points_list(w->disk, w->directory, &list);
-    const struct points_file *files = ARCHIVE_ITEMS(struct points_file, list), *kept = NULL, *newest = NULL;
+    const struct points_file *files = ARCHIVE_ITEMS(struct points_file, list);
     const size_t count = ARCHIVE_COUNT(struct points_file, list);
+
+    const struct points_file *kept = NULL, *newest = NULL;
     for (size_t i = 0; rc == 0 && i < count; i++) {
         const struct points_file *file = &files[i];
         if (newest == NULL && !file->is_unfinished) newest = file;
         const bool is_merged = kept != NULL && kept->block == file->block;
-        const bool has_expired = file->time_s < (now_ns - MIN(now_ns, w->keep_ns)) / 1000000000;
+        const bool has_expired = file->time_s < (now_ns - MIN(now_ns, w->keep_ns)) / ARCHIVE_NS_PER_S;
+
         const struct archive_path path = points_path(w->directory, file);
         if (file->is_unfinished || (file->block != newest->block && (is_merged || has_expired)))
             (void)w->disk->unlink(w->disk->context, path.text);
         else
             kept = file;
     }
-    if (rc == 0) w->block = MAX(w->block, count > 0 ? files->block : 0) + 1;
-    if (rc == 0) w->count = 0;
+
+    if (rc == 0) {
+        uint64_t newest_block = count > 0 ? files[0].block : 0;
+        w->block = MAX(w->block, newest_block) + 1;
+        w->count = 0;
+    }
     buffer_close(&list);
     return rc;
 }
@@ -191,11 +220,14 @@ static int points_begin_block(struct points_writer *w, uint64_t now_ns)
 int points_add(struct points_writer *w, const struct restore_point *point, uint64_t wall_ns, char *why,
                size_t why_capacity)
 {
-    struct points_head head = {POINTS_MAGIC, 0, FORMAT_WRITTEN(BACKUP_POINTS, FORMAT_LEVEL_MIN), 0};
+    struct points_head head = {.magic = POINTS_MAGIC, .version = FORMAT_WRITTEN(BACKUP_POINTS, FORMAT_LEVEL_MIN)};
     struct backup_writer writer;
     struct buffer next;
+
     const bool is_full = w->count == BLOCK_POINTS || buffer_count(&w->points) >= BLOCK_BYTES;
     int rc = w->count == 0 || is_full ? points_begin_block(w, MIN(point->time_ns, wall_ns)) : 0;
+
+    /* The header is in the buffer only for the checksum. The points are kept for the next call. */
     buffer_open(&next, SIZE_MAX / 4);
     (void)buffer_append(&next, &head, sizeof head);
     (void)buffer_append(&next, point, point_bytes(point->count));
@@ -205,15 +237,20 @@ int points_add(struct points_writer *w, const struct restore_point *point, uint6
         buffer_close(&next);
         return points_fail(rc, w->directory, why, why_capacity);
     }
-    const struct archive_path path =
-        points_path(w->directory, &(struct points_file){w->block, w->count + 1, point->time_ns / 1000000000, false});
+
+    const struct points_file file = {
+        .block = w->block, .count = w->count + 1, .time_s = point->time_ns / ARCHIVE_NS_PER_S};
+    const struct archive_path path = points_path(w->directory, &file);
     head.crc = storage_record_crc(buffer_bytes(&next), buffer_count(&next));
     buffer_consume(&next, sizeof head);
+
     rc = backup_writer_open(&writer, &(struct backup_target){w->disk, path.text, NULL}, why, why_capacity);
-    if (rc == 0)
-        rc = backup_writer_close(
-            &writer, backup_write_bytes(&writer, &head, sizeof head, buffer_bytes(&next), buffer_count(&next)), why,
-            why_capacity);
+    if (rc == 0) {
+        rc = backup_write_bytes(&writer, &head, sizeof head, buffer_bytes(&next), buffer_count(&next));
+        rc = backup_writer_close(&writer, rc, why, why_capacity);
+    }
+
+    /* After a failure the buffer holds a point that was not stored, so the next call begins a new block. */
     buffer_close(&w->points);
     w->points = next;
     w->count = rc == 0 ? w->count + 1 : 0;

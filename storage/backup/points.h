@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* points.h - the restore points in the backup of an application with shards (SH10):
  *
- *   DIR/NUMBER-CLUSTERID/              the archives (archive.h) of shard 1, which go on those of the cluster that it was before
+ *   DIR/NUMBER-CLUSTERID/              the archives (archive.h) of shard 1, continuing those from before sharding
  *   DIR/shard-N/NUMBER-CLUSTERID/      those of each further shard
  *   DIR/points/BLOCK-COUNT-SECONDS     COUNT restore points, the newest first; SECONDS is the time of the newest
  *
  *   a file   0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 zero u32  16 the points, each up to its last shard
  *
- * Each point gets a new file, which also has the earlier points of its block, so a file never changes (BK2). The files with fewer
- * points stay until the next block has ended, for a copy that has begun.
- * Thread: the caller's. Waits for the disk; allocates. All files are untrusted input. `why` is a sentence for the user. */
+ * Each point gets a new file, which repeats the earlier points of its block, so a file never changes (BK2). The files
+ * with fewer points stay until the next block has ended, so that a copy in progress still finds them.
+ * Thread: the caller's. Waits for the disk; allocates. All files are untrusted input. `why` is a message for the
+ * user. */
 #ifndef LOCKSTEP_STORAGE_BACKUP_POINTS_H
 #define LOCKSTEP_STORAGE_BACKUP_POINTS_H
 
@@ -25,15 +26,16 @@ struct restore_point {
         uint32_t number, folder; /* of the shard, and of its archive */
         uint64_t cluster_id;
         log_position position;
-        char version[32]; /* of the machine, for people */
+        char version[32]; /* of the state machine, for display */
     } shards[POINT_SHARDS_MAX];
 };
 
-/* The folder with the archives of a shard. */
+/* The directory with the archives of a shard. */
 struct archive_path points_shard_folder(const char *directory, uint32_t shard);
 
-/* Call `visit` for each point, the newest first, until `visit` returns false. visit  NULL = only check the files
- * ECORRUPT: a corrupt file was left out, and the other points were visited. ENOTFOUND: this is no backup of shards. EVERSION, EIO, ENOMEM. */
+/* Call `visit` for each point, newest first, until `visit` returns false. With a NULL `visit`, only check the files.
+ * ECORRUPT: a corrupt file was skipped, and the other points were visited. ENOTFOUND: not a backup of shards.
+ * EVERSION, EIO, ENOMEM. */
 int points_read(const struct disk *disk, const char *directory,
                 bool (*visit)(void *context, const struct restore_point *point), void *context, char *why,
                 size_t why_capacity);
@@ -47,9 +49,10 @@ struct points_writer {
     struct buffer points;
 };
 
-/* Make the folder the backup of an application. EINVAL, EIO, ENOSPC. */
+/* Mark the directory as the backup of a sharded application. EINVAL, EIO, ENOSPC. */
 int points_begin(const struct points_writer *writer, char *why, size_t why_capacity);
-/* Make a point durable, and remove the blocks that are older than keep_ns, by its time and by `wall_ns` (BK3). EINVAL, EIO, ENOSPC, ENOMEM. */
+/* Store a point durably, and remove the blocks that are older than keep_ns both by the point's time and by wall_ns
+ * (BK3). EINVAL, EIO, ENOSPC, ENOMEM. */
 int points_add(struct points_writer *writer, const struct restore_point *point, uint64_t wall_ns, char *why,
                size_t why_capacity);
 

@@ -34,16 +34,19 @@ static int restore_begin(const struct restore_options *options, const struct ide
     snprintf(incarnation.member.name, sizeof incarnation.member.name, "%s", options->node);
     snprintf(incarnation.member.client, sizeof incarnation.member.client, "%s", options->client);
     snprintf(incarnation.member.peer, sizeof incarnation.member.peer, "%s", options->peer);
+
     struct storage_options storage = storage_of(options, identity);
     struct builder *builder = NULL;
     storage.new_incarnation = &incarnation;
     int rc = builder_open(&storage, &builder, why, why_capacity);
     if (rc != 0) return rc;
+
     const struct storage_recovered *recovered = builder_recovered(builder);
     *ret = (struct restore_result){.bootstrap = identity->bootstrap,
                                    .member_id = identity->member_id,
                                    .configuration = recovered->configurations[recovered->configuration_count - 1],
                                    .last = recovered->last};
+
     /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the
      * node stores them later. */
     (void)builder_finish(builder);
@@ -66,9 +69,12 @@ struct restoring {
 static int take_head(void *context, const struct backup_head *head)
 {
     struct restoring *r = context;
+
+    /* Keep the bootstrap record, which the log builds on. Only the cluster's name may change. */
     r->identity.bootstrap = head->bootstrap;
     memset(r->identity.bootstrap.cluster, 0, sizeof r->identity.bootstrap.cluster);
     snprintf(r->identity.bootstrap.cluster, sizeof r->identity.bootstrap.cluster, "%s", r->options->cluster);
+
     r->snapshot = head->snapshot;
     struct storage_options storage = storage_of(r->options, &r->identity);
     r->configuration.index = head->configuration.index;
@@ -76,10 +82,12 @@ static int take_head(void *context, const struct backup_head *head)
         storage.uncommitted_bytes_max = head->configuration.configuration.uncommitted_bytes_max;
         r->configuration.count = configuration_write(&head->configuration.configuration, r->configuration.bytes);
     }
+
     return builder_open(&storage, &r->builder, r->why, r->why_capacity);
 }
 
-static int took(struct restoring *r, int rc)
+/* Pass on a builder's result, with the builder's message after an error. */
+static int restore_builder_result(struct restoring *r, int rc)
 {
     if (rc != 0) snprintf(r->why, r->why_capacity, "%s", builder_why(r->builder));
     return rc;
@@ -88,19 +96,19 @@ static int took(struct restoring *r, int rc)
 static int restore_take_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct restoring *r = context;
-    return took(r, builder_snapshot(r->builder, &r->snapshot, bytes, count));
+    return restore_builder_result(r, builder_snapshot(r->builder, &r->snapshot, bytes, count));
 }
 
 static int take_snapshot_end(void *context)
 {
     struct restoring *r = context;
-    return took(r, builder_install(r->builder, &r->snapshot, &r->configuration));
+    return restore_builder_result(r, builder_install(r->builder, &r->snapshot, &r->configuration));
 }
 
 static int restore_take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct restoring *r = context;
-    return took(r, builder_entry(r->builder, entry, header));
+    return restore_builder_result(r, builder_entry(r->builder, entry, header));
 }
 
 static int restore_take_file(void *context, const struct version_file *file)
@@ -115,11 +123,12 @@ static int restore_take_file(void *context, const struct version_file *file)
     return rc;
 }
 
-/* On a new host, the node's folder for the journal may be missing. The disk itself must be mounted: see
+/* On a new host, the node's directory for the journal may be missing. The disk itself must be mounted: see
  * server_run(). */
 static int journal_directory_make(const struct storage_options *storage, char *why, size_t why_capacity)
 {
     if (storage->journal_directory == NULL) return 0;
+
     int rc = storage->disk->make_directory(storage->disk->context, storage->journal_directory);
     if (rc != 0)
         snprintf(why, why_capacity, "journal directory %s: cannot be made: %s; make the folder above it",
@@ -140,16 +149,22 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
                                      .entry = restore_take_entry,
                                      .file = restore_take_file};
     lk_assert(options->random_id != 0 && options->cluster_id != 0);
+
     int rc =
         storage_journal_absent(disk, options->storage.directory, options->storage.journal_directory, why, why_capacity);
     if (rc == 0) rc = journal_directory_make(&options->storage, why, why_capacity);
     if (rc == 0) rc = identity_claim(disk, options->storage.directory, &directory, why, why_capacity);
     if (rc != 0) return rc;
+
+    /* First rebuild the old log as it was. */
     r.identity = (struct identity){.member_id = options->random_id, .state = IDENTITY_COMPLETE};
     snprintf(r.identity.name, sizeof r.identity.name, "%s", options->node);
     rc = backup_plan_read(backup, &sink, why, why_capacity);
-    if (rc == 0) rc = took(&r, builder_finish(r.builder));
+    if (rc == 0) rc = restore_builder_result(&r, builder_finish(r.builder));
     builder_close(r.builder);
+
+    /* Then reopen the storage as a new incarnation. The identity is written last, so that no node can start from a
+     * partly restored directory. */
     if (rc == 0) rc = restore_begin(options, &r.identity, ret, why, why_capacity);
     if (rc == 0) {
         /* The bootstrap record names members of the old cluster. This member was admitted by the new configuration. */
@@ -159,6 +174,7 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
             snprintf(why, why_capacity, "data directory %s: its identity cannot be stored: %s; check the disk",
                      options->storage.directory, lockstep_error_text(rc));
     }
+
     if (rc != 0)
         text_append(why, why_capacity, ". Delete the unfinished %s before you try again", options->storage.directory);
     identity_close(directory);
@@ -176,10 +192,12 @@ int restore_from_survivor(const struct restore_options *options, struct restore_
     int rc = identity_open(options->storage.disk, path, options->node, options->random_id, &directory, &identity, why,
                            why_capacity);
     if (rc != 0) return rc;
+
     if (identity.state != IDENTITY_COMPLETE)
         rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                        "data directory %s: the node was never part of a cluster; start it as it is", path);
     if (rc == 0) rc = restore_begin(options, &identity, ret, why, why_capacity);
+
     identity_close(directory);
     return rc;
 }

@@ -15,8 +15,7 @@
 #include "storage/storage.h"
 
 struct restore_options {
-    struct storage_options
-        storage; /* restore_from_backup() and restore_from_survivor() set member_id, random_id, level and bootstrap */
+    struct storage_options storage; /* the functions below set member_id, random_id, level and bootstrap */
     const char *cluster, *node;     /* names */
     const char *client, *peer;      /* addresses of the node */
     uint64_t cluster_id, random_id; /* new random numbers */
@@ -30,7 +29,7 @@ struct restore_result {
 };
 
 /* Make a data directory from a backup. The directory must be new, or hold no files of a node. Its identity is written
- * in the last step, so every start refuses a half-built directory.
+ * in the last step, so every start rejects a half-built directory.
  * EEXIST, EIO, ENOSPC, EINVAL, ENOMEM; ECORRUPT: the backup has changed since the plan was made. */
 int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
                         char *why, size_t why_capacity);
