@@ -10,10 +10,22 @@
 #include "lockstep/errors.h"
 
 enum {
+    MESSAGE_FROM_AT = 8,
+    MESSAGE_TO_AT = 16,
+    MESSAGE_TERM_AT = 24,
     MESSAGE_HEAD_BYTES = 32,
+
     HANDSHAKE_TEXTS_AT = 64,
     HANDSHAKE_ADDRESS_AT = HANDSHAKE_TEXTS_AT + 4 * TRANSPORT_NAME_BYTES_MAX,
     HANDSHAKE_CLIENT_AT = HANDSHAKE_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX,
+
+    /* Relative to the end of the reply's handshake. */
+    REPLY_CODE_AT = 4,
+    REPLY_BOOT_AT = 8,
+    REPLY_INDEX_AT = 16,
+    REPLY_TERM_AT = 24,
+    REPLY_FROM_AT = 32,
+    REPLY_REASON_AT = 40,
 };
 _Static_assert(offsetof(struct transport_handshake, cluster) == HANDSHAKE_TEXTS_AT, "the format in peer_message.h");
 _Static_assert(sizeof(struct transport_handshake) == PEER_HANDSHAKE_BYTES, "a handshake must have no padding");
@@ -61,13 +73,15 @@ size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RA
     const struct layout *layout = &layouts[message->type];
     const uint8_t *from = (const uint8_t *)message;
     size_t bytes = MESSAGE_HEAD_BYTES;
+
     memset(to, 0, PEER_RAFT_BYTES_MAX);
     to[0] = message->type;
     for (unsigned bit = 0; layout->flags[bit].bytes != 0; bit++)
         to[1] |= (uint8_t)(from[layout->flags[bit].offset] << bit);
-    little_put64(to + 8, message->from);
-    little_put64(to + 16, message->to);
-    little_put64(to + 24, message->term);
+    little_put64(to + MESSAGE_FROM_AT, message->from);
+    little_put64(to + MESSAGE_TO_AT, message->to);
+    little_put64(to + MESSAGE_TERM_AT, message->term);
+
     for (const struct field *field = layout->numbers; field->bytes != 0; field++) {
         lk_assert(bytes + field->bytes <= PEER_RAFT_BYTES_MAX);
         memcpy(to + bytes, from + field->offset, field->bytes); /* hosts are little-endian: proto/log/entry.c */
@@ -80,16 +94,22 @@ int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret)
 {
     static const uint8_t zeros[8];
     if (bytes < MESSAGE_HEAD_BYTES || at[0] == 0 || at[0] >= RAFT_MESSAGE_TYPES) return LOCKSTEP_EPROTO;
+
     const struct layout *layout = &layouts[at[0]];
     struct raft_message message;
-    uint8_t *to = memset(&message, 0, sizeof message);
+    memset(&message, 0, sizeof message);
+    uint8_t *to = (uint8_t *)&message;
     message.type = at[0];
-    message.from = little_get64(at + 8);
-    message.to = little_get64(at + 16);
-    message.term = little_get64(at + 24);
+    message.from = little_get64(at + MESSAGE_FROM_AT);
+    message.to = little_get64(at + MESSAGE_TO_AT);
+    message.term = little_get64(at + MESSAGE_TERM_AT);
 
+    /* Any bit that remains is a flag that this type does not have. */
     unsigned flags = at[1];
-    for (const struct field *flag = layout->flags; flag->bytes != 0; flag++, flags >>= 1) to[flag->offset] = flags & 1;
+    for (const struct field *flag = layout->flags; flag->bytes != 0; flag++) {
+        to[flag->offset] = flags & 1;
+        flags >>= 1;
+    }
     if (flags != 0 || memcmp(at + 2, zeros, 6) != 0) return LOCKSTEP_EPROTO;
 
     size_t used = MESSAGE_HEAD_BYTES;
@@ -99,6 +119,7 @@ int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret)
         used += field->bytes;
     }
     if (used != bytes) return LOCKSTEP_EPROTO;
+
     *ret = message;
     return 0;
 }
@@ -109,10 +130,12 @@ static bool text_ok(const char *text, size_t capacity)
 {
     size_t length = strnlen(text, capacity);
     if (length == capacity) return false;
+
     for (size_t i = 0; i < length; i++) {
         unsigned char c = (unsigned char)text[i];
-        if (c < 0x20 || c > 0x7e) return false;
+        if (c < ' ' || c > '~') return false;
     }
+
     for (size_t i = length; i < capacity; i++)
         if (text[i] != 0) return false;
     return true;
@@ -129,6 +152,8 @@ static void put_text(uint8_t *at, const char *text, size_t capacity)
 void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES])
 {
     memcpy(to, handshake, PEER_HANDSHAKE_BYTES);
+
+    /* The struct is the wire format, except that the strings may have stale bytes after their terminators. */
     const char *texts[] = {handshake->cluster, handshake->name, handshake->machine, handshake->machine_version};
     for (size_t i = 0; i < 4; i++)
         put_text(to + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, texts[i], TRANSPORT_NAME_BYTES_MAX);
@@ -137,9 +162,10 @@ void peer_handshake_write(const struct transport_handshake *handshake, uint8_t t
     put_text(to + offsetof(struct transport_handshake, commit), handshake->commit, sizeof handshake->commit);
 }
 
-/* Read the beginning of a message that must have `whole_bytes`. */
+/* Read the handshake at the beginning of a message that must be whole_bytes long. */
 static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_bytes, struct transport_handshake *ret)
 {
+    /* Check the level before the length, which may differ at other levels (U9). */
     struct transport_handshake h = {0};
     if (bytes < PEER_HANDSHAKE_FIXED_BYTES) return LOCKSTEP_EPROTO;
     memcpy(&h, at, PEER_HANDSHAKE_FIXED_BYTES);
@@ -147,6 +173,7 @@ static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_by
         *ret = h;
         return LOCKSTEP_EVERSION;
     }
+
     if (bytes != whole_bytes) return LOCKSTEP_EPROTO;
     memcpy(&h, at, sizeof h);
     const char *texts[] = {h.cluster, h.name, h.machine, h.machine_version};
@@ -155,6 +182,7 @@ static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_by
     if (!text_ok(h.address, sizeof h.address) || !text_ok(h.client, sizeof h.client) ||
         !text_ok(h.commit, sizeof h.commit))
         return LOCKSTEP_EPROTO;
+
     *ret = h;
     return 0;
 }
@@ -166,17 +194,19 @@ int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handsh
 
 void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES])
 {
+    /* A rejection does not identify this node, so the name field is free to carry the leader's name. */
     struct transport_handshake handshake = reply->handshake;
     if (!reply->accepted) memcpy(handshake.name, reply->known.leader, sizeof handshake.name);
     peer_handshake_write(&handshake, to);
+
     to += PEER_HANDSHAKE_BYTES;
     little_put32(to, reply->accepted ? 1 : 0);
-    little_put32(to + 4, (uint32_t)reply->code);
-    little_put64(to + 8, reply->known.boot);
-    little_put64(to + 16, reply->known.index);
-    little_put64(to + 24, reply->known.term);
-    little_put64(to + 32, reply->known.from);
-    put_text(to + 40, reply->reason, TRANSPORT_REASON_BYTES_MAX);
+    little_put32(to + REPLY_CODE_AT, (uint32_t)reply->code);
+    little_put64(to + REPLY_BOOT_AT, reply->known.boot);
+    little_put64(to + REPLY_INDEX_AT, reply->known.index);
+    little_put64(to + REPLY_TERM_AT, reply->known.term);
+    little_put64(to + REPLY_FROM_AT, reply->known.from);
+    put_text(to + REPLY_REASON_AT, reply->reason, TRANSPORT_REASON_BYTES_MAX);
 }
 
 int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_handshake_reply *ret)
@@ -185,19 +215,24 @@ int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_hands
     int rc = handshake_read_first(at, bytes, PEER_HANDSHAKE_REPLY_BYTES, &r.handshake);
     if (rc == LOCKSTEP_EVERSION) *ret = r;
     if (rc != 0) return rc;
+
     at += PEER_HANDSHAKE_BYTES;
     r.accepted = little_get32(at) == 1;
-    r.code = (int32_t)little_get32(at + 4);
-    r.known = (struct transport_known){.boot = little_get64(at + 8),
-                                       .index = little_get64(at + 16),
-                                       .term = little_get64(at + 24),
-                                       .from = little_get64(at + 32)};
-    if ((!r.accepted && little_get32(at) != 0) || r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
+    r.code = (int32_t)little_get32(at + REPLY_CODE_AT);
+    r.known = (struct transport_known){.boot = little_get64(at + REPLY_BOOT_AT),
+                                       .index = little_get64(at + REPLY_INDEX_AT),
+                                       .term = little_get64(at + REPLY_TERM_AT),
+                                       .from = little_get64(at + REPLY_FROM_AT)};
+
+    if (little_get32(at) > 1) return LOCKSTEP_EPROTO;
+    if (r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
+
     if (!r.accepted) {
         memcpy(r.known.leader, r.handshake.name, sizeof r.known.leader);
         memset(r.handshake.name, 0, sizeof r.handshake.name);
     }
-    memcpy(r.reason, at + 40, sizeof r.reason);
+
+    memcpy(r.reason, at + REPLY_REASON_AT, sizeof r.reason);
     if (!text_ok(r.reason, sizeof r.reason)) return LOCKSTEP_EPROTO;
     *ret = r;
     return 0;

@@ -5,15 +5,16 @@
  *   message   0 type u8   1 flags u8   2 zero (6 bytes)   8 from   16 to   24 term   32 numbers
  *             layouts[] in peer_message.c lists the flags and numbers of each type.
  *   handshake 0 format_level u32  4 format_levels: min u32, max u32  12 level u32  16 cluster_id  24 member_id  32 boot
- *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
- *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
+ *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64
+ *             bytes each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *             864 listen_host: 16 bytes  880 commit: 16 bytes, padded
- *   reply     0 handshake of the answering node; if refused, only its format levels, and known.leader as the name
- *             896 accepted u32  900 error code of a refusal, i32  904 known.boot  912 known.index  920 known.term
+ *   reply     0 handshake of the answering node; if rejected, only its format levels, and known.leader as the name
+ *             896 accepted u32  900 error code of a rejection, i32  904 known.boot  912 known.index  920 known.term
  *             928 known.from  936 reason: 256 bytes
  *
- * U9: the peer header of a handshake or a reply, and the first 16 bytes of its fields, never change. The rest has the layout of
- * format_level, or without a cluster that of format_levels.min. So any two builds can tell why they do not work together.
+ * U9: the peer header of a handshake or a reply, and the first 16 bytes of its fields, never change. The rest has the
+ * layout of format_level or, without a cluster, of format_levels.min. So any two builds can report why they are
+ * incompatible.
  * The length of a message is determined by its type; any other length is an error. Any thread; pure functions. */
 #ifndef LOCKSTEP_TRANSPORT_PEER_MESSAGE_H
 #define LOCKSTEP_TRANSPORT_PEER_MESSAGE_H

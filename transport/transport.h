@@ -29,21 +29,21 @@
 #include "storage/log/ring.h"
 
 enum { TRANSPORT_NAME_BYTES_MAX = 64, TRANSPORT_ADDRESS_BYTES_MAX = 272, TRANSPORT_REASON_BYTES_MAX = 256 };
-enum {
-    TRANSPORT_APPEND_BYTES_MAX = 1 << 20
-}; /* most bytes of entries in an AppendEntries; a single larger entry is allowed */
+
+/* The maximum size of the entries in one AppendEntries. A single larger entry is allowed. */
+enum { TRANSPORT_APPEND_BYTES_MAX = 1 << 20 };
 
 enum transport_message_type {
     MESSAGE_UNKNOWN = 0,         /* never sent: a type of a newer version, which the node counts and ignores */
     MESSAGE_HANDSHAKE = 1,       /* the dialler's first message on every connection */
-    MESSAGE_HANDSHAKE_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
+    MESSAGE_HANDSHAKE_REPLY = 2, /* the only message from acceptor to dialler: accepted, or rejected with a reason */
     MESSAGE_RAFT = 3,            /* a raft_message; an AppendEntries has entries as its body */
     MESSAGE_BOOTSTRAP = 4,       /* bootstraps the cluster; the node defines the body */
     MESSAGE_FORWARD = 5,         /* a client's command or query, for the leader */
     MESSAGE_FORWARD_REPLY = 6,
     MESSAGE_FETCH = 7, /* asks for an entry, or for a chunk of a snapshot or of a version's file */
     MESSAGE_FETCH_REPLY = 8,
-    MESSAGE_REPORT = 9, /* the hashes of the sender's machine, and the sender's health */
+    MESSAGE_REPORT = 9, /* the sender's state hashes and health */
     MESSAGE_TYPES,      /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node
@@ -51,8 +51,8 @@ enum transport_message_type {
     MESSAGE_HANGUP = 255,
 };
 
-/* How a node introduces itself. Nodes with a different cluster or machine, or without a common format level, refuse each other.
- * The struct has the layout of the message (peer_message.h). */
+/* How a node introduces itself. Nodes reject each other if their cluster or state machine differs, or if they have
+ * no format level in common. The struct has the layout of the message (peer_message.h). */
 struct transport_handshake {
     uint32_t format_level;              /* U9: in force at the node; 0 = the node has no cluster yet */
     struct format_levels format_levels; /* at which the node's build runs */
@@ -89,7 +89,7 @@ struct transport_known {
     raft_index index; /* newest committed entry that the peer acknowledged; 0 = none */
     raft_term term;
     raft_member from;                      /* member id of the node that remembers; 0 = nothing is remembered */
-    char leader[TRANSPORT_NAME_BYTES_MAX]; /* I4: only in a refusal, the leader of the answering node; "" = not told */
+    char leader[TRANSPORT_NAME_BYTES_MAX]; /* in a rejection: the current leader, or "" (I4) */
 };
 
 /* A received message. Its pointers are valid until `consume`. A large message is handed out with
@@ -104,7 +104,7 @@ struct transport_message {
     size_t body_bytes;
 };
 
-/* A message to send. `body` and `more` are copied at once. Entries can also be written without a copy, either from
+/* A message to send. `body` and `more` are copied immediately. Entries can also be written without a copy, either from
  * the ring, starting at ring_from, or from `entries`, whose parts and bytes must stay until entries_idle() returns
  * true. */
 struct transport_send {
@@ -117,7 +117,7 @@ struct transport_send {
     size_t more_bytes;
     ring_pos ring_from;
     uint64_t ring_bytes;
-    /* As many parts as make entries_bytes. Between two calls of the transport, the owner may point the parts to copies. */
+    /* An array of parts that add up to entries_bytes. Between calls, the owner may redirect the parts to copies. */
     const struct iovec *entries;
     size_t entries_bytes;
 };
@@ -127,9 +127,9 @@ struct transport_peer_status {
     bool connected_in;
     raft_member member_id; /* 0 = no handshake received yet */
     uint64_t boot;         /* number of the peer's start, from its handshake; 0 = not known */
-    /* Error code with which the peer refused our handshake, and with which we refused the peer; 0 = no refusal. */
+    /* Error code with which the peer rejected our handshake, and with which we rejected the peer; 0 = no rejection. */
     int refused, refuses;
-    /* Why there is no connection: the error of the attempt, or the text of the refusal. */
+    /* Why there is no connection: the error of the attempt, or the text of the rejection. */
     char reason[TRANSPORT_REASON_BYTES_MAX];
     uint64_t sent_bytes, received_bytes, messages_dropped;
     uint64_t unsent_bytes; /* copied by `send`, and not written yet */
@@ -162,39 +162,50 @@ struct transport_ops {
     /* Queue a message. 0: taken. EFULL: no space; the message is dropped and counted. EUNREACHABLE: the peer is not
      * connected. */
     int (*send)(struct transport *t, const struct transport_send *send);
+
     /* queued_bytes: bytes of entries that are queued for this peer and not written yet.
      * entries_idle: no message refers to memory given as `entries` any more. */
     uint64_t (*queued_bytes)(struct transport *t, unsigned peer);
     bool (*entries_idle)(struct transport *t, unsigned peer);
+
     /* next: the next received message; the peers take turns. False: there is none now.
      * consume: must follow each next(). Frees the message, whose pointers are invalid from then on. A partial
      * message is kept and comes again when it is complete. */
     bool (*next)(struct transport *t, struct transport_message *ret);
     void (*consume)(struct transport *t);
+
     /* Write the messages that were queued. Called once, at the end of each iteration. */
     void (*flush)(struct transport *t);
-    /* The next flush must come at most so many ns after the last; UINT64_MAX = it may come at any time. May be NULL. */
+
+    /* The next flush is due at most this many ns after the last one; UINT64_MAX = no deadline. May be NULL. */
     uint64_t (*flush_within_ns)(const struct transport *t);
+
     /* Assign a number to a peer, or free it with an empty name. Connections and queued messages of the previous peer
      * are dropped. Nothing happens if name and address are unchanged. A peer with an empty address is not dialled.
      * Both strings are copied. Must not be called between next() and consume().
      * EINVAL: the address is not HOST:PORT. ENOMEM. Nothing has changed after an error. Allocates when a number is
      * used for the first time. */
     int (*peer_set)(struct transport *t, unsigned peer, const char *name, const char *address);
+
     /* Set the handshake for later connections. If cluster id, member id or start changed, existing connections are
      * closed and made again. */
     void (*handshake_set)(struct transport *t, const struct transport_handshake *handshake);
+
     void (*peer_status)(struct transport *t, unsigned peer, struct transport_peer_status *ret);
-    /* Number of corrupt or malformed messages and of refused connections since the start. */
+    /* Number of corrupt or malformed messages and of rejected connections since the start. */
     uint64_t (*frames_refused)(struct transport *t);
+
     /* observers, asked and answer are NULL in transports without observers. */
     void (*observers)(struct transport *t, struct transport_observers *ret);
+
     /* Get the next request of an observer. Observers take turns, and each has at most a single open request. False:
      * there is none now. */
     bool (*asked)(struct transport *t, struct transport_question *ret);
+
     /* Answer a request, exactly once, with a packet that is copied. Nothing is sent if the observer is gone or has
      * not read the previous answer. */
     void (*answer)(struct transport *t, uint64_t ticket, const void *packet, size_t bytes);
+
     void (*close)(struct transport *t);
 };
 
@@ -206,25 +217,33 @@ struct transport {
 /* Functions that the owner of a transport (the node) provides. */
 struct transport_owner {
     void *context;
+
     /* Messages have arrived or a connection has changed: the node must run an iteration. Never calls the transport. */
     void (*wake)(void *context);
+
     /* The ring to which messages refer; NULL before the cluster is bootstrapped. */
     struct ring *(*ring)(void *context);
-    /* Judge a peer's handshake. *peer is the number of the peer that was dialled. For an accepted connection *peer is
+
+    /* Check a peer's handshake. *peer is the number of the peer that was dialled. For an accepted connection *peer is
      * RAFT_MEMBERS_MAX, and the owner sets it to the peer's number.
      * 0: accepted. Otherwise the error code and the reason are sent to the dialler, which shows them in its status. */
     int (*handshake_check)(void *context, unsigned *peer, const struct transport_handshake *handshake,
                            char reason[TRANSPORT_REASON_BYTES_MAX]);
+
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
-    /* S9: whether this peer, the member `id`, may be woken later if the members in the list are woken at once. May be NULL:
-     * every peer is needed. */
+
+    /* Whether waking this peer, the member `id`, can be deferred if the members in `others` are woken immediately
+     * (S9). May be NULL: no peer is deferred. */
     bool (*can_spare)(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count);
+
     /* P3: the cluster's secret and its size; NULL = not known yet. May be NULL. */
     const void *(*secret)(void *context, size_t *ret_bytes);
+
     /* Get the facts that the owner remembers about the peer with this handshake. May be NULL: nothing is remembered. */
     void (*peer_known)(void *context, const struct transport_handshake *handshake, struct transport_known *ret);
-    /* Judge the facts that a peer remembers about this node, before anything else is sent to the peer. 0, or an
+
+    /* Check the facts that a peer remembers about this node, before anything else is sent to the peer. 0, or an
      * error with its reason, which ends the connection. May be NULL: not checked. */
     int (*self_known)(void *context, unsigned peer, const struct transport_known *known,
                       char reason[TRANSPORT_REASON_BYTES_MAX]);

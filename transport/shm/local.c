@@ -15,7 +15,7 @@
  * S2  An ack counts only under the ring's present epoch.
  * S4  There are no locks. When a process dies, the link reports the lost connection; when a process is stopped,
  *     Raft's timers notice.
- * S5  The content of a reader's page is treated like an ack from the network: the core refuses impossible values.
+ * S5  The content of a reader's page is treated like an ack from the network: the core rejects impossible values.
  * S6  To leave a message out, the leader loads a single word of the follower. The leader never copies data for a
  *     follower and never waits.
  * S7  The ring changes first, then sleepers are rung (doorbells_ring_all). A node that goes to sleep says so first and
@@ -52,9 +52,10 @@ struct reader {
     const struct ring_reader_page *page;
     int page_fd;
     struct ring_ack acked; /* newest ack that was handed to the node */
-    bool served;           /* an ack was handed to the node in this iteration */
-    bool is_owed;          /* our ring has changed since woken_ns */
-    uint64_t woken_ns, rung;
+    bool served;           /* an ack was handed to the node in this iteration; there is at most one */
+    bool is_owed;          /* a doorbell was deferred: our ring has changed since woken_ns */
+    uint64_t woken_ns;
+    uint64_t rung;                      /* value of the reader's sleep word when we last rang the doorbell */
     struct transport_question question; /* of an observer; ticket 0 = none is open */
     bool taken;                         /* the question was handed to the node */
 };
@@ -66,11 +67,13 @@ struct counters {
 
 enum party_kind { PARTY_NONE, PARTY_SOURCE, PARTY_READER, PARTY_ENDED /* ended by us; the link must be told */ };
 
+/* The other end of a link connection: an element of sources[] or of readers[]. */
 struct party {
     uint8_t kind;
     uint8_t index;
 };
 
+/* Where the last message of next() came from, so that consume() is passed on only when needed. */
 enum given { GIVEN_NOTHING, GIVEN_INNER, GIVEN_OURS };
 
 struct local {
@@ -90,15 +93,17 @@ struct local {
     struct reader readers[READERS_MAX];
     struct counters counters[RAFT_MEMBERS_MAX], of_observers;
     struct party parties[LOCAL_CONNECTIONS_MAX];
-    /* No later peer and no later reader has ever had a connection, so an iteration looks no further. */
+    /* High-water marks: no peer or reader with a higher index has ever connected, so loops can stop here. */
     unsigned peers_used, readers_used;
     bool has_ended_party;
     uint64_t ticket;        /* of the newest question */
     unsigned observer_next; /* observer whose question is looked for first */
 
     uint64_t look_ns, listen_ns; /* next time to look for peers, and to try to listen */
-    uint64_t flush_within_ns;    /* S9: until the first doorbell that was put off */
-    bool listening, listen_told, unfit;
+    uint64_t flush_within_ns;    /* time until the earliest deferred doorbell (S9) */
+    bool listening;
+    bool listen_told; /* the failure to listen was logged */
+    bool unfit;       /* this kernel cannot share the ring */
 
     bool in_iteration, asleep;
     bool exhausted;       /* next() has returned false in this iteration */
@@ -131,6 +136,7 @@ static void source_drop(struct local *local, struct source *source)
     if (source->reader != NULL) source_stop(source);
     ring_reader_close(source->reader);
     ring_reader_page_unmap(source->page);
+
     *source = (struct source){.connection = NO_CONNECTION,
                               .told = source->told,
                               .retry_ns = local->link->ops->now_ns(local->link) + LOCAL_RETRY_MS * UINT64_C(1000000)};
@@ -138,13 +144,16 @@ static void source_drop(struct local *local, struct source *source)
 
 static void reader_drop(struct local *local, struct reader *reader)
 {
+    /* Keep the observer's count, which would vanish with the page. */
     if (reader->connection != NO_CONNECTION && reader->member == 0)
         local->of_observers.lapped += ring_word_load(&reader->page->lapped);
+
     ring_reader_page_unmap(reader->page);
     if (reader->page_fd >= 0) close(reader->page_fd);
     *reader = (struct reader){.connection = NO_CONNECTION, .page_fd = -1};
 }
 
+/* Mark a connection for closing. Callbacks must not call the link, so the next flush does the closing. */
 static void connection_end(struct local *local, unsigned connection)
 {
     if (connection == NO_CONNECTION) return;
@@ -173,11 +182,13 @@ static void connections_end_all(struct local *local)
     for (unsigned i = 0; i < READERS_MAX; i++) reader_end(local, &local->readers[i]);
 }
 
-static void report_of(struct local *local, struct source *source, const char *why)
+/* Log why a peer is followed over TCP, once until shared memory has worked again. */
+static void source_report_fallback(struct local *local, struct source *source, const char *why)
 {
     char text[512];
     if (source->told) return; /* another attempt follows each second */
     source->told = true;
+
     (void)snprintf(text, sizeof text,
                    "member %016" PRIx64 " on this host is followed over TCP, not through shared memory: %s",
                    source->member, why);
@@ -202,6 +213,7 @@ static struct reader *reader_place(struct local *local, const struct local_hands
             if (local->readers[i].connection == NO_CONNECTION) return &local->readers[i];
         return NULL;
     }
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX && handshake->member_id != 0; i++) {
         if (i == local->self) continue;
         local->inner->ops->peer_status(local->inner, i, &status);
@@ -219,26 +231,32 @@ static int link_judge(void *context, unsigned connection, const struct local_han
     *ret_reply = (struct local_reply){.cluster_id = local->handshake.cluster_id,
                                       .member_id = local->handshake.member_id,
                                       .boot = local->handshake.boot};
+
     if (ring == NULL || local->own == NULL || local->handshake.cluster_id == 0)
         return text_fail(LOCKSTEP_EUNAVAILABLE, ret_reply->why, sizeof ret_reply->why, "this node is not ready yet");
+
     ret_reply->group = ring_reader_identity(local->own).group;
-    if (handshake->cluster_id != local->handshake.cluster_id || handshake->wanted_id != local->handshake.member_id ||
-        (handshake->wanted_boot != 0 && handshake->wanted_boot != local->handshake.boot) ||
-        handshake->group != ret_reply->group)
+    bool wants_this_member =
+        handshake->cluster_id == local->handshake.cluster_id && handshake->wanted_id == local->handshake.member_id;
+    bool wants_this_start = handshake->wanted_boot == 0 || handshake->wanted_boot == local->handshake.boot;
+    if (!wants_this_member || !wants_this_start || handshake->group != ret_reply->group)
         return text_fail(LOCKSTEP_EFOREIGN, ret_reply->why, sizeof ret_reply->why,
                          "this is another cluster, member, start or group");
+
     struct reader *reader = reader_place(local, handshake);
-    if (reader == NULL) {
-        bool observes = handshake->kind == LOCAL_OBSERVER;
-        return text_fail(observes ? LOCKSTEP_EFULL : LOCKSTEP_EFOREIGN, ret_reply->why, sizeof ret_reply->why,
-                         observes ? "there are %d observers already" : "no such member is connected to this node",
+    if (reader == NULL && handshake->kind == LOCAL_OBSERVER)
+        return text_fail(LOCKSTEP_EFULL, ret_reply->why, sizeof ret_reply->why, "there are %d observers already",
                          LOCAL_OBSERVERS_MAX);
-    }
+    if (reader == NULL)
+        return text_fail(LOCKSTEP_EFOREIGN, ret_reply->why, sizeof ret_reply->why,
+                         "no such member is connected to this node");
+
     int page_fd;
     const struct ring_reader_page *page;
     if (ring_reader_page_make(&page_fd, &page) != 0)
         return text_fail(LOCKSTEP_ENOMEM, ret_reply->why, sizeof ret_reply->why,
                          "this node has no memory or descriptor left for another reader");
+
     reader_end(local, reader); /* the newer connection belongs to the running process */
     raft_member member = handshake->kind == LOCAL_FOLLOWER ? handshake->member_id : 0;
     *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};
@@ -246,21 +264,26 @@ static int link_judge(void *context, unsigned connection, const struct local_han
     local->parties[connection] = (struct party){PARTY_READER, (uint8_t)index};
     local->readers_used = MAX(local->readers_used, index + 1);
     if (index < RAFT_MEMBERS_MAX) local->peers_used = MAX(local->peers_used, index + 1);
+
     *ret_grant = (struct local_grant){.ring_fd = ring_fd(ring), .page_fd = page_fd};
     return 0;
 }
 
+/* Map a granted ring and page, after checking that both the reply and the ring belong to the member we dialled. */
 static int source_map(struct local *local, struct source *source, const struct local_reply *reply,
                       const struct local_grant *grant)
 {
     if (reply->cluster_id != local->handshake.cluster_id || reply->member_id != source->member)
         return LOCKSTEP_EFOREIGN;
+
     int rc = ring_reader_open(grant->ring_fd, &source->reader);
     if (rc != 0) return rc;
+
     struct ring_identity identity = ring_reader_identity(source->reader);
     if (identity.cluster_id != reply->cluster_id || identity.member_id != reply->member_id ||
         identity.boot != reply->boot || identity.group != reply->group)
         return LOCKSTEP_EFOREIGN;
+
     return ring_reader_page_map(grant->page_fd, &source->page);
 }
 
@@ -274,10 +297,12 @@ static int link_granted(void *context, unsigned connection, const struct local_r
         struct source *source = &local->sources[party->index];
         rc = source_map(local, source, reply, grant);
         if (rc != 0) {
-            report_of(local, source, lockstep_error_text(rc));
+            source_report_fallback(local, source, lockstep_error_text(rc));
             source_drop(local, source);
         }
     }
+
+    /* The mappings do not need the descriptors. */
     close(grant->ring_fd);
     close(grant->page_fd);
     if (rc != 0) party->kind = PARTY_NONE;
@@ -290,6 +315,7 @@ static int link_packet(void *context, unsigned connection, const uint8_t *bytes,
     struct local *local = context;
     struct party party = local->parties[connection];
     if (party.kind != PARTY_READER || party.index < RAFT_MEMBERS_MAX) return LOCKSTEP_EPROTO;
+
     struct reader *reader = &local->readers[party.index];
     if (reader->question.ticket != 0) return LOCKSTEP_EPROTO;
     int rc = local_ask_read(bytes, count, &reader->question.ask);
@@ -302,10 +328,12 @@ static void link_ended(void *context, unsigned connection, const char *why)
     struct local *local = context;
     struct party party = local->parties[connection];
     local->parties[connection].kind = PARTY_NONE;
+
     if (party.kind == PARTY_READER) reader_drop(local, &local->readers[party.index]);
     if (party.kind != PARTY_SOURCE) return;
+
     struct source *source = &local->sources[party.index];
-    if (source->reader == NULL) report_of(local, source, why); /* the peer has refused us */
+    if (source->reader == NULL) source_report_fallback(local, source, why); /* the peer has rejected us */
     source_drop(local, source);
 }
 
@@ -323,11 +351,13 @@ static void source_dial(struct local *local, unsigned index, const struct transp
         .wanted_id = status->member_id,
         .wanted_boot = status->boot,
     };
+
     source->member = status->member_id;
     source->retry_ns = local->link->ops->now_ns(local->link) + LOCAL_RETRY_MS * UINT64_C(1000000);
     unsigned connection;
-    /* Usually the peer is on another host. */
+    /* Failure is normal and is not logged: usually the peer is on another host. */
     if (local->link->ops->dial(local->link, &handshake, &connection) != 0) return;
+
     source->connection = connection;
     local->parties[connection] = (struct party){PARTY_SOURCE, (uint8_t)index};
     local->peers_used = MAX(local->peers_used, index + 1);
@@ -339,6 +369,7 @@ static void listen_again(struct local *local, uint64_t now)
     int rc = local->link->ops->listen(local->link, local->handshake.cluster_id, local->handshake.member_id);
     local->listening = rc == 0;
     if (rc == 0 || local->listen_told) return;
+
     local->listen_told = true;
     local->report(local->report_context,
                   rc == LOCKSTEP_EEXIST
@@ -346,12 +377,14 @@ static void listen_again(struct local *local, uint64_t now)
                       : "the system has no local socket for this node: peers on this host use TCP");
 }
 
+/* Periodically bring the local connections in line with the inner transport, which has verified who the peers are. */
 static void local_connect(struct local *local, struct ring *ring, uint64_t now)
 {
     struct transport_peer_status status;
     if (now < local->look_ns || local->unfit) return;
     local->look_ns = now + LOCAL_LOOK_MS * UINT64_C(1000000);
     if (local->handshake.cluster_id == 0) return; /* the cluster is not bootstrapped yet */
+
     int rc = 0;
     if (local->own == NULL) rc = ring_fd(ring) >= 0 ? ring_reader_open(ring_fd(ring), &local->own) : LOCKSTEP_EINVAL;
     if (rc == LOCKSTEP_ENOMEM) return; /* try again later */
@@ -360,20 +393,26 @@ static void local_connect(struct local *local, struct ring *ring, uint64_t now)
         local->report(local->report_context, "this kernel cannot seal shared memory: peers on this host use TCP");
         return;
     }
+
     if (!local->listening && now >= local->listen_ns) listen_again(local, now);
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct source *source = &local->sources[i];
         struct reader *reader = &local->readers[i];
         if (i == local->self) continue;
+
         local->inner->ops->peer_status(local->inner, i, &status);
         if (source->connection != NO_CONNECTION && source->member != status.member_id) source_end(local, source);
         if (reader->connection != NO_CONNECTION && reader->member != status.member_id) reader_end(local, reader);
-        if (local->inner_has_tls) { /* P4: only an open connection shows that the peer's certificate is still valid */
+
+        /* Only an open TLS connection shows that the peer's certificate is still valid (P4). */
+        if (local->inner_has_tls) {
             if (source->connection != NO_CONNECTION && !status.connected_out) source_end(local, source);
             if (reader->connection != NO_CONNECTION && !status.connected_in) reader_end(local, reader);
         }
-        if (source->connection == NO_CONNECTION && status.connected_out && status.member_id != 0 &&
-            now >= source->retry_ns)
+
+        bool is_reachable = status.connected_out && status.member_id != 0;
+        if (source->connection == NO_CONNECTION && is_reachable && now >= source->retry_ns)
             source_dial(local, i, &status);
     }
 }
@@ -399,8 +438,10 @@ static bool message_leave_to_ring(struct local *local, const struct transport_se
     const struct raft_message *m = send->raft;
     const struct reader *reader = &local->readers[send->peer];
     if (reader->connection == NO_CONNECTION || reader->member != m->to) return false;
+
     uint64_t epoch = local->led_epoch;
     if (!reader_follows(reader, epoch)) return false;
+
     if (m->type == RAFT_HEARTBEAT) { /* flush writes a single heartbeat for all readers */
         uint64_t round = m->as.heartbeat.round;
         bool first = !local->beat_due || local->beat_epoch != epoch;
@@ -418,25 +459,31 @@ static bool reader_has_news(const struct reader *reader, uint64_t epoch, struct 
     struct ring_ack again;
     if (reader->connection == NO_CONNECTION || reader->member == 0) return false;
     if (!ring_ack_load(reader->page, epoch, ret)) return false;
+
     /* The core would mistake a new round with older indexes for a lost AppendEntries. */
     for (unsigned i = 0; i < ACK_LOOKS_MAX; i++) {
         if (!ring_ack_load(reader->page, epoch, &again)) return false;
         if (ring_acks_equal(&again, ret)) break;
         *ret = again;
     }
+
     return !ring_acks_equal(ret, &reader->acked);
 }
 
+/* Turn the next changed page of a follower into an AppendEntries response. */
 static bool next_ack(struct local *local, struct transport_message *ret)
 {
     struct ring_ack ack;
     uint64_t epoch = leading_epoch(local);
     if (epoch == 0) return false;
+
     for (unsigned i = 0; i < local->peers_used; i++) {
         struct reader *reader = &local->readers[i];
         if (reader->served || !reader_has_news(reader, epoch, &ack)) continue;
+
         reader->served = true;
         reader->acked = ack;
+
         *ret = (struct transport_message){.peer = i, .member_id = reader->member, .type = MESSAGE_RAFT};
         ret->raft = (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESPONSE,
                                           .from = reader->member,
@@ -458,14 +505,15 @@ static bool source_next_message(struct local *local, unsigned index, struct tran
     int rc = source_pull(source, local->handshake.member_id, local->buffer, ret);
     if (rc == 0) {
         ret->peer = index;
-        if (ret->body_bytes > 0) source->told = false;
+        if (ret->body_bytes > 0) source->told = false; /* shared memory works, so log the next failure */
         return true;
     }
+
     if (rc == LOCKSTEP_ELAPPED) {
         local->counters[index].lapped++;
         ring_word_store(&source->page->lapped, local->counters[index].lapped);
     } else if (rc != LOCKSTEP_EUNAVAILABLE) {
-        report_of(local, source, "its ring has invalid content");
+        source_report_fallback(local, source, "its ring has invalid content");
         source_end(local, source);
     }
     return false;
@@ -476,6 +524,7 @@ static bool next_pull(struct local *local, struct transport_message *ret)
     for (unsigned i = 0; i < local->peers_used && local->pulls < PULLS_PER_ITERATION_MAX; i++) {
         unsigned index = (local->source_next + i) % local->peers_used;
         if (local->sources[index].epoch == 0 || !source_next_message(local, index, ret)) continue;
+
         local->source_next = index + 1;
         local->pulls++;
         return true;
@@ -489,6 +538,7 @@ static void sleep_end(struct local *local)
 {
     struct ring *ring = local_ring(local);
     if (!local->asleep) return;
+
     local->asleep = false;
     if (ring != NULL) ring_sleeps(ring, false);
     for (unsigned i = 0; i < local->peers_used; i++)
@@ -499,6 +549,7 @@ static bool anything_moved(struct local *local)
 {
     struct ring_ack ack;
     uint64_t epoch = leading_epoch(local);
+
     for (unsigned i = 0; i < local->peers_used; i++)
         if (source_has_news(&local->sources[i])) return true;
     for (unsigned i = 0; i < local->peers_used && epoch != 0; i++)
@@ -506,13 +557,15 @@ static bool anything_moved(struct local *local)
     return false;
 }
 
-/* S7: first say that we sleep, then check for news. */
+/* Announce the sleep, and only then check for changes. A writer that missed the announcement made its change before
+ * the check, so no wake-up is lost (S7). */
 static void sleep_begin(struct local *local, struct ring *ring)
 {
     local->asleep = true;
     ring_sleeps(ring, true);
     for (unsigned i = 0; i < local->peers_used; i++)
         if (local->sources[i].epoch != 0) ring_sleeps_store(&local->sources[i].page->sleeps, true);
+
     if (anything_moved(local)) local->owner.wake(local->owner.context);
 }
 
@@ -532,8 +585,11 @@ static bool reader_needs_doorbell(const struct reader *reader, const struct ring
                                   const struct ring_view *now)
 {
     bool is_observer = reader->member == 0;
+
+    /* Followers of the old epoch must wake up too, to notice that they have to fall back to TCP. */
     if (now->epoch != before->epoch)
         return is_observer || reader_follows(reader, now->epoch) || reader_follows(reader, before->epoch);
+
     if (is_observer) return now->commit != before->commit;
     /* A new commit index alone wakes no follower: the follower reads it with the next entries or heartbeat. */
     return (now->tail != before->tail || now->beat != before->beat) && reader_follows(reader, now->epoch);
@@ -543,10 +599,11 @@ static bool reader_needs_doorbell(const struct reader *reader, const struct ring
 static bool reader_is_ahead(const struct reader *a, const struct reader *b)
 {
     if (a->acked.durable != b->acked.durable) return a->acked.durable > b->acked.durable;
-    return a->acked.round != b->acked.round ? a->acked.round > b->acked.round : a < b;
+    if (a->acked.round != b->acked.round) return a->acked.round > b->acked.round;
+    return a < b;
 }
 
-/* S9: for how long the doorbell of a reader may be put off, because the followers ahead of it make a majority.
+/* How long a reader's doorbell may be deferred because the followers that are ahead already form a majority (S9).
  * Source: the "thrifty" mode of Moraru and others, "There is more consensus in egalitarian parliaments" (2013). */
 static uint64_t reader_delay_ns(const struct local *local, unsigned index, uint64_t epoch, uint64_t now_ns)
 {
@@ -555,17 +612,20 @@ static uint64_t reader_delay_ns(const struct local *local, unsigned index, uint6
     uint32_t count = 0;
     uint64_t passed_ns = now_ns - reader->woken_ns;
     if (passed_ns >= LOCAL_SPARE_NS || !reader_follows(reader, epoch) || local->owner.can_spare == NULL) return 0;
+
     for (const struct reader *other = local->readers; other < local->readers + local->peers_used; other++)
         if (reader_follows(other, epoch) && reader_is_ahead(other, reader)) ahead[count++] = other->member;
     bool is_spared = local->owner.can_spare(local->owner.context, index, reader->member, ahead, count);
     return is_spared ? LOCAL_SPARE_NS - passed_ns : 0;
 }
 
-/* S7: our changes are visible now. Ring every process that needs them and sleeps. */
+/* Wake every sleeping process that needs the changes of this iteration. The changes are already visible (S7). */
 static void doorbells_ring_all(struct local *local, uint64_t now_ns)
 {
     struct ring_view view;
     local->flush_within_ns = UINT64_MAX;
+
+    /* As a follower: wake a leader that has a new ack from us. */
     for (unsigned i = 0; i < local->peers_used; i++) {
         struct source *source = &local->sources[i];
         source->settled = source->last;
@@ -574,21 +634,26 @@ static void doorbells_ring_all(struct local *local, uint64_t now_ns)
         doorbell_ring_if_asleep(local, source->connection, ring_reader_writer_sleeps(source->reader), &source->rung,
                                 &local->counters[i]);
     }
+
+    /* As the ring's owner: wake followers and observers. */
     if (local->own == NULL || ring_reader_look(local->own, &view) != 0) return;
     for (unsigned i = 0; i < local->readers_used; i++) {
         struct reader *reader = &local->readers[i];
         if (reader->connection == NO_CONNECTION) continue;
         if (!reader->is_owed && !reader_needs_doorbell(reader, &local->seen, &view)) continue;
+
         uint64_t delay_ns = reader_delay_ns(local, i, view.epoch, now_ns);
         reader->is_owed = delay_ns > 0;
         if (reader->is_owed) {
             local->flush_within_ns = MIN(local->flush_within_ns, delay_ns);
             continue;
         }
+
         reader->woken_ns = now_ns;
         doorbell_ring_if_asleep(local, reader->connection, &reader->page->sleeps, &reader->rung,
                                 i < RAFT_MEMBERS_MAX ? &local->counters[i] : &local->of_observers);
     }
+
     local->seen = view;
 }
 
@@ -611,11 +676,15 @@ static int local_send(struct transport *t, const struct transport_send *send)
         uint8_t type = send->raft->type;
         if (type == RAFT_APPEND_ENTRIES_RESPONSE && source_speak(&local->sources[send->peer], send->raft)) return 0;
         if (type == RAFT_HEARTBEAT || type == RAFT_APPEND_ENTRIES) {
+            /* Only a leader sends these. Remember the term, because the acks in the pages carry only an epoch. */
             local->led_epoch = ring_epoch(local_ring(local));
             local->led_term = send->raft->term;
+
+            /* Entries given as `entries` come from LMDB, so the follower cannot read them from the ring. */
             if (send->entries_bytes == 0 && message_leave_to_ring(local, send)) return 0;
         }
     }
+
     return local->inner->ops->send(local->inner, send);
 }
 
@@ -636,14 +705,17 @@ static bool local_next(struct transport *t, struct transport_message *ret)
         local->in_iteration = true;
         sleep_end(local);
     }
+
     local->given = GIVEN_OURS;
     if (next_ack(local, ret) || next_pull(local, ret)) return true;
+
     local->given = GIVEN_INNER;
     if (local->inner->ops->next(local->inner, ret)) {
         /* The peer's process seems to have ended: stop reading its ring. */
         if (ret->type == MESSAGE_HANGUP) source_end(local, &local->sources[ret->peer]);
         return true;
     }
+
     local->given = GIVEN_NOTHING;
     local->exhausted = true;
     return false;
@@ -663,14 +735,19 @@ static void local_flush(struct transport *t)
     struct ring *ring = local_ring(local);
     local->inner->ops->flush(local->inner);
     if (ring == NULL) return; /* the cluster is not bootstrapped yet */
+
     uint64_t now_ns = local->link->ops->now_ns(local->link);
     local_connect(local, ring, now_ns);
+
+    /* A heartbeat from before an epoch change may belong to another term, and is dropped. */
     if (local->beat_due && ring_epoch(ring) == local->beat_epoch) ring_beat(ring, local->beat_round);
     local->beat_due = false;
     doorbells_ring_all(local, now_ns);
     if (local->has_ended_party) connections_end_marked(local);
-    /* If the node has left messages unread, it starts another iteration by itself and sleeps after that. */
+
+    /* If the node has left messages unread, it starts another iteration anyway, and sleeps after that. */
     if (local->exhausted) sleep_begin(local, ring);
+
     local->in_iteration = local->exhausted = false;
     local->pulls = 0;
     for (unsigned i = 0; i < local->peers_used; i++) local->readers[i].served = false;
@@ -687,6 +764,7 @@ static int local_peer_set(struct transport *t, unsigned peer, const char *name, 
     struct transport_peer_status status;
     int rc = local->inner->ops->peer_set(local->inner, peer, name, address);
     if (rc != 0) return rc;
+
     local->inner->ops->peer_status(local->inner, peer, &status);
     struct source *source = &local->sources[peer];
     struct reader *reader = &local->readers[peer];
@@ -698,11 +776,14 @@ static int local_peer_set(struct transport *t, unsigned peer, const char *name, 
 static void local_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
     struct local *local = local_of(t);
-    bool other = local->handshake.cluster_id != handshake->cluster_id ||
-                 local->handshake.member_id != handshake->member_id || local->handshake.boot != handshake->boot;
+    bool identity_changed = local->handshake.cluster_id != handshake->cluster_id ||
+                            local->handshake.member_id != handshake->member_id ||
+                            local->handshake.boot != handshake->boot;
+
     local->handshake = *handshake;
     local->inner->ops->handshake_set(local->inner, handshake);
-    if (!other) return;
+    if (!identity_changed) return;
+
     connections_end_all(local);
     local->listening = local->listen_told = false;
     local->listen_ns = local->look_ns = 0;
@@ -714,11 +795,14 @@ static void local_peer_status(struct transport *t, unsigned peer, struct transpo
     const struct source *source = &local->sources[peer];
     const struct reader *reader = &local->readers[peer];
     struct ring_view view;
+
     local->inner->ops->peer_status(local->inner, peer, ret);
     ret->lapped = local->counters[peer].lapped;
     ret->doorbells = local->counters[peer].doorbells;
     ret->doorbells_spared = local->counters[peer].doorbells_spared;
     if (reader->connection != NO_CONNECTION) ret->read_to = ring_word_load(&reader->page->position);
+
+    /* Measure the lag in the direction in use: we read the peer's ring, or the peer reads ours. */
     ring_pos position = 0;
     if (source->epoch != 0 && ring_reader_look(source->reader, &view) == 0) {
         ret->shared_memory = view.epoch == source->epoch;
@@ -729,6 +813,7 @@ static void local_peer_status(struct transport *t, unsigned peer, struct transpo
         position = ret->read_to; /* written by another process */
         ret->lapped += ring_word_load(&reader->page->lapped);
     }
+
     if (!ret->shared_memory || position >= view.tail) return;
     ret->lag_bytes = view.tail - position;
 }
@@ -747,9 +832,11 @@ static void local_observers(struct transport *t, struct transport_observers *ret
     *ret = (struct transport_observers){.lapped = local->of_observers.lapped,
                                         .doorbells = local->of_observers.doorbells,
                                         .doorbells_spared = local->of_observers.doorbells_spared};
+
     for (unsigned i = RAFT_MEMBERS_MAX; i < READERS_MAX; i++) {
         const struct reader *reader = &local->readers[i];
         if (reader->connection == NO_CONNECTION) continue;
+
         ring_pos position = ring_word_load(&reader->page->position); /* written by other processes */
         ret->count++;
         ret->lapped += ring_word_load(&reader->page->lapped);
@@ -761,10 +848,13 @@ static void local_observers(struct transport *t, struct transport_observers *ret
 static bool local_question_next(struct transport *t, struct transport_question *ret)
 {
     struct local *local = local_of(t);
-    for (unsigned i = 0; i < LOCAL_OBSERVERS_MAX && local->readers_used > RAFT_MEMBERS_MAX; i++) {
+    if (local->readers_used <= RAFT_MEMBERS_MAX) return false; /* no observer has ever connected */
+
+    for (unsigned i = 0; i < LOCAL_OBSERVERS_MAX; i++) {
         unsigned observer = (local->observer_next + i) % LOCAL_OBSERVERS_MAX;
         struct reader *reader = &local->readers[RAFT_MEMBERS_MAX + observer];
         if (reader->question.ticket == 0 || reader->taken) continue;
+
         reader->taken = true;
         local->observer_next = observer + 1;
         *ret = reader->question;
@@ -779,8 +869,10 @@ static void local_question_answer(struct transport *t, uint64_t ticket, const vo
     for (unsigned i = RAFT_MEMBERS_MAX; i < READERS_MAX; i++) {
         struct reader *reader = &local->readers[i];
         if (reader->question.ticket != ticket) continue;
+
         reader->question.ticket = 0;
         reader->taken = false;
+
         /* An observer must read an answer before it asks again, so there is space for this answer unless the observer
          * does not read. */
         if (local->link->ops->send(local->link, reader->connection, packet, bytes) != 0) reader_end(local, reader);
@@ -793,6 +885,7 @@ static void local_close(struct transport *t)
     struct local *local = local_of(t);
     local->link->ops->close(local->link);
     local->inner->ops->close(local->inner);
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         ring_reader_close(local->sources[i].reader);
         ring_reader_page_unmap(local->sources[i].page);
@@ -830,6 +923,7 @@ int local_open(const struct local_options *options, struct transport **ret)
         free(buffer);
         return LOCKSTEP_ENOMEM;
     }
+
     local->base.ops = &local_ops;
     local->inner = options->inner;
     local->link = options->link;
@@ -841,11 +935,13 @@ int local_open(const struct local_options *options, struct transport **ret)
     local->report_context = options->report_context;
     local->report = options->report;
     local->buffer = buffer;
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) local->sources[i].connection = NO_CONNECTION;
     for (unsigned i = 0; i < READERS_MAX; i++) {
         local->readers[i].connection = NO_CONNECTION;
         local->readers[i].page_fd = -1;
     }
+
     const struct local_link_owner owner = {.context = local,
                                            .wake = link_wake,
                                            .judge = link_judge,

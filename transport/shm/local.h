@@ -8,6 +8,7 @@
 #include "transport/shm/local_link.h"
 #include "transport/transport.h"
 
+/* How often connections to local peers are checked, and how long to wait after a failed attempt. */
 enum { LOCAL_LOOK_MS = 50, LOCAL_RETRY_MS = 1000 };
 enum { LOCAL_SPARE_NS = 2000000 }; /* S9: a follower that the leader can spare is woken at most this often */
 
@@ -18,7 +19,7 @@ struct local_options {
     struct transport_handshake handshake; /* the same as the inner transport's */
     unsigned self;
     bool inner_has_tls; /* P4: memory is shared with a peer only while the inner transport is connected */
-    /* Receives a line for people when something is worth knowing. */
+    /* Receives messages for the log. */
     void *report_context;
     void (*report)(void *context, const char *text);
 };

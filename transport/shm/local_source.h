@@ -3,7 +3,7 @@
  * page. Thread: loop.
  *
  *   IDLE -> PULLS   [source_speak] our node acknowledges entry v, and the ring of that leader and term holds v
- *   PULLS -> IDLE   [source_stop]  entries refused or not taken, reader too slow, other epoch or term, connection lost
+ *   PULLS -> IDLE   [source_stop]  entries rejected or not taken, reader too slow, other epoch or term, connection lost
  *
  * S1  Entries are copied, and ring_reader_copy() checks afterwards that they were not overwritten. The node checks
  *     the copy.

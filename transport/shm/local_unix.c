@@ -5,13 +5,13 @@
  *   dialled                                              accepted
  *   FREE -> GREETING [unix_dial: connected, handshake]   FREE -> UNIDENTIFIED [unix_listener_event: same user]
  *   GREETING -> OPEN [place_greeted: granted]            UNIDENTIFIED -> OPEN [place_handshake: judged, answered]
- *   any -> CLOSING -> FREE  [refused, slow, invalid, hung up, ended by the owner]
+ *   any -> CLOSING -> FREE  [rejected, slow, invalid, hung up, ended by the owner]
  *
  * A place in the table is free again only after its handle is closed. The owner may reuse a connection's number
  * earlier, so `numbers` maps the numbers to places.
  *
  * Why a doorbell is a packet and not an eventfd: both processes would share the eventfd's open file. The other process
- * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block for ever.
+ * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block forever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
  * doorbells gets no more of them: a single unread doorbell is enough.
  * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a
@@ -34,11 +34,11 @@
 enum {
     HANDSHAKE_MS = 2000,   /* for the handshake on an accepted connection, and for the answer to ours */
     LATE_MS = 100,         /* a timer that is later than this means that this process was stopped */
-    LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
+    LISTEN_PAUSE_MS = 100, /* after accept() failed for lack of descriptors */
     ACCEPTS_PER_ITERATION_MAX = 16,
     DOORBELLS_MAX = 64,   /* most unread doorbells; an honest process needs only one */
     DOORBELLS_QUICK = 16, /* doorbells in a millisecond, after which all unread doorbells are counted */
-    BACKLOG = 4096,       /* any user can connect, and is refused only after accept() */
+    BACKLOG = 4096,       /* any user can connect, and is rejected only after accept() */
     PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this iteration */
 };
 
@@ -83,7 +83,8 @@ static void place_event(uv_poll_t *poll, int status, int events);
 static void unix_handle_gone(struct unix_link *link)
 {
     lk_assert(link->handles > 0);
-    if (--link->handles == 0 && link->closing) free(link);
+    link->handles--;
+    if (link->handles == 0 && link->closing) free(link);
 }
 
 static void place_closed(uv_handle_t *handle)
@@ -99,10 +100,12 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
 {
     unsigned number = 0;
     while (number < LOCAL_CONNECTIONS_MAX && link->numbers[number] != NULL) number++;
+
     for (unsigned i = 0; i < PLACES_MAX && number < LOCAL_CONNECTIONS_MAX; i++) {
         struct place *place = &link->places[i];
         if (place->state != PLACE_FREE) continue;
         if (uv_poll_init(link->loop, &place->poll, fd) != 0) break;
+
         place->poll.data = place;
         place->link = link;
         place->state = state;
@@ -110,6 +113,7 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
         place->number = number;
         place->doorbells = 0;
         place->deadline_ms = uv_now(link->loop) + HANDSHAKE_MS;
+
         link->numbers[number] = place;
         link->handles++;
         if (state == PLACE_UNIDENTIFIED) link->unidentified_count++;
@@ -117,6 +121,7 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
         unix_timer_arm(link);
         return place;
     }
+
     close(fd);
     return NULL;
 }
@@ -125,10 +130,12 @@ static void place_close(struct place *place)
 {
     lk_assert(place->state != PLACE_FREE && place->state != PLACE_CLOSING);
     struct unix_link *link = place->link;
+
     if (place->state == PLACE_UNIDENTIFIED) link->unidentified_count--;
     place->state = PLACE_CLOSING;
     link->numbers[place->number] = NULL;
-    uv_close((uv_handle_t *)&place->poll, place_closed); /* stops polling at once */
+
+    uv_close((uv_handle_t *)&place->poll, place_closed); /* stops polling immediately */
     close(place->fd);
     place->fd = -1;
 }
@@ -144,6 +151,7 @@ static void place_lost(struct place *place, const char *why)
         link->refused++;
         return;
     }
+
     link->owner.ended(link->owner.context, number, why);
     link->owner.wake(link->owner.context);
 }
@@ -158,16 +166,18 @@ static struct unix_link *link_of(struct local_link *link)
 static int unix_dial(struct local_link *base, const struct local_handshake *handshake, unsigned *ret_connection)
 {
     struct unix_link *link = link_of(base);
-    int fd, rc = local_dial(handshake, &fd);
+    int fd;
+    int rc = local_dial(handshake, &fd);
     if (rc == LOCKSTEP_EFOREIGN) link->refused++;
     if (rc != 0) return rc == LOCKSTEP_ENOMEM ? LOCKSTEP_EFULL : LOCKSTEP_EUNREACHABLE;
+
     struct place *place = place_open(link, fd, PLACE_GREETING);
     if (place == NULL) return LOCKSTEP_EFULL;
     *ret_connection = place->number;
     return 0;
 }
 
-/* The reason for a missing grant, for people. */
+/* The reason for a missing grant, for the log. */
 static const char *greeting_text(int rc, const struct local_reply *reply)
 {
     switch (rc) {
@@ -186,11 +196,13 @@ static void place_greeted(struct place *place)
     int fds[LOCAL_FDS];
     int rc = local_greeted(place->fd, &reply, fds);
     if (rc == LOCKSTEP_EUNAVAILABLE) return;
+
     if (rc != 0 || reply.error != 0) {
         if (rc == LOCKSTEP_EVERSION || rc == LOCKSTEP_EPROTO) link->refused++;
         place_lost(place, greeting_text(rc, &reply));
         return;
     }
+
     const struct local_grant grant = {.ring_fd = fds[0], .page_fd = fds[1]};
     place->state = PLACE_OPEN;
     if (link->owner.granted(link->owner.context, place->number, &reply, &grant) != 0) {
@@ -204,8 +216,8 @@ static void place_greeted(struct place *place)
 
 static void place_handshake(struct place *place);
 
-/* The oldest unidentified connection is closed to make space. A handshake that has come meanwhile is served, because a
- * crowd that is accepted in the same iteration must not cost an honest process its place. */
+/* Evict the oldest unidentified connection. If its handshake has arrived in the meantime, serve the handshake
+ * instead: a burst of connections in one iteration must not displace a legitimate process. */
 static void unix_unidentified_crowd_out(struct unix_link *link)
 {
     struct place *oldest = NULL;
@@ -214,6 +226,7 @@ static void unix_unidentified_crowd_out(struct unix_link *link)
         if (place->state != PLACE_UNIDENTIFIED) continue;
         if (oldest == NULL || place->deadline_ms < oldest->deadline_ms) oldest = place;
     }
+
     lk_assert(oldest != NULL);
     place_handshake(oldest);
     if (oldest->state == PLACE_UNIDENTIFIED) place_lost(oldest, "");
@@ -221,24 +234,29 @@ static void unix_unidentified_crowd_out(struct unix_link *link)
 
 static void unix_listener_event(uv_poll_t *poll, int status, int events)
 {
-    (void)status, (void)events;
+    (void)status;
+    (void)events;
     struct unix_link *link = poll->data;
+
     for (unsigned i = 0; i < ACCEPTS_PER_ITERATION_MAX; i++) {
         int fd = accept4(link->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
             if (errno == ECONNABORTED || errno == EINTR) continue;
-            if (errno != EAGAIN) { /* no descriptors or memory: polling would report the same again at once */
+            if (errno != EAGAIN) { /* no descriptors or memory: polling would report the same again immediately */
                 (void)uv_poll_stop(link->listener);
                 link->listen_paused_until_ms = uv_now(link->loop) + LISTEN_PAUSE_MS;
                 unix_timer_arm(link);
             }
             return;
         }
+
+        /* Abstract socket names have no permissions, so this check is the access control. */
         if (!fds_is_same_user(fd)) {
             link->refused++;
             close(fd);
             continue;
         }
+
         if (link->unidentified_count == LOCAL_UNIDENTIFIED_MAX) unix_unidentified_crowd_out(link);
         if (place_open(link, fd, PLACE_UNIDENTIFIED) == NULL) link->refused++;
     }
@@ -251,9 +269,15 @@ static void place_handshake(struct place *place)
     struct local_handshake handshake;
     struct local_reply reply = {0};
     struct local_grant grant = {.ring_fd = -1, .page_fd = -1};
+
     ssize_t got = fds_receive(place->fd, packet, sizeof packet, NULL, 0);
     if (got == LOCKSTEP_EUNAVAILABLE) return;
-    int rc = got < 0 ? (int)got : local_handshake_read(packet, (size_t)got, &handshake);
+    if (got < 0) {
+        place_lost(place, "");
+        return;
+    }
+
+    int rc = local_handshake_read(packet, (size_t)got, &handshake);
     if (rc == LOCKSTEP_EVERSION)
         (void)snprintf(reply.why, sizeof reply.why, "this node speaks version %d of the local protocol",
                        LOCAL_PACKET_VERSION);
@@ -264,14 +288,13 @@ static void place_handshake(struct place *place)
             link->unidentified_count--;
         }
     }
-    if (got < 0) {
-        place_lost(place, "");
-        return;
-    }
+
+    /* A rejection is answered too, with the reason but without the descriptors. */
     reply.error = rc;
     local_reply_write(&reply, packet);
     const int fds[LOCAL_FDS] = {grant.ring_fd, grant.page_fd};
     int sent = fds_send(place->fd, packet, sizeof packet, fds, rc == 0 ? LOCAL_FDS : 0);
+
     if (rc != 0 || sent != 0)
         place_lost(place, "it did not read the answer");
     else
@@ -280,13 +303,19 @@ static void place_handshake(struct place *place)
 
 /* --- open --- */
 
-/* Read a packet. 1: a doorbell; 0: there is no packet; -1: another packet, or the connection was closed. */
-static int place_packet(struct place *place)
+enum packet_result {
+    PACKET_NONE,
+    PACKET_DOORBELL,
+    PACKET_OTHER, /* a packet for the owner, or the connection has ended */
+};
+
+static enum packet_result place_packet(struct place *place)
 {
     struct unix_link *link = place->link;
     ssize_t got = fds_receive(place->fd, link->packet, sizeof link->packet, NULL, 0);
-    if (got == LOCKSTEP_EUNAVAILABLE) return 0;
-    if (got == 1 && link->packet[0] == LOCAL_DOORBELL) return 1;
+    if (got == LOCKSTEP_EUNAVAILABLE) return PACKET_NONE;
+    if (got == 1 && link->packet[0] == LOCAL_DOORBELL) return PACKET_DOORBELL;
+
     if (got == LOCKSTEP_ECLOSED) {
         place_lost(place, "it closed the connection");
     } else if (got < 0) {
@@ -296,24 +325,30 @@ static int place_packet(struct place *place)
         link->refused++;
         place_lost(place, "it sent an unknown packet");
     }
-    return -1;
+    return PACKET_OTHER;
 }
 
 static void place_packets(struct place *place)
 {
     struct unix_link *link = place->link;
-    int got = place_packet(place);
-    if (got == 0) return;
+    enum packet_result got = place_packet(place);
+    if (got == PACKET_NONE) return;
+
     link->owner.wake(link->owner.context);
-    if (got < 0) return;
+    if (got != PACKET_DOORBELL) return;
+
+    /* Normally one read per event is enough. If doorbells arrive quickly, drain the socket to see how many are
+     * queued: a well-behaved process rings once per sleep, so a long queue is a flood. */
     uint64_t now = uv_now(link->loop);
     if (place->doorbell_ms != now) {
         place->doorbell_ms = now;
         place->doorbells = 0;
     }
-    if (++place->doorbells < DOORBELLS_QUICK) return;
+    place->doorbells++;
+    if (place->doorbells < DOORBELLS_QUICK) return;
+
     for (unsigned doorbells = 0; doorbells < DOORBELLS_MAX; doorbells++)
-        if (place_packet(place) != 1) return;
+        if (place_packet(place) != PACKET_DOORBELL) return;
     link->refused++;
     place_lost(place, "it sent too many doorbells");
 }
@@ -328,7 +363,8 @@ static void place_event(uv_poll_t *poll, int status, int events)
     case PLACE_OPEN: place_packets(place); break;
     default: lk_unreachable();
     }
-    /* Polling has stopped, but the calls above found no error. Without polling the connection is of no use. */
+
+    /* libuv has stopped polling after an error. Even if the reads above succeeded, the connection is useless now. */
     if (status != 0 && place->state != PLACE_CLOSING) place_lost(place, "its connection failed");
 }
 
@@ -345,10 +381,12 @@ static void unix_tick(uv_timer_t *timer)
         else
             place->deadline_ms = now + HANDSHAKE_MS; /* this process was stopped: the other side gets its time again */
     }
+
     if (link->listen_paused_until_ms != 0 && now >= link->listen_paused_until_ms) {
         link->listen_paused_until_ms = 0;
         if (link->listener != NULL) (void)uv_poll_start(link->listener, UV_READABLE, unix_listener_event);
     }
+
     unix_timer_arm(link);
 }
 
@@ -362,6 +400,7 @@ static void unix_timer_arm(struct unix_link *link)
         if (waits && place->deadline_ms < due) due = place->deadline_ms;
     }
     if (link->listen_paused_until_ms != 0 && link->listen_paused_until_ms < due) due = link->listen_paused_until_ms;
+
     if (due == UINT64_MAX)
         (void)uv_timer_stop(&link->timer);
     else
@@ -397,22 +436,26 @@ static int unix_listen(struct local_link *base, uint64_t cluster_id, raft_member
     struct sockaddr_un address;
     listener_close(link);
     if (cluster_id == 0) return 0;
+
     socklen_t bytes = local_address(cluster_id, member_id, &address);
     int rc = LOCKSTEP_EIO;
     uv_poll_t *listener = malloc(sizeof *listener);
     int fd = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0 || listener == NULL) goto fail;
+
     if (bind(fd, (const struct sockaddr *)&address, bytes) != 0) {
         rc = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
         goto fail;
     }
     if (listen(fd, BACKLOG) != 0 || uv_poll_init(link->loop, listener, fd) != 0) goto fail;
+
     listener->data = link;
     link->handles++;
     link->listener = listener;
     link->listen_fd = fd;
     (void)uv_poll_start(listener, UV_READABLE, unix_listener_event);
     return 0;
+
 fail:
     if (fd >= 0) close(fd);
     free(listener);
@@ -466,6 +509,7 @@ static void unix_close(struct local_link *base)
     struct unix_link *link = link_of(base);
     lk_assert(!link->closing);
     link->closing = true;
+
     listener_close(link);
     for (unsigned i = 0; i < PLACES_MAX; i++) {
         struct place *place = &link->places[i];
@@ -490,12 +534,15 @@ int local_unix_open(uv_loop_t *loop, struct local_link **ret)
 {
     struct unix_link *link = calloc(1, sizeof *link);
     if (link == NULL) return LOCKSTEP_ENOMEM;
+
     link->base.ops = &unix_ops;
     link->loop = loop;
+
     int rc = uv_timer_init(loop, &link->timer);
     lk_assert(rc == 0);
     link->timer.data = link;
     link->handles = 1;
+
     *ret = &link->base;
     return 0;
 }

@@ -3,7 +3,7 @@
  *
  *   UNIDENTIFIED -> IN                [unidentified_greet: the owner accepts the handshake; replaces the peer's IN]
  *   UNIDENTIFIED -> SUCCESSOR -> IN   [unidentified_renew, then in_hand_over: continues the stream of the peer's IN]
- *   any -> CLOSING                    [refused, slow, displaced; end, error, bad message, invalid certificate] */
+ *   any -> CLOSING                    [rejected, slow, displaced; end, error, bad message, invalid certificate] */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <string.h>
@@ -15,13 +15,14 @@
 #include "lockstep/errors.h"
 #include "transport/tcp/internal.h"
 
-enum { READ_BYTES_MAX = 1 << 20 }; /* from a peer in an iteration, so that all peers get their turn */
+enum { READ_BYTES_MAX = 1 << 20 }; /* per peer and iteration, so that all peers get a turn */
 
 /* --- receiving --- */
 
 void tcp_in_lost(struct peer *peer)
 {
     if (peer->in == NULL) return;
+
     tcp_connection_close(&peer->in);
     tcp_connection_close(&peer->successor);
     peer->status.connected_in = false;
@@ -35,12 +36,13 @@ static void in_hung_up(struct peer *peer)
     tcp_in_lost(peer);
 }
 
-/* P5: continue with the successor, once the old connection has delivered every byte. */
+/* Switch to the successor once the old connection has delivered every byte (P5). */
 static void in_hand_over(struct peer *peer)
 {
     struct connection *successor = peer->successor;
     if (successor == NULL || successor->filled < RENEWAL_COUNT_BYTES) return;
     if (peer->in->stream_bytes != little_get64(successor->greeting)) return;
+
     tcp_connection_close(&peer->in);
     peer->in = successor;
     peer->successor = NULL;
@@ -48,6 +50,7 @@ static void in_hand_over(struct peer *peer)
     tcp_connection_poll(successor, UV_READABLE);
 }
 
+/* Read the successor's first eight bytes, which give the length of the stream on the old connection. */
 void tcp_successor_event(struct peer *peer, bool failed)
 {
     struct connection *c = peer->successor;
@@ -56,7 +59,10 @@ void tcp_successor_event(struct peer *peer, bool failed)
         tcp_connection_close(&peer->successor);
         return;
     }
+
     c->filled += (size_t)got;
+
+    /* The following bytes must wait in the socket until the old connection is drained. */
     tcp_connection_poll(c, c->filled < RENEWAL_COUNT_BYTES ? UV_READABLE : 0);
     in_hand_over(peer);
 }
@@ -73,6 +79,7 @@ void tcp_in_event(struct peer *peer, bool failed)
         peer->status.received_bytes += (uint64_t)got;
         tcp_wake(peer->tcp);
     }
+
     if (got == LOCKSTEP_EHANDSHAKE)
         tcp_complain(peer->tcp, &peer->tcp->about_peers, "connection from %s lost: %s", peer->name,
                      tls_socket_error(&c->socket, EPROTO));
@@ -80,15 +87,19 @@ void tcp_in_event(struct peer *peer, bool failed)
         in_hung_up(peer);
         return;
     }
+
     tcp_connection_poll(c, capacity > 0 ? UV_READABLE : 0); /* a full buffer waits until messages are consumed */
     in_hand_over(peer);
 }
 
+/* Disconnect a peer with an invalid certificate (P4). After a reload here, ask the peer to renew the connection,
+ * which only the dialler can do (P5). */
 void tcp_in_check_certificates(struct peer *peer)
 {
     struct connection *c = peer->in;
     char why[TLS_WHY_BYTES_MAX];
     if (c == NULL || c->socket.tls == NULL) return;
+
     if (tcp_connection_is_distrusted(c, why))
         in_hung_up(peer);
     else if (!c->renewal_requested && tls_is_old(c->socket.tls, peer->tcp->tls->context))
@@ -97,7 +108,7 @@ void tcp_in_check_certificates(struct peer *peer)
 
 /* --- the peer handshake --- */
 
-/* P6: tell the log and the audit why an unidentified connection could not prove a name, or is no member. */
+/* Log and audit why an unidentified connection failed to prove its name, or is not a member (P6). */
 static void unidentified_report(struct connection *c, const char *why)
 {
     struct tcp *tcp = c->tcp;
@@ -107,27 +118,33 @@ static void unidentified_report(struct connection *c, const char *why)
     if (tcp->reporter.audit != NULL) tcp->reporter.audit(tcp->reporter.context, host, why);
 }
 
-/* Send the reply. False: the reply is a refusal or cannot be sent, and the connection is closed. */
+/* Send the reply. False: the reply is a rejection or cannot be sent, and the connection is closed. */
 static bool unidentified_answer(struct connection *c, struct peer_handshake_reply *reply)
 {
     uint8_t message[REPLY_MESSAGE_BYTES];
     reply->accepted = reply->code == 0;
+
+    /* Even a rejection carries the format levels, which the dialler needs to decode the reply. */
     reply->handshake.format_level = c->tcp->handshake.format_level;
     reply->handshake.format_levels = c->tcp->handshake.format_levels;
+
     peer_handshake_reply_write(reply, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
+
     if (tcp_connection_say(c, message, sizeof message) && reply->accepted) return true;
     tcp_unidentified_refuse(c);
     return false;
 }
 
-/* P8: only a certificate or the cluster's id shows that the dialler is no stranger. */
+/* The host to dial if the peer's name fails; zeros = none. Only a certificate or the cluster id shows that the
+ * dialler may be trusted with this (P8). */
 static struct in6_addr in_host_of(const struct peer *peer, const struct connection *c,
                                   const struct transport_handshake *handshake)
 {
     struct in6_addr host;
     const bool is_member = handshake->cluster_id != 0 && handshake->cluster_id == peer->tcp->handshake.cluster_id;
     if ((c->socket.tls == NULL && !is_member) || strcmp(handshake->address, peer->address) != 0) return in6addr_any;
+
     memcpy(&host, handshake->listen_host, sizeof host);
     return IN6_IS_ADDR_UNSPECIFIED(&host) ? c->host : host;
 }
@@ -137,17 +154,20 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     struct tcp *tcp = peer->tcp;
     lk_assert(peer->number != tcp->self);
     lk_assert(peer->name[0] != 0); /* the owner accepts only peers with a number */
-    tcp_in_lost(peer);             /* the newer connection belongs to the running process */
+
+    tcp_in_lost(peer); /* the newer connection belongs to the running process */
     tcp_unidentified_admit(c, peer, CONNECTION_IN);
     peer->in = c;
     peer->in_host = in_host_of(peer, c, handshake);
     peer->hung_up = false;
-    receive_reset(&peer->receive);
+    receive_reset(&peer->receive); /* the old connection may have ended in the middle of a message */
+
     peer->status.connected_in = true;
     if (tcp->owner.connected != NULL) tcp->owner.connected(tcp->owner.context, peer->number);
     peer->status.member_id = peer->in_member = handshake->member_id;
     peer->status.boot = peer->in_boot = handshake->boot;
     peer->status.received_bytes += HANDSHAKE_MESSAGE_BYTES;
+
     if (peer->out == NULL && peer->attempt == NULL) tcp_dial_soon(peer); /* the peer is alive */
     tcp_wake(tcp);
 }
@@ -155,32 +175,40 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
 static void unidentified_greet(struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = c->tcp;
-    struct peer_handshake_reply reply = {0}; /* I1: a refusal gives the reason, but not this node's handshake */
+    struct peer_handshake_reply reply = {0}; /* I1: a rejection gives the reason, but not this node's handshake */
     unsigned number = RAFT_MEMBERS_MAX;
     reply.code = tcp->owner.handshake_check(tcp->owner.context, &number, handshake, reply.reason);
     if (reply.code == 0) reply.handshake = tcp->handshake;
+
+    /* A valid certificate does not make a node a member, and such an attempt is audited (P7). */
     bool is_no_member = reply.code == LOCKSTEP_EDENIED || reply.code == LOCKSTEP_EGONE;
-    if (is_no_member && c->socket.tls != NULL) unidentified_report(c, reply.reason); /* P7 */
-    if (handshake->cluster_id == 0) reply.handshake.cluster_id = 0; /* I1: only a dialler that names the id learns it */
+    if (is_no_member && c->socket.tls != NULL) unidentified_report(c, reply.reason);
+
+    /* Never reveal the cluster id to a dialler that does not know the id already (I1). */
+    if (handshake->cluster_id == 0) reply.handshake.cluster_id = 0;
     if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, handshake, &reply.known);
     if (!unidentified_answer(c, &reply)) return;
+
     lk_assert(number < RAFT_MEMBERS_MAX);
     in_begin(&tcp->peers[number], c, handshake);
 }
 
-/* P5: only the process that sends on a connection may renew that connection. The owner has judged the process already. */
+/* Accept a renewal, but only from the process that sends on the existing connection (P5). The owner has already
+ * validated that process. */
 static void unidentified_renew(struct connection *c, const struct transport_handshake *handshake)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &c->tcp->peers[i];
         if (peer->in == NULL || strcmp(peer->name, handshake->name) != 0) continue;
         if (peer->in_member != handshake->member_id || peer->in_boot != handshake->boot) continue;
+
         if (!unidentified_answer(c, &(struct peer_handshake_reply){0})) return;
         tcp_connection_close(&peer->successor);
         tcp_unidentified_admit(c, peer, CONNECTION_SUCCESSOR);
         peer->successor = c;
         return;
     }
+
     struct peer_handshake_reply reply = {.code = LOCKSTEP_EUNAVAILABLE, .reason = "the old connection has ended"};
     (void)unidentified_answer(c, &reply);
 }
@@ -199,17 +227,19 @@ void tcp_unidentified_read(struct connection *c)
 {
     struct transport_handshake handshake;
     struct peer_header header;
-    /* P1: TLS delivers no byte before the certificate has proven to be of a node of this cluster. */
+    /* TLS delivers no data until the certificate has been verified as a node of this cluster (P1). */
     int rc = tcp_greeting_read(c, &header);
     struct tls *tls = c->socket.tls;
     if (rc == 0) return;
     if (rc == LOCKSTEP_EHANDSHAKE) unidentified_report(c, tls_socket_error(&c->socket, EPROTO));
+
     const bool is_handshake =
         rc == 1 && (header.type == MESSAGE_HANDSHAKE || (header.type == RENEWAL_HANDSHAKE && tls != NULL));
     rc = is_handshake ? peer_handshake_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &handshake)
                       : LOCKSTEP_EPROTO;
+
     if (rc == LOCKSTEP_EVERSION)
-        unidentified_greet(c, &handshake); /* the owner refuses by the levels alone */
+        unidentified_greet(c, &handshake); /* the owner rejects by the levels alone */
     else if (rc != 0)
         tcp_unidentified_refuse(c);
     else if (tls != NULL && strcmp(handshake.name, tls_other(tls)->name) != 0)

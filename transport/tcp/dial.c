@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dial.c - dialled connections, on which this node sends. Thread: loop.
  *
- *   (resolving a host name) -> CONNECTING -> HANDSHAKING (only with TLS) -> GREETING -> OUT -> RETIRED (after a renewal)
+ *   (resolving a host name) -> CONNECTING -> TLS_HANDSHAKE (with TLS) -> GREETING -> OUT -> RETIRED (after a renewal)
  *
  * A connection before OUT is an attempt. After a failed attempt or a lost connection, the peer is dialled again. */
 #include <arpa/inet.h>
@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/assert.h"
@@ -20,10 +21,9 @@
 #include "transport/tcp/internal.h"
 
 enum {
-    CONNECT_MS =
-        1000, /* from connect() to the accepted peer handshake; a finished TLS handshake starts this time again */
+    CONNECT_MS = 1000, /* from connect() to the handshake reply; restarts after the TLS handshake */
     BACKOFF_MS_MAX = 1000,
-    IOV_MAX_A_WRITE = 1024,
+    IOVECS_PER_WRITE_MAX = 1024,
 };
 
 /* --- failures --- */
@@ -36,7 +36,8 @@ static void peer_retry_later(struct peer *peer)
     struct tcp *tcp = peer->tcp;
     peer->retry_ms = peer->dialled_ms + random_between(&tcp->jitter, peer->backoff_ms / 2, peer->backoff_ms);
     if (peer->retry_ms <= uv_now(tcp->loop)) peer->retry_ms = uv_now(tcp->loop) + 1;
-    peer->backoff_ms = peer->backoff_ms * 2 > BACKOFF_MS_MAX ? BACKOFF_MS_MAX : peer->backoff_ms * 2;
+
+    peer->backoff_ms = MIN(peer->backoff_ms * 2, (uint32_t)BACKOFF_MS_MAX);
     tcp_timer_arm(tcp);
 }
 
@@ -49,12 +50,17 @@ void tcp_dial_soon(struct peer *peer)
 
 __attribute__((format(printf, 2, 3))) static void attempt_fail(struct peer *peer, const char *format, ...)
 {
+    /* If `out` exists, the attempt was a renewal, and the old connection keeps working. */
+    const char *prefix = peer->out != NULL ? "old certificates stay in use: " : "";
     char *reason = peer->status.reason;
-    size_t at = (size_t)(stpcpy(reason, peer->out != NULL ? "old certificates stay in use: " : "") - reason);
+    size_t at = strlen(prefix);
+    memcpy(reason, prefix, at);
+
     va_list arguments;
     va_start(arguments, format);
     (void)vsnprintf(reason + at, sizeof peer->status.reason - at, format, arguments);
     va_end(arguments);
+
     tcp_connection_close(&peer->attempt);
     peer_retry_later(peer);
 }
@@ -64,7 +70,8 @@ static void attempt_fail_tls(struct peer *peer)
     struct tcp *tcp = peer->tcp;
     const struct tls_socket *socket = &peer->attempt->socket;
     const char *why = tls_socket_error(socket, EPROTO);
-    /* P2: only an answer in plain text leads to plain text, never a bad certificate. */
+
+    /* Fall back to plain text only if the peer answered in plain text, never because of a bad certificate (P2). */
     peer->plain_next =
         peer->out == NULL && socket->tls != NULL && tls_met_plain(socket->tls) && tcp->tls->peers == TLS_PREFER;
     if (peer->plain_next) {
@@ -74,10 +81,11 @@ static void attempt_fail_tls(struct peer *peer)
         peer->status.refuses = LOCKSTEP_EHANDSHAKE;
         tcp_wake(tcp);
     }
+
     attempt_fail(peer, "%s", why);
 }
 
-/* error  of tcp_greeting_read() */
+/* Fail the attempt with an error of tcp_greeting_read(). */
 static void attempt_fail_with(struct peer *peer, int error)
 {
     if (error == LOCKSTEP_EHANDSHAKE) {
@@ -94,14 +102,19 @@ void tcp_out_lost(struct peer *peer, const char *format, ...)
 {
     struct tcp *tcp = peer->tcp;
     if (peer->out == NULL && peer->attempt == NULL) return;
+
     va_list arguments;
     va_start(arguments, format);
     (void)vsnprintf(peer->status.reason, sizeof peer->status.reason, format, arguments);
     va_end(arguments);
+
     tcp_connection_close(&peer->attempt);
     tcp_connection_close(&peer->out);
     tcp_connection_close(&peer->retired);
+
+    /* The queue may begin in the middle of a message, and pins the ring. Raft resends the messages that matter. */
     if (!sendq_empty(peer->queue)) sendq_clear(peer->queue, tcp->owner.ring(tcp->owner.context));
+
     if (peer->status.connected_out) tcp_wake(tcp);
     peer->status.connected_out = peer->renewal_due = false;
     peer_retry_later(peer);
@@ -122,6 +135,7 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
         attempt_fail(peer, "no socket: %s", strerror(errno));
         return;
     }
+
     tcp_socket_tune(fd);
     peer->host = tcp_host_of(address);
     if (dial_begin(fd, address, bytes) != 0) {
@@ -129,11 +143,13 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
         close(fd);
         return;
     }
+
     peer->attempt = tcp_connection_open(peer->tcp, fd, CONNECTION_CONNECTING, UV_WRITABLE);
     if (peer->attempt == NULL) {
         attempt_fail(peer, "no connection is free; trying again");
         return;
     }
+
     peer->attempt->peer = peer;
     peer->attempt->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
     tcp_timer_arm(peer->tcp);
@@ -144,18 +160,23 @@ static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo
     struct peer *peer = request->data;
     struct tcp *tcp = peer->tcp;
     peer->is_resolving = false;
+
     if (peer->resolving_stale) {
         peer->resolving_stale = false;
         if (!tcp->closing) tcp_timer_arm(tcp);
     } else if (!tcp->closing && status == 0) {
+        /* Rotate through the addresses, so that one dead address does not block the others. */
         uint32_t count = 0;
         for (const struct addrinfo *a = found; a != NULL; a = a->ai_next) count++;
         const struct addrinfo *a = found;
-        for (uint32_t skip = peer->attempts++ % count; skip > 0; skip--) a = a->ai_next;
+        for (uint32_t skip = peer->attempts % count; skip > 0; skip--) a = a->ai_next;
+        peer->attempts++;
+
         peer_connect(peer, a->ai_addr, a->ai_addrlen);
     } else if (!tcp->closing) {
         attempt_fail(peer, "cannot resolve %s: %s", peer->address, uv_strerror(status));
     }
+
     uv_freeaddrinfo(found);
     tcp_handle_gone(tcp);
 }
@@ -166,16 +187,19 @@ static void peer_dial(struct peer *peer)
     char host[256], port[8];
     lk_assert(peer->attempt == NULL);
     lk_assert(!peer->is_resolving);
+
     peer->dialled_ms = uv_now(tcp->loop);
     bool split = dial_address_split(peer->address, host, port);
     lk_assert(split); /* tcp_open() and peer_set() have checked the address */
 
     struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port))};
     struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons((uint16_t)atoi(port))};
-    /* P8: if a host name has failed, dial the place from which the peer has connected. */
+
+    /* DNS may be stale. If the host name has just failed, dial the host from which the peer is connected (P8). */
     const bool avoids_name = peer->has_dialled_name && peer->in != NULL && !IN6_IS_ADDR_UNSPECIFIED(&peer->in_host);
     if (avoids_name) tcp_host_text(&peer->in_host, host);
     peer->has_dialled_name = false;
+
     if (inet_pton(AF_INET, host, &v4.sin_addr) == 1) {
         peer_connect(peer, (const struct sockaddr *)&v4, sizeof v4);
     } else if (inet_pton(AF_INET6, host, &v6.sin6_addr) == 1) {
@@ -218,10 +242,12 @@ static void attempt_send_handshake(struct peer *peer)
     memcpy(peer->tcp->handshake.listen_host, &peer->tcp->listen_host, sizeof peer->tcp->listen_host);
     peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
     peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
+
     if (!tcp_connection_say(peer->attempt, message, sizeof message)) {
         attempt_fail_with(peer, errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO);
         return;
     }
+
     peer->status.sent_bytes += sizeof message;
     peer->attempt->state = CONNECTION_GREETING;
 }
@@ -234,18 +260,21 @@ static int socket_error(int fd)
     return error;
 }
 
+/* The TCP connection has been established, or has failed. With TLS, the certificate must name the peer that was
+ * dialled (P1). */
 static void attempt_connected(struct peer *peer)
 {
     const struct tls_policy *policy = peer->tcp->tls;
     struct tls_socket *socket = &peer->attempt->socket;
     bool plain = policy == NULL || policy->peers == TLS_ACCEPT || peer->plain_next;
     int error = socket_error(socket->fd);
-    peer->plain_next = false;
+    peer->plain_next = false; /* the next attempt tries TLS again */
+
     if (error != 0)
         attempt_fail(peer, "cannot connect to %s: %s", peer->address, strerror(error));
     else if (plain)
         attempt_send_handshake(peer);
-    else if (tls_socket_dial(socket, socket->fd, tcp_context(peer->tcp), TLS_PEER_DIALS, peer->name) != 0) /* P1 */
+    else if (tls_socket_dial(socket, socket->fd, tcp_context(peer->tcp), TLS_PEER_DIALS, peer->name) != 0)
         attempt_fail(peer, "no memory for TLS");
     else
         peer->attempt->state = CONNECTION_TLS_HANDSHAKE;
@@ -254,6 +283,8 @@ static void attempt_connected(struct peer *peer)
 static void attempt_tls_handshake(struct peer *peer)
 {
     struct connection *c = peer->attempt;
+
+    /* Reading drives the TLS handshake. The peer must not send any data before our peer handshake. */
     ssize_t got = tcp_connection_read(c, c->greeting, sizeof c->greeting);
     if (got != 0) {
         attempt_fail_with(peer, got < 0 ? (int)got : LOCKSTEP_EPROTO);
@@ -268,6 +299,7 @@ static void attempt_succeed(struct peer *peer)
     peer->out = peer->attempt;
     peer->attempt = NULL;
     peer->out->state = CONNECTION_OUT;
+
     peer->renewal_due = peer->has_dialled_name = false;
     peer->backoff_ms = BACKOFF_MS_MIN;
     peer->status.connected_out = true;
@@ -275,11 +307,32 @@ static void attempt_succeed(struct peer *peer)
     peer->status.reason[0] = 0;
 }
 
+/* The peer has accepted this node. The connection opens if the owner accepts the peer too. */
+static void attempt_check_handshake(struct peer *peer, const struct transport_handshake *handshake)
+{
+    const struct transport_owner *owner = &peer->tcp->owner;
+    char reason[TRANSPORT_REASON_BYTES_MAX] = "";
+    unsigned number = peer->number;
+
+    peer->status.refuses = owner->handshake_check(owner->context, &number, handshake, reason);
+    if (peer->status.refuses != 0) {
+        attempt_fail(peer, "%s", reason);
+        return;
+    }
+
+    attempt_succeed(peer);
+    if (owner->connected != NULL) owner->connected(owner->context, number);
+    peer->status.member_id = handshake->member_id;
+    peer->status.boot = handshake->boot;
+}
+
 static void attempt_judge_reply(struct peer *peer, const struct peer_handshake_reply *reply)
 {
     const struct transport_owner *owner = &peer->tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
     unsigned number = peer->number;
+
+    /* First check the peer's record of this node, even in a rejection: our data directory may be an old copy (I1). */
     int rc = owner->self_known != NULL ? owner->self_known(owner->context, number, &reply->known, reason) : 0;
     if (rc != 0) {
         peer->status.refuses = rc;
@@ -289,24 +342,20 @@ static void attempt_judge_reply(struct peer *peer, const struct peer_handshake_r
         attempt_fail(peer, "%s", reply->reason);
     } else if (strcmp(reply->handshake.name, peer->name) != 0) {
         attempt_fail(peer, "%s answers as node %s, not %s", peer->address, reply->handshake.name, peer->name);
-    } else if ((peer->status.refuses = owner->handshake_check(owner->context, &number, &reply->handshake, reason)) !=
-               0) {
-        attempt_fail(peer, "%s", reason);
     } else {
-        attempt_succeed(peer);
-        if (owner->connected != NULL) owner->connected(owner->context, number);
-        peer->status.member_id = reply->handshake.member_id;
-        peer->status.boot = reply->handshake.boot;
+        attempt_check_handshake(peer, &reply->handshake);
     }
+
     tcp_wake(peer->tcp);
 }
 
-/* P5: say where the old connection ends, and continue the stream on the new connection, even inside a message. */
+/* Tell the peer where the old connection ends, and continue the stream on the new one, even in mid-message (P5). */
 static void attempt_take_over(struct peer *peer)
 {
     uint8_t count[RENEWAL_COUNT_BYTES];
     lk_assert(peer->retired == NULL);
     little_put64(count, peer->out->stream_bytes);
+
     peer->retired = peer->out;
     peer->retired->state = CONNECTION_RETIRED;
     attempt_succeed(peer);
@@ -320,14 +369,18 @@ static void attempt_greeted(struct peer *peer)
     struct peer_header header;
     int rc = tcp_greeting_read(c, &header);
     if (rc == 0) return;
+
     if (rc == 1 && header.type != MESSAGE_HANDSHAKE_REPLY) rc = LOCKSTEP_EPROTO;
     const bool is_reply = rc == 1;
     if (is_reply) rc = peer_handshake_reply_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &reply);
-    if (is_reply && rc == LOCKSTEP_EVERSION) { /* the owner words the refusal, by the levels alone */
+
+    /* In an unknown layout only the format levels are readable. The owner derives the reason from those. */
+    if (is_reply && rc == LOCKSTEP_EVERSION) {
         const struct transport_owner *owner = &peer->tcp->owner;
         reply.code = owner->handshake_check(owner->context, &(unsigned){peer->number}, &reply.handshake, reply.reason);
         rc = 0;
     }
+
     if (rc != 0)
         attempt_fail_with(peer, rc);
     else if (peer->out == NULL)
@@ -344,22 +397,29 @@ void tcp_out_write(struct peer *peer)
 {
     struct ring *ring = peer->tcp->owner.ring(peer->tcp->owner.context);
     while (!sendq_empty(peer->queue)) {
-        struct iovec iov[IOV_MAX_A_WRITE];
-        size_t offered = 0, count = sendq_peek(peer->queue, ring, iov, IOV_MAX_A_WRITE);
+        struct iovec iov[IOVECS_PER_WRITE_MAX];
+        size_t count = sendq_peek(peer->queue, ring, iov, IOVECS_PER_WRITE_MAX);
+        size_t offered = 0;
         for (size_t i = 0; i < count; i++) offered += iov[i].iov_len;
+
         ssize_t written = tls_socket_send(&peer->out->socket, iov, count);
         if (written < 0 && errno == EINTR) continue;
         if (written < 0 && errno != EAGAIN && errno != ENOBUFS) {
             out_broke(peer);
             return;
         }
+
         if (written > 0) {
             sendq_written(peer->queue, ring, (size_t)written);
             peer->out->stream_bytes += (uint64_t)written;
             peer->status.sent_bytes += (uint64_t)written;
         }
+
+        /* A short write means that the socket is full, so another call would only return EAGAIN. */
         if (written < 0 || (size_t)written < offered) break;
     }
+
+    /* Always poll for input, which brings a close or a renewal request. */
     tcp_connection_poll(peer->out, sendq_empty(peer->queue) ? UV_READABLE : UV_READABLE | UV_WRITABLE);
 }
 
@@ -369,6 +429,7 @@ static void out_read(struct peer *peer)
     struct connection *c = peer->out;
     uint8_t byte;
     ssize_t got = tcp_connection_read(c, &byte, 1);
+
     if (got > 0 && byte == RENEWAL_REQUEST && c->socket.tls != NULL && !c->renewal_requested)
         c->renewal_requested = true;
     else if (got > 0)
@@ -399,6 +460,8 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
     case CONNECTION_RETIRED: retired_read(peer, failed); break;
     default: lk_unreachable();
     }
+
+    /* The handlers may have closed or promoted the connection, so check its role again. */
     if (c == peer->attempt && failed)
         attempt_fail(peer, "connection to %s failed", peer->address);
     else if (c == peer->out && failed)
@@ -409,11 +472,13 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
         tcp_connection_poll(c, UV_READABLE);
 }
 
+/* Disconnect a peer with an invalid certificate (P4), or schedule a renewal once the previous one has finished (P5). */
 void tcp_out_check_certificates(struct peer *peer)
 {
     struct connection *c = peer->out;
     char why[TLS_WHY_BYTES_MAX];
     if (c == NULL || c->socket.tls == NULL) return;
+
     if (tcp_connection_is_distrusted(c, why))
         tcp_out_lost(peer, "%s", why);
     else if (peer->retired == NULL)

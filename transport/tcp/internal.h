@@ -23,8 +23,8 @@
 enum {
     BACKOFF_MS_MIN = 50,
     UNIDENTIFIED_MAX = 32,
-    /* Four for each peer during renewals, the unidentified connections, and as many again for connections that close in
-     * this iteration. */
+    /* Four for each peer during renewals, plus the unidentified connections; doubled, because a closed connection
+     * keeps its slot until libuv has released the handle. */
     CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + UNIDENTIFIED_MAX),
     HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
     REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,
@@ -48,7 +48,11 @@ enum connection_state {
     CONNECTION_CLOSING,
 };
 
-enum unidentified_stage { UNIDENTIFIED_SILENT, UNIDENTIFIED_HEARD, UNIDENTIFIED_SERVED };
+enum unidentified_stage {
+    UNIDENTIFIED_SILENT, /* no input yet */
+    UNIDENTIFIED_HEARD,  /* has input, and waits for its first turn */
+    UNIDENTIFIED_SERVED, /* the handshakes are in progress */
+};
 
 struct connection {
     uv_poll_t poll;
@@ -63,7 +67,7 @@ struct connection {
 
     uint64_t stream_bytes; /* of the node's messages, sent or received here */
     bool renewal_requested;
-    uint64_t invalid_since_ms; /* P4; 0 = the other end's certificate is valid */
+    uint64_t invalid_since_ms; /* when the other end's certificate was first found invalid (P4); 0 = valid */
 
     struct in6_addr host; /* of an UNIDENTIFIED connection */
     bool from_peer_host, has_pass;
@@ -85,7 +89,7 @@ struct peer {
     uv_getaddrinfo_t resolving;
     /* resolving_stale: the request is for a previous address of this peer */
     bool is_resolving, resolving_stale;
-    bool has_dialled_name; /* P8: in the last attempt */
+    bool has_dialled_name; /* the last attempt used the host name rather than an IP address (P8) */
     uint32_t attempts;     /* selects among the addresses of a host name */
     uint64_t dialled_ms, retry_ms;
     uint32_t backoff_ms;
@@ -101,7 +105,7 @@ struct peer {
     struct transport_peer_status status;
 };
 
-/* P6: the lines that were logged in this minute. */
+/* The lines logged in the current minute, to suppress repeats (P6). */
 struct complaints {
     uint32_t checksums[COMPLAINTS_MAX];
     unsigned count;
@@ -127,7 +131,7 @@ struct tcp {
 
     struct connection *unidentified[UNIDENTIFIED_MAX]; /* the oldest first */
     unsigned unidentified_count;
-    uint64_t unidentified_spent_ns;      /* P3: since the last rest */
+    uint64_t unidentified_spent_ns;      /* time spent on handshakes since the last pause (P3) */
     uint64_t unidentified_rest_until_ms; /* 0 = unidentified connections are served */
 
     uv_poll_t listener;
@@ -152,7 +156,7 @@ void tcp_wake(struct tcp *tcp);
 void tcp_handle_gone(struct tcp *tcp);
 /* Start the timer for the earliest deadline. */
 void tcp_timer_arm(struct tcp *tcp);
-/* Log a line, unless P6 forbids that. */
+/* Log a line, unless it is a repeat or this minute's limit has been reached (P6). */
 void tcp_complain(struct tcp *tcp, struct complaints *said, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
@@ -164,12 +168,15 @@ void tcp_connection_close(struct connection **connection);
 void tcp_connection_poll(struct connection *c, int events);
 /* Send a few bytes on an idle socket, which always has space. False: the connection is broken, see errno. */
 bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
+
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */
 ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity);
-/* Read more of a peer handshake or its reply, of any length, and nothing after it. 1: complete, with the header in *ret;
- * 0: not complete; else an error as above, or of the message's form. */
+
+/* Read more of a peer handshake or reply, and never past its end. Returns 1 when complete, with the header in *ret;
+ * 0 when incomplete; otherwise an error as above, or for a malformed message. */
 int tcp_greeting_read(struct connection *c, struct peer_header *ret);
+
 /* P4: whether the other end's certificate has been invalid for too long. If so, logs the reason and fills `why`. */
 bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_MAX]);
 

@@ -44,6 +44,7 @@ uint8_t *receive_space(struct receive *receive, size_t *ret_capacity)
         receive->tail -= receive->head;
         receive->head = 0;
     }
+
     *ret_capacity = RECEIVE_BYTES - receive->tail;
     return receive->bytes + receive->tail;
 }
@@ -67,14 +68,19 @@ static int receive_check_fields(struct receive *receive)
     const uint8_t *at = receive->bytes + receive->head;
     int rc = peer_header_read(at, receive->tail - receive->head, &receive->header);
     if (rc != 0) return rc;
+
     const struct peer_header *h = &receive->header;
     if (h->group != 0) return LOCKSTEP_EPROTO;
+
     /* The types before MESSAGE_RAFT are the handshake and its reply, which are valid only as the first message. */
     if (h->type < MESSAGE_RAFT || h->type == MESSAGE_HANGUP) return LOCKSTEP_EPROTO;
     if (h->type != MESSAGE_RAFT) return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
+
     rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);
     if (rc != 0) return rc;
-    return receive->message.type == RAFT_APPEND_ENTRIES || peer_body_bytes(h) == 0 ? 0 : LOCKSTEP_EPROTO;
+
+    bool may_have_body = receive->message.type == RAFT_APPEND_ENTRIES;
+    return may_have_body || peer_body_bytes(h) == 0 ? 0 : LOCKSTEP_EPROTO;
 }
 
 int receive_next(struct receive *receive, struct transport_message *ret)
@@ -87,6 +93,9 @@ int receive_next(struct receive *receive, struct transport_message *ret)
         receive->checked = true;
         receive->partial_given = false;
     }
+
+    /* An incomplete Raft message is handed out too, as a sign of life. Otherwise a large entry on a slow network
+     * would cause an election timeout. */
     const struct peer_header *h = &receive->header;
     bool whole = receive->tail - receive->head >= h->bytes;
     if (!whole && receive->partial_given) return 0;
@@ -96,6 +105,7 @@ int receive_next(struct receive *receive, struct transport_message *ret)
         int rc = peer_body_check(at, h);
         if (rc != 0) return rc;
     }
+
     *ret = (struct transport_message){.type = h->type < MESSAGE_TYPES ? (uint8_t)h->type : MESSAGE_UNKNOWN,
                                       .partial = !whole};
     if (h->type == MESSAGE_RAFT) ret->raft = receive->message;
@@ -112,6 +122,7 @@ void receive_consume(struct receive *receive)
 {
     lk_assert(receive->checked);
     lk_assert(receive->tail - receive->head >= receive->header.bytes);
+
     receive->head += receive->header.bytes;
     receive->checked = receive->partial_given = false;
 }

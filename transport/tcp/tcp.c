@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tcp.c - messages between nodes over TCP. Thread: loop. Owns: the listener, all connections, each peer's queues.
  * This file has the table of connections, the timer and the interface. dial.c and accept.c have the two
- * directions. README.md has the rules P1 to P6.
+ * directions. README.md has the rules P1 to P8.
  *
  * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() per
  * iteration, a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
@@ -38,8 +38,8 @@ enum {
     KEEPALIVE_INTERVAL_S = 1,
     KEEPALIVE_PROBES = 3,
     BACKLOG = 1024,
-    SILENCE_S = 1,
-    LOOK_MS = 250,
+    SILENCE_S = 1,   /* TCP_DEFER_ACCEPT */
+    LOOK_MS = 250,   /* between checks of the certificates */
     GRACE_MS = 5000, /* P4: nodes read new files at slightly different times, and a renewal needs a moment */
     COMPLAINTS_MS = 60000,
 };
@@ -54,6 +54,7 @@ bool tcp_address_is_any(const char *address)
     struct in_addr four;
     struct in6_addr six;
     if (!dial_address_split(address, host, port)) return false;
+
     if (inet_aton(host, &four) != 0) return four.s_addr == htonl(INADDR_ANY);
     return inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_UNSPECIFIED(&six);
 }
@@ -64,6 +65,7 @@ bool tcp_address_is_loopback(const char *address)
     struct in_addr four;
     struct in6_addr six;
     if (!dial_address_split(address, host, port)) return false;
+
     if (inet_aton(host, &four) != 0) return ntohl(four.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
     return strcmp(host, "localhost") == 0 || (inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_LOOPBACK(&six));
 }
@@ -93,6 +95,7 @@ static struct in6_addr tcp_listen_host(int fd)
 {
     struct sockaddr_storage address = {0};
     if (getsockname(fd, (struct sockaddr *)&address, &(socklen_t){sizeof address}) != 0) return in6addr_any;
+
     const struct in6_addr host = tcp_host_of((const struct sockaddr *)&address);
     return IN6_IS_ADDR_V4MAPPED(&host) && host.s6_addr32[3] == 0 ? in6addr_any : host;
 }
@@ -131,23 +134,29 @@ void tcp_complain(struct tcp *tcp, struct complaints *said, const char *format, 
     uint64_t now_ms = uv_now(tcp->loop);
     if (now_ms >= said->forget_ms) *said = (struct complaints){.forget_ms = now_ms + COMPLAINTS_MS};
     if (said->count == COMPLAINTS_MAX) return;
+
     va_list arguments;
     va_start(arguments, format);
     (void)vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
+
     uint32_t checksum = crc32c(text, strlen(text));
     for (unsigned i = 0; i < said->count; i++)
         if (said->checksums[i] == checksum) return;
+
     said->checksums[said->count++] = checksum;
     tcp->reporter.log(tcp->reporter.context, text);
 }
 
 /* --- connections: a table of fixed size --- */
 
+/* Release one libuv handle or request. Their memory is part of struct tcp, so the last one frees the struct. */
 void tcp_handle_gone(struct tcp *tcp)
 {
     lk_assert(tcp->handles > 0);
-    if (--tcp->handles > 0 || !tcp->closing) return;
+    tcp->handles--;
+    if (tcp->handles > 0 || !tcp->closing) return;
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         sendq_close(tcp->peers[i].queue);
         receive_close(&tcp->peers[i].receive);
@@ -168,6 +177,7 @@ struct connection *tcp_connection_open(struct tcp *tcp, int fd, enum connection_
     for (unsigned i = 0; i < CONNECTIONS_MAX; i++) {
         struct connection *c = &tcp->connections[i];
         if (c->state != CONNECTION_FREE) continue;
+
         *c = (struct connection){.tcp = tcp, .socket.fd = fd};
         if (uv_poll_init(tcp->loop, &c->poll, fd) != 0) break;
         c->poll.data = c;
@@ -176,6 +186,7 @@ struct connection *tcp_connection_open(struct tcp *tcp, int fd, enum connection_
         tcp_connection_poll(c, events);
         return c;
     }
+
     close(fd);
     return NULL;
 }
@@ -186,8 +197,9 @@ void tcp_connection_close(struct connection **connection)
     if (c == NULL) return;
     lk_assert(c->state != CONNECTION_FREE);
     lk_assert(c->state != CONNECTION_CLOSING);
+
     c->state = CONNECTION_CLOSING;
-    uv_close((uv_handle_t *)&c->poll, tcp_connection_closed); /* stops polling at once */
+    uv_close((uv_handle_t *)&c->poll, tcp_connection_closed); /* stops polling immediately */
     tls_socket_close(&c->socket);
     close(c->socket.fd);
     *connection = NULL;
@@ -195,9 +207,11 @@ void tcp_connection_close(struct connection **connection)
 
 void tcp_connection_poll(struct connection *c, int events)
 {
-    /* Input that waits inside TLS does not make the socket readable. But a socket on which we receive is always writable. */
+    /* Input that is buffered inside TLS does not make the socket readable. A socket on which we only receive is
+     * always writable, so polling for that brings us back immediately. */
     if (events != 0 && (tls_socket_has_output(&c->socket) || tls_socket_has_input(&c->socket))) events |= UV_WRITABLE;
     if (c->events == events) return;
+
     c->events = events;
     if (events == 0)
         (void)uv_poll_stop(&c->poll);
@@ -214,22 +228,26 @@ bool tcp_connection_say(struct connection *c, const void *bytes, size_t count)
 ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity)
 {
     ssize_t got = tls_socket_receive(&c->socket, to, capacity);
-    if (got >= 0) return got > 0 ? got : LOCKSTEP_ECLOSED;
+    if (got > 0) return got;
+    if (got == 0) return LOCKSTEP_ECLOSED;
     if (errno == EAGAIN || errno == EINTR) return 0;
     return errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO;
 }
 
 int tcp_greeting_read(struct connection *c, struct peer_header *ret)
 {
-    int rc;
-    while ((rc = peer_header_read(c->greeting, c->filled, ret)) == LOCKSTEP_EINVAL) {
+    for (;;) {
+        int rc = peer_header_read(c->greeting, c->filled, ret);
+        if (rc == 0) return peer_body_bytes(ret) == 0 ? 1 : LOCKSTEP_EPROTO;
+        if (rc != LOCKSTEP_EINVAL) return rc;
+
+        /* Incomplete. Read the header first, and then exactly the fields; peer_header_read() has bounded their size. */
         const size_t fields_bytes =
             c->filled >= PEER_HEADER_BYTES ? little_get32(c->greeting + offsetof(struct peer_header, fields_bytes)) : 0;
         ssize_t got = tcp_connection_read(c, c->greeting + c->filled, PEER_HEADER_BYTES + fields_bytes - c->filled);
         if (got <= 0) return (int)got;
         c->filled += (size_t)got;
     }
-    return rc != 0 ? rc : peer_body_bytes(ret) == 0 ? 1 : LOCKSTEP_EPROTO;
 }
 
 bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_MAX])
@@ -239,8 +257,10 @@ bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_M
         c->invalid_since_ms = 0;
         return false;
     }
+
     if (c->invalid_since_ms == 0) c->invalid_since_ms = uv_now(tcp->loop);
     if (uv_now(tcp->loop) - c->invalid_since_ms < GRACE_MS) return false;
+
     tcp_complain(tcp, &tcp->about_peers, "%s is disconnected: %s", c->peer->name, why);
     return true;
 }
@@ -250,13 +270,16 @@ bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_M
 static void tcp_connection_event(uv_poll_t *poll, int status, int events)
 {
     struct connection *c = poll->data;
-    /* A failed connection is read once more, because a last message or the reason for a refusal may wait there. */
+    /* A failed connection is read once more, because a last message or the reason for a rejection may wait there. */
     bool failed = status != 0 || tls_socket_flush(&c->socket) != 0;
     switch (c->state) {
     case CONNECTION_UNIDENTIFIED: tcp_unidentified_event(c); break;
     case CONNECTION_SUCCESSOR: tcp_successor_event(c->peer, failed); break;
     case CONNECTION_IN: tcp_in_event(c->peer, failed); break;
-    default: tcp_dialled_event(c, failed || (events & UV_READABLE) || tls_socket_has_input(&c->socket), failed);
+    default: {
+        bool readable = failed || (events & UV_READABLE) != 0 || tls_socket_has_input(&c->socket);
+        tcp_dialled_event(c, readable, failed);
+    }
     }
 }
 
@@ -273,6 +296,7 @@ static void tcp_tick(uv_timer_t *timer)
 {
     struct tcp *tcp = timer->data;
     uint64_t now = uv_now(tcp->loop);
+
     if (now >= tcp->look_ms) tcp_certificates_check(tcp);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (now >= tcp_dial_due_ms(&tcp->peers[i])) tcp_dial_tick(&tcp->peers[i]);
@@ -282,8 +306,10 @@ static void tcp_tick(uv_timer_t *timer)
 
 void tcp_timer_arm(struct tcp *tcp)
 {
-    uint64_t due = MIN(tcp->look_ms, tcp_unidentified_due_ms(tcp)), now = uv_now(tcp->loop);
+    uint64_t now = uv_now(tcp->loop);
+    uint64_t due = MIN(tcp->look_ms, tcp_unidentified_due_ms(tcp));
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) due = MIN(due, tcp_dial_due_ms(&tcp->peers[i]));
+
     if (due == UINT64_MAX)
         (void)uv_timer_stop(&tcp->timer);
     else
@@ -310,6 +336,7 @@ static int tcp_send(struct transport *t, const struct transport_send *send)
     struct peer *peer = tcp_peer(t, send->peer);
     lk_assert(send->type >= MESSAGE_RAFT && send->type < MESSAGE_TYPES);
     if (!peer->status.connected_out) return LOCKSTEP_EUNREACHABLE;
+
     const struct transport_owner *owner = &peer->tcp->owner;
     int rc = sendq_put(peer->queue, send->ring_bytes > 0 ? owner->ring(owner->context) : NULL, send);
     if (rc != 0) peer->status.messages_dropped++;
@@ -335,17 +362,22 @@ static bool tcp_next(struct transport *t, struct transport_message *ret)
         unsigned number = (tcp->cursor + i) % tcp->peers_used;
         struct peer *peer = &tcp->peers[number];
         if (peer->name[0] == 0 || number == tcp->self) continue;
+
         int rc = receive_next(&peer->receive, ret);
         if (rc < 0) {
+            /* After a bad message, the start of the next one is unknown. */
             tcp->refused++;
             receive_reset(&peer->receive);
             tcp_in_lost(peer);
         }
+
+        /* Report a hang-up only after the last complete message. */
         if (rc != 1) {
             if (!peer->hung_up) continue;
             peer->hung_up = false;
             *ret = (struct transport_message){.type = MESSAGE_HANGUP};
         }
+
         ret->peer = number;
         ret->member_id = peer->in_member;
         tcp->cursor = number;
@@ -360,7 +392,11 @@ static void tcp_consume(struct transport *t)
     struct tcp *tcp = tcp_of(t);
     struct peer *peer = &tcp->peers[tcp->cursor];
     if (tcp->cursor_whole) receive_consume(&peer->receive);
+
+    /* Move on after every message, so that a busy peer cannot starve the others. */
     tcp->cursor = (tcp->cursor + 1) % tcp->peers_used;
+
+    /* Resume reading if a full buffer had stopped the polling. */
     if (peer->in != NULL && receive_has_space(&peer->receive)) tcp_connection_poll(peer->in, UV_READABLE);
 }
 
@@ -376,9 +412,10 @@ static void tcp_flush(struct transport *t)
 }
 
 /* Allocate the buffers when a number is used for the first time. Later peers with this number use the same buffers. */
-static int peer_memory(struct peer *peer)
+static int peer_buffers_open(struct peer *peer)
 {
     if (peer->queue != NULL) return 0;
+
     peer->tcp->peers_used = MAX(peer->tcp->peers_used, peer->number + 1);
     int rc = receive_open(&peer->receive);
     if (rc == 0) rc = sendq_open(RING_PIN_PEER + peer->number, peer->tcp->queued_bytes_max, &peer->queue);
@@ -393,18 +430,24 @@ static int tcp_peer_set(struct transport *t, unsigned number, const char *name, 
     if (strcmp(peer->name, name) == 0 && strcmp(peer->address, address) == 0) return 0;
     if (strlen(name) >= sizeof peer->name || strlen(address) >= sizeof peer->address) return LOCKSTEP_EINVAL;
     if (address[0] != 0 && !dial_address_split(address, host, port)) return LOCKSTEP_EINVAL;
-    int rc = name[0] != 0 ? peer_memory(peer) : 0;
+
+    int rc = name[0] != 0 ? peer_buffers_open(peer) : 0;
     if (rc != 0) return rc;
+
+    /* Nothing of the previous peer may survive: its messages would be attributed to the new one. */
     tcp_in_lost(peer);
     tcp_out_lost(peer, "the address has changed");
     if (peer->queue != NULL) receive_reset(&peer->receive);
     if (peer->is_resolving) {
+        /* uv_cancel() fails if the lookup is already running, so the callback must be told to ignore the result. */
         peer->resolving_stale = true;
         (void)uv_cancel((uv_req_t *)&peer->resolving);
     }
+
     peer->hung_up = peer->plain_next = false;
     peer->host = in6addr_any;
     peer->status = (struct transport_peer_status){0};
+
     (void)snprintf(peer->name, sizeof peer->name, "%s", name);
     (void)snprintf(peer->address, sizeof peer->address, "%s", address);
     if (address[0] != 0) text_append(peer->status.reason, sizeof peer->status.reason, "not yet dialled");
@@ -416,10 +459,14 @@ static void tcp_handshake_set(struct transport *t, const struct transport_handsh
 {
     struct tcp *tcp = tcp_of(t);
     bool started = tcp->handshake.boot != handshake->boot;
-    bool other = tcp->handshake.cluster_id != handshake->cluster_id ||
-                 tcp->handshake.member_id != handshake->member_id || started;
+    bool identity_changed = tcp->handshake.cluster_id != handshake->cluster_id ||
+                            tcp->handshake.member_id != handshake->member_id || started;
     tcp->handshake = *handshake;
-    for (unsigned i = 0; other && i < RAFT_MEMBERS_MAX; i++) {
+
+    if (!identity_changed) return;
+
+    /* The peers accepted the existing connections under the old identity. */
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &tcp->peers[i];
         if (started) tcp_in_lost(peer); /* the peer knows our previous start and must dial again */
         tcp_out_lost(peer, "connecting again, because this node's identity has changed");
@@ -449,10 +496,12 @@ static void tcp_close(struct transport *t)
     struct tcp *tcp = tcp_of(t);
     lk_assert(!tcp->closing);
     tcp->closing = true;
+
     for (unsigned i = 0; i < CONNECTIONS_MAX; i++) {
         struct connection *c = &tcp->connections[i];
         if (c->state != CONNECTION_FREE && c->state != CONNECTION_CLOSING) tcp_connection_close(&c);
     }
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (tcp->peers[i].is_resolving) (void)uv_cancel((uv_req_t *)&tcp->peers[i].resolving);
     uv_close((uv_handle_t *)&tcp->listener, tcp_handle_closed);
@@ -476,32 +525,39 @@ static const struct transport_ops tcp_ops = {
 
 /* --- open --- */
 
-/* Bind and listen. On error `why` is a sentence for people. */
+/* Bind and listen. On error, `why` is a message for the user. */
 static int listen_on(const char *address, int *ret, char *why, size_t why_capacity)
 {
     char host[256], port[8];
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
     const int on = 1;
+
     if (!dial_address_split(address, host, port))
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
+
     int error = getaddrinfo(host, port, &hints, &found);
     if (error != 0) /* EIO: the name service may be late, so a service manager should try again */
         return text_fail(LOCKSTEP_EIO, why, why_capacity,
                          "peer address %s: cannot resolve it: %s; write listen_peer with an address of this host",
                          address, gai_strerror(error));
+
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) goto fail;
+
     /* Old connections may still be in TIME_WAIT when a node starts again on the same port. */
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-    /* P3: the kernel keeps a connection until its first bytes have come, so that a member is known when it is accepted. */
+    /* Let the kernel hold a connection until the first bytes arrive, so that a member's pass is visible on accept
+     * (P3). */
     (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){SILENCE_S}, sizeof(int));
     if (bind(fd, found->ai_addr, found->ai_addrlen) != 0) goto fail;
     if (listen(fd, BACKLOG) != 0) goto fail;
+
     freeaddrinfo(found);
     *ret = fd;
     return 0;
+
 fail:
     error = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
     (void)snprintf(why, why_capacity, "peer address %s: cannot listen: %s; %s", address, strerror(errno),
@@ -516,6 +572,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
 {
     lk_assert(options->peer_count <= RAFT_MEMBERS_MAX);
     lk_assert(options->self < options->peer_count);
+
     char host[256], port[8];
     for (unsigned i = 0; i < options->peer_count; i++) {
         if (options->peers[i].address[0] == 0 || dial_address_split(options->peers[i].address, host, port)) continue;
@@ -523,8 +580,10 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
                          "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
                          options->peers[i].address, options->peers[i].name);
     }
+
     struct tcp *tcp = calloc(1, sizeof *tcp);
     if (tcp == NULL) goto no_memory;
+
     tcp->base.ops = &tcp_ops;
     tcp->loop = options->loop;
     tcp->owner = options->owner;
@@ -535,6 +594,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     tcp->reporter = options->reporter;
     tcp->queued_bytes_max = options->queued_bytes_max;
     random_seed(&tcp->jitter, uv_hrtime());
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &tcp->peers[i];
         peer->tcp = tcp;
@@ -542,26 +602,32 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
         peer->backoff_ms = BACKOFF_MS_MIN;
         peer->retry_ms = uv_now(tcp->loop);
         if (i >= options->peer_count || options->peers[i].name[0] == 0) continue;
+
         (void)snprintf(peer->name, sizeof peer->name, "%s", options->peers[i].name);
         (void)snprintf(peer->address, sizeof peer->address, "%s", options->peers[i].address);
         text_append(peer->status.reason, sizeof peer->status.reason, "not yet dialled");
-        if (i != tcp->self && peer_memory(peer) != 0) goto no_memory;
+        if (i != tcp->self && peer_buffers_open(peer) != 0) goto no_memory;
     }
+
     int rc = listen_on(options->listen, &tcp->listen_fd, why, why_capacity);
     if (rc != 0) goto fail;
+
     /* Nothing may fail from here on, because open handles can only be closed by the running loop. */
     rc = uv_poll_init(tcp->loop, &tcp->listener, tcp->listen_fd);
     lk_assert(rc == 0);
     tcp->listener.data = tcp;
     tcp->listen_host = tcp_listen_host(tcp->listen_fd);
     (void)uv_poll_start(&tcp->listener, UV_READABLE, tcp_listener_event);
+
     rc = uv_timer_init(tcp->loop, &tcp->timer);
     lk_assert(rc == 0);
     tcp->timer.data = tcp;
-    tcp->handles = 2;
+    tcp->handles = 2; /* the listener and the timer */
     tcp_timer_arm(tcp);
+
     *ret = &tcp->base;
     return 0;
+
 no_memory:
     rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "peers: out of memory");
 fail:

@@ -28,7 +28,7 @@ struct tcp_options {
         const char *address;
     } peers[RAFT_MEMBERS_MAX]; /* the strings are copied */
     const char *listen;        /* HOST:PORT to listen on */
-    uint64_t queued_bytes_max; /* most bytes of entries that wait for a peer */
+    uint64_t queued_bytes_max; /* limit on the bytes of entries queued for one peer */
     /* NULL without [tls]. Outlives the transport, and a reload changes the content. */
     const struct tls_policy *tls;
     struct tcp_reporter reporter;
@@ -36,7 +36,7 @@ struct tcp_options {
 
 /* Listen for peers and begin to dial them. Call before the loop runs, because resolving the listen address blocks.
  * Allocates.
- * why     on error: a sentence for people
+ * why     on error: a message for the user
  * Errors  EINVAL: an address cannot be parsed; EEXIST: the address is in use; EIO: the name is not resolved, or
  *         another error of the system; ENOMEM
  * ret     closed by its `close`; the loop must then run until the handles are closed. Closing calls no owner
@@ -46,7 +46,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
 /* Whether HOST is 0.0.0.0 or ::, in any spelling. A node can listen on such an address, but peers cannot use it to
  * connect. */
 bool tcp_address_is_any(const char *address);
-/* Whether only this computer can reach the address: localhost, 127.x.x.x or [::1]. */
+/* Whether only this host can reach the address: localhost, 127.x.x.x or [::1]. */
 bool tcp_address_is_loopback(const char *address);
 /* The IP address; IPv4 is mapped into IPv6. */
 struct in6_addr tcp_host_of(const struct sockaddr *address);

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* unidentified.c - P3: gives places and time to accepted connections that have not sent a peer handshake yet.
- * Thread: loop. A TLS handshake takes two round trips and much computing, so a flood could displace the members'
- * connections or delay consensus. A single measure, the suspicion, decides which unidentified connection is closed
- * first and which is served first. */
+/* unidentified.c - rations slots and CPU time among accepted connections that have not sent a peer handshake yet
+ * (P3).
+ * Thread: loop. A TLS handshake takes two round trips and much CPU time, so a flood could displace the members'
+ * connections or delay consensus. A single score, the suspicion, decides which connection is evicted first and which
+ * is served first. */
 #include <errno.h>
 #include <sys/param.h>
 
@@ -11,11 +12,17 @@
 
 enum {
     HANDSHAKE_MS = 2000,   /* for the TLS handshake and the peer handshake */
-    LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
-    ACCEPTS_PER_ITERATION_MAX =
-        8, /* well below UNIDENTIFIED_MAX, so that an unidentified connection is heard before being displaced */
-    WORK_NS = 2000000, /* this much work for unidentified connections is followed by a rest */
+    LISTEN_PAUSE_MS = 100, /* after accept() failed for lack of descriptors */
+
+    /* Well below UNIDENTIFIED_MAX, so that a connection is read before it can be evicted. */
+    ACCEPTS_PER_ITERATION_MAX = 8,
+
+    /* WORK_NS of handshakes are followed by a pause of REST_MS, which limits them to a fifth of the loop's time. */
+    WORK_NS = 2000000,
     REST_MS = 8,
+
+    SUSPICION_NO_PASS = 2 * UNIDENTIFIED_MAX, /* outweighs all other terms together */
+    SUSPICION_UNKNOWN_HOST = UNIDENTIFIED_MAX / 2,
 };
 
 static void tcp_unidentified_remove(struct connection *c)
@@ -24,6 +31,7 @@ static void tcp_unidentified_remove(struct connection *c)
     unsigned kept = 0;
     for (unsigned i = 0; i < tcp->unidentified_count; i++)
         if (tcp->unidentified[i] != c) tcp->unidentified[kept++] = tcp->unidentified[i];
+
     lk_assert(kept + 1 == tcp->unidentified_count);
     tcp->unidentified_count = kept;
 }
@@ -43,31 +51,36 @@ void tcp_unidentified_refuse(struct connection *c)
     tcp_connection_close(&c);
 }
 
-/* A member has the pass, unless it is just joining. It comes alone, and usually from a host that we dial. A flood has many
- * connections at the same stage. */
+/* Score how much a connection looks like part of a flood. A member has the pass, unless just joining, opens a single
+ * connection, and usually comes from a host that we dial. A flood has many connections from one network at the same
+ * stage. */
 static unsigned unidentified_suspicion(const struct connection *c)
 {
-    unsigned suspicion = (c->has_pass ? 0u : 2 * UNIDENTIFIED_MAX) + (c->from_peer_host ? 0u : UNIDENTIFIED_MAX / 2);
+    unsigned suspicion = 0;
+    if (!c->has_pass) suspicion += SUSPICION_NO_PASS;
+    if (!c->from_peer_host) suspicion += SUSPICION_UNKNOWN_HOST;
+
     const struct in6_addr network = tcp_network_of(c->host);
     for (unsigned i = 0; i < c->tcp->unidentified_count; i++) {
         const struct connection *other = c->tcp->unidentified[i];
         const struct in6_addr other_network = tcp_network_of(other->host);
-        suspicion +=
-            other->stage == c->stage && other->has_pass == c->has_pass && IN6_ARE_ADDR_EQUAL(&other_network, &network);
+        bool is_similar = other->stage == c->stage && other->has_pass == c->has_pass;
+        if (is_similar && IN6_ARE_ADDR_EQUAL(&other_network, &network)) suspicion++;
     }
     return suspicion;
 }
 
-/* Look for the pass in the bytes that have come, without taking them. */
+/* Look for the pass in the bytes received so far, without consuming them. */
 static void unidentified_peek(struct connection *c)
 {
     uint8_t first[1024];
     if (c->tcp->tls == NULL || c->has_pass) return;
+
     ssize_t got = recv(c->socket.fd, first, sizeof first, MSG_PEEK);
     c->has_pass = got > 0 && tls_context_finds_pass(tcp_context(c->tcp), first, (size_t)got);
 }
 
-/* --- places --- */
+/* --- slots --- */
 
 /* Close the oldest of the most suspicious connections. */
 static void unidentified_displace(struct tcp *tcp)
@@ -82,35 +95,41 @@ static void tcp_unidentified_add(struct tcp *tcp, int fd, const struct sockaddr 
 {
     tcp_socket_tune(fd);
     if (tcp->unidentified_count == UNIDENTIFIED_MAX) unidentified_displace(tcp);
+
     struct connection *c = tcp_connection_open(tcp, fd, CONNECTION_UNIDENTIFIED, UV_READABLE);
     if (c == NULL) {
         tcp->refused++;
         return;
     }
+
     tcp->unidentified[tcp->unidentified_count++] = c;
     c->deadline_ms = uv_now(tcp->loop) + HANDSHAKE_MS;
     c->host = tcp_host_of(from);
     unidentified_peek(c);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        c->from_peer_host |= IN6_ARE_ADDR_EQUAL(&tcp->peers[i].host, &c->host);
+        if (IN6_ARE_ADDR_EQUAL(&tcp->peers[i].host, &c->host)) c->from_peer_host = true;
 }
 
 void tcp_listener_event(uv_poll_t *poll, int status, int events)
 {
-    (void)status, (void)events;
+    (void)status;
+    (void)events;
     struct tcp *tcp = poll->data;
+
     for (unsigned i = 0; i < ACCEPTS_PER_ITERATION_MAX; i++) {
         struct sockaddr_storage from;
         socklen_t bytes = sizeof from;
         int fd = accept4(tcp->listen_fd, (struct sockaddr *)&from, &bytes, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd >= 0) tcp_unidentified_add(tcp, fd, (struct sockaddr *)&from);
         if (fd >= 0 || errno == ECONNABORTED || errno == EINTR) continue;
-        if (errno != EAGAIN) { /* no descriptors or memory: polling would report the same again at once */
+
+        if (errno != EAGAIN) { /* no descriptors or memory: polling would report the same again immediately */
             (void)uv_poll_stop(&tcp->listener);
             tcp->listen_paused_until_ms = uv_now(tcp->loop) + LISTEN_PAUSE_MS;
         }
         break;
     }
+
     tcp_timer_arm(tcp);
 }
 
@@ -123,29 +142,38 @@ static struct connection *unidentified_next(const struct tcp *tcp)
     struct connection *best = NULL;
     for (unsigned i = 0; i < tcp->unidentified_count; i++) {
         struct connection *c = tcp->unidentified[i];
-        if (c->events == 0 && (best == NULL || unidentified_suspicion(c) < unidentified_suspicion(best))) best = c;
+        if (c->events != 0) continue;
+        if (best == NULL || unidentified_suspicion(c) < unidentified_suspicion(best)) best = c;
     }
     return best;
 }
 
 static void unidentified_serve_one(struct connection *c)
 {
+    /* TLS is set up only at the first turn, so that waiting connections are cheap. */
     if (c->stage == UNIDENTIFIED_HEARD && tls_socket_accept(&c->socket, c->socket.fd, c->tcp->tls) != 0) {
         tcp_unidentified_refuse(c);
         return;
     }
+
     c->stage = UNIDENTIFIED_SERVED;
     tcp_unidentified_read(c);
     if (c->state != CONNECTION_CLOSING) tcp_connection_poll(c, UV_READABLE);
 }
 
+/* Serve waiting connections until none is left or the time budget is spent. */
 static void unidentified_serve(struct tcp *tcp)
 {
-    for (struct connection *c; tcp->unidentified_rest_until_ms == 0 && (c = unidentified_next(tcp)) != NULL;) {
+    while (tcp->unidentified_rest_until_ms == 0) {
+        struct connection *c = unidentified_next(tcp);
+        if (c == NULL) break;
+
         uint64_t began_ns = uv_hrtime();
         unidentified_serve_one(c);
         tcp->unidentified_spent_ns += uv_hrtime() - began_ns;
         if (tcp->unidentified_spent_ns < WORK_NS) continue;
+
+        /* The loop's cached time is from before the work, and would shorten the pause. */
         uv_update_time(tcp->loop);
         tcp->unidentified_spent_ns = 0;
         tcp->unidentified_rest_until_ms = uv_now(tcp->loop) + REST_MS;
@@ -159,12 +187,15 @@ void tcp_unidentified_event(struct connection *c)
         c->stage = UNIDENTIFIED_HEARD;
         unidentified_peek(c);
     }
+
+    /* Stop polling until the connection's turn; otherwise the unread input would spin the loop during a pause. */
     tcp_connection_poll(c, 0);
     unidentified_serve(c->tcp);
 }
 
 uint64_t tcp_unidentified_due_ms(const struct tcp *tcp)
 {
+    /* All connections have the same timeout, so the oldest expires first. */
     uint64_t due_ms = tcp->unidentified_count > 0 ? tcp->unidentified[0]->deadline_ms : UINT64_MAX;
     if (tcp->unidentified_rest_until_ms != 0) due_ms = MIN(due_ms, tcp->unidentified_rest_until_ms);
     if (tcp->listen_paused_until_ms != 0) due_ms = MIN(due_ms, tcp->listen_paused_until_ms);
@@ -176,10 +207,12 @@ void tcp_unidentified_tick(struct tcp *tcp)
     uint64_t now_ms = uv_now(tcp->loop);
     while (tcp->unidentified_count > 0 && now_ms >= tcp->unidentified[0]->deadline_ms)
         tcp_unidentified_refuse(tcp->unidentified[0]);
+
     if (tcp->listen_paused_until_ms != 0 && now_ms >= tcp->listen_paused_until_ms) {
         tcp->listen_paused_until_ms = 0;
         (void)uv_poll_start(&tcp->listener, UV_READABLE, tcp_listener_event);
     }
+
     if (now_ms >= tcp->unidentified_rest_until_ms) tcp->unidentified_rest_until_ms = 0;
     unidentified_serve(tcp);
 }
