@@ -22,9 +22,11 @@ bool arena_open(struct arena *arena, size_t limit_bytes)
 {
     lk_assert(limit_bytes > 0);
     lk_assert(limit_bytes <= SIZE_MAX / 2);
+
     limit_bytes = roundup(limit_bytes, (size_t)ARENA_ALIGNMENT);
     *arena = (struct arena){.memory = aligned_alloc(ARENA_ALIGNMENT, limit_bytes)};
     if (arena->memory == NULL) return false;
+
     arena->limit_bytes = limit_bytes;
     ASAN_POISON_MEMORY_REGION(arena->memory, arena->limit_bytes);
     return true;
@@ -40,12 +42,14 @@ void arena_close(struct arena *arena)
 void *arena_allocate(struct arena *arena, size_t bytes)
 {
     size_t capacity = arena->limit_bytes - arena->used_bytes;
-    if (bytes == 0) bytes = 1;
+    if (bytes == 0) bytes = 1;         /* so that every block has a distinct address */
     if (bytes > capacity) return NULL; /* checked before the size is rounded up, which could overflow */
+
     uint8_t *block = arena->memory + arena->used_bytes;
     arena->used_bytes += roundup(bytes, (size_t)ARENA_ALIGNMENT);
     /* capacity is a multiple of ARENA_ALIGNMENT, so the rounded size fits too */
     lk_assert(arena->used_bytes <= arena->limit_bytes);
+
     ASAN_UNPOISON_MEMORY_REGION(block, bytes);
     return block;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* arena.h - memory that is handed out in blocks and taken back all at once, for example while a message is decoded. The
- * size is fixed at open, so hostile input cannot use up the computer's memory: arena_allocate() returns NULL instead.
+/* arena.h - a bump allocator: blocks are allocated one by one and freed all together, for example while a message is
+ * decoded. The size is fixed at open, so hostile input cannot exhaust memory: arena_allocate() returns NULL instead.
  * Thread: each arena has one owner. Owns: one block of memory, allocated at open. */
 #ifndef LOCKSTEP_BASE_ARENA_H
 #define LOCKSTEP_BASE_ARENA_H
@@ -27,7 +27,7 @@ void arena_close(struct arena *arena);
  *      full. Blocks of 0 bytes have distinct addresses. O(1), never allocates. */
 void *arena_allocate(struct arena *arena, size_t bytes);
 
-/* Take back every block. */
+/* Free every block. */
 void arena_reset(struct arena *arena);
 
 #endif

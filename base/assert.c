@@ -13,9 +13,12 @@ void lk_assert_failed(const char *file, int line, const char *function, const ch
     int length = snprintf(text, sizeof text, "%s:%d: %s: assertion failed: %s\n", file, line, function, expression);
     if (length > 0) {
         size_t bytes = (size_t)length < sizeof text ? (size_t)length : sizeof text - 1;
-        /* One call, so that lines of two threads do not mix. `machine check` would take write() for the author's. */
+
+        /* A single call keeps the lines of two threads from mixing. It is writev(), because `machine check` would
+         * attribute a write() to the plugin's author. */
         ssize_t written = writev(STDERR_FILENO, &(struct iovec){text, bytes}, 1);
         (void)written; /* nothing can be done about a failure */
     }
+
     abort();
 }

@@ -14,7 +14,7 @@ enum { FIRST_BYTES = 256 };
 void buffer_open(struct buffer *buffer, size_t limit_bytes)
 {
     lk_assert(limit_bytes > 0);
-    lk_assert(limit_bytes <= SIZE_MAX / 4);
+    lk_assert(limit_bytes <= SIZE_MAX / 4); /* so that doubling the capacity cannot overflow */
     *buffer = (struct buffer){.limit_bytes = limit_bytes};
 }
 
@@ -28,16 +28,19 @@ uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
 {
     size_t held = buffer_count(buffer);
     if (buffer->memory != NULL && count <= buffer->capacity_bytes - buffer->end) return buffer->memory + buffer->end;
+
+    /* Reuse the memory without growing only if the bytes fill at most half of it. Each byte is then moved at most
+     * once on average. */
     size_t capacity = buffer->capacity_bytes > 0 ? buffer->capacity_bytes : FIRST_BYTES;
-    /* Move the bytes to the front only if they fill at most half of the memory. Each byte is then moved at
-     * most once on average. */
     while (capacity - held < count || (capacity == buffer->capacity_bytes && held > capacity / 2)) capacity *= 2;
+
     if (capacity != buffer->capacity_bytes) {
         uint8_t *memory = realloc(buffer->memory, capacity); /* moves the pages of a large block without a copy */
         if (memory == NULL) return NULL;
         buffer->memory = memory;
         buffer->capacity_bytes = capacity;
     }
+
     if (buffer->first > 0) memmove(buffer->memory, buffer->memory + buffer->first, held);
     buffer->first = 0;
     buffer->end = held;
@@ -53,8 +56,10 @@ static bool buffer_refuse(struct buffer *buffer)
 bool buffer_append(struct buffer *buffer, const void *bytes, size_t count)
 {
     if (count == 0) return true;
+
     uint8_t *at = buffer_claim(buffer, count);
     if (at == NULL) return buffer_refuse(buffer);
+
     memcpy(at, bytes, count);
     buffer_commit(buffer, count);
     return true;
@@ -67,11 +72,14 @@ bool buffer_print(struct buffer *buffer, const char *format, ...)
     int length = vsnprintf(NULL, 0, format, arguments);
     va_end(arguments);
     if (length < 0) return buffer_refuse(buffer);
+
     size_t count = (size_t)length;
     if (count > buffer->limit_bytes - buffer_count(buffer)) return buffer_refuse(buffer);
+
     /* one byte more for the NUL that vsnprintf writes; the NUL is not committed */
     uint8_t *at = buffer_make_space(buffer, count + 1);
     if (at == NULL) return buffer_refuse(buffer);
+
     va_start(arguments, format);
     vsnprintf((char *)at, count + 1, format, arguments);
     va_end(arguments);

@@ -49,6 +49,7 @@ static struct config_place place_of(struct parser *p, const char *at)
         p->counted = p->line_start;
         p->counted_column = 1;
     }
+
     for (; p->counted < at; p->counted++) {
         /* count only the first byte of a UTF-8 character */
         if (((unsigned char)*p->counted & 0xc0) != 0x80) p->counted_column++;
@@ -68,6 +69,7 @@ int config_complain(const struct config *config, struct config_place place, stru
         vsnprintf(error->text + used, sizeof error->text - (size_t)used, format, arguments);
     }
     va_end(arguments);
+
     for (char *c = error->text; *c != '\0'; c++) {
         if ((unsigned char)*c < 0x20 || *c == 0x7f) *c = '?';
     }
@@ -76,23 +78,26 @@ int config_complain(const struct config *config, struct config_place place, stru
 
 #define fail_at(p, place, ...) config_complain((p)->config, place, (p)->error, __VA_ARGS__)
 
-/* The character at `at`, which clean() has checked; 0 = the end. */
+/* The character at `at`, which parser_normalize() has checked; 0 = the end. */
 static uint32_t parser_character(const struct parser *p)
 {
     const uint8_t *at = (const uint8_t *)p->at;
     size_t bytes = p->at < p->end ? text_utf8_bytes(at, (size_t)(p->end - p->at)) : 0;
     if (bytes < 2) return bytes == 1 ? at[0] : 0;
+
+    /* The first byte has 7 - bytes bits of the code point, and each further byte has six. */
     uint32_t code = at[0] & (0x7fu >> bytes);
     for (size_t i = 1; i < bytes; i++) code = code << 6 | (at[i] & 0x3fu);
     return code;
 }
 
-/* Refuse a character that an editor shows as nothing or as a blank. Such characters come with text that was copied from
- * a web page, and make a wrong line look right. ret  0, or EINVAL */
+/* Reject a character that an editor shows as nothing or as a space. Such characters come with text copied from a web
+ * page, and make a wrong line look right. Returns 0 or EINVAL. */
 static int refuse_invisible(struct parser *p)
 {
     static const uint16_t ranges[][2] = {{0x80, 0xa0},     {0xad, 0xad},     {0x2000, 0x200f}, {0x2028, 0x202f},
                                          {0x205f, 0x206f}, {0x3000, 0x3000}, {0xfeff, 0xfeff}};
+
     uint32_t code = parser_character(p);
     for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++)
         if (code >= ranges[i][0] && code <= ranges[i][1])
@@ -101,7 +106,7 @@ static int refuse_invisible(struct parser *p)
     return 0;
 }
 
-/* The same, and for the quotation marks of a word processor. */
+/* Like refuse_invisible(), and also reject typographic quotation marks. */
 static int refuse_lookalike(struct parser *p)
 {
     uint32_t code = parser_character(p);
@@ -109,10 +114,10 @@ static int refuse_lookalike(struct parser *p)
     return fail_at(p, place_of(p, p->at), "a typographic quotation mark; type a plain \" or '");
 }
 
-/* An error at `at`. If the character there is not what it seems to be, the error says that instead. */
+/* Report an error at the current position. If the character there is invisible or a look-alike, report that instead. */
 #define fail(p, ...) (refuse_lookalike(p) != 0 ? LOCKSTEP_EINVAL : fail_at(p, place_of(p, (p)->at), __VA_ARGS__))
 
-/* The next character, or NUL at the end. The text itself contains no NUL: clean() refuses it. */
+/* The next character, or NUL at the end. The text itself contains no NUL: parser_normalize() rejects it. */
 static char peek(const struct parser *p)
 {
     return p->at < p->end ? *p->at : '\0';
@@ -166,6 +171,7 @@ static int new_value(struct parser *p, enum config_type type, struct config_plac
     if (p->values == CONFIG_VALUES_MAX) {
         return fail_at(p, place, "more than %d values, over the limit; write less", CONFIG_VALUES_MAX);
     }
+
     p->values++;
     struct config_value *value = arena_allocate(&p->config->arena, sizeof *value);
     lk_assert(value != NULL); /* tree_bytes() reserved the memory */
@@ -173,6 +179,7 @@ static int new_value(struct parser *p, enum config_type type, struct config_plac
     value->type = type;
     value->place = place;
     value->key_place = place;
+
     *ret = value;
     return 0;
 }
@@ -202,17 +209,22 @@ static struct config_value *find_named(const struct config_value *table, struct 
 static int parse_unicode_escape(struct parser *p, char *to, size_t *ret_bytes)
 {
     struct config_place place = place_of(p, p->at - 1);
-    int digits = *p->at++ == 'u' ? 4 : 8;
+    int digits = *p->at == 'u' ? 4 : 8;
+    p->at++;
+
     uint8_t bytes[4];
     if (p->end - p->at < digits || !text_parse_hex(p->at, (size_t)digits, bytes))
         return fail_at(p, place, "an escape with fewer than %d hexadecimal digits; add zeros", digits);
     p->at += digits;
+
     uint32_t code = 0;
     for (int i = 0; i < digits / 2; i++) code = code << 8 | bytes[i];
-    if (code > 0x10ffff || (code >= 0xd800 && code <= 0xdfff)) {
+    bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
+    if (code > 0x10ffff || is_surrogate) {
         return fail_at(p, place, "an escape that is no Unicode character; write one of U+0001 to U+10FFFF");
     }
     if (code == 0) return fail_at(p, place, "a NUL character in a string is not supported; leave it out");
+
     *ret_bytes = text_utf8_write(to, code);
     return 0;
 }
@@ -221,14 +233,17 @@ static int parse_escape(struct parser *p, char *to, size_t *ret_bytes)
 {
     lk_assert(peek(p) == '\\');
     p->at++;
+
     static const char names[] = "btnfr\"\\", meant[] = "\b\t\n\f\r\"\\";
     char c = peek(p);
     if (c == 'u' || c == 'U') return parse_unicode_escape(p, to, ret_bytes);
+
     const char *known = c != '\0' ? strchr(names, c) : NULL;
     if (known == NULL) {
-        p->at--;
+        p->at--; /* report the position of the backslash */
         return fail(p, "an unknown escape; write \\\\ for a backslash, or put the string in 'single quotes'");
     }
+
     *to = meant[known - names];
     *ret_bytes = 1;
     p->at++;
@@ -243,14 +258,21 @@ static int parse_string(struct parser *p, struct word *ret)
     if (starts_with(p, "\"\"\"") || starts_with(p, "'''")) {
         return fail(p, "multi-line strings are not supported; write a \"string\" on one line, with \\n for a new line");
     }
+
+    /* Find the closing quote first: the distance bounds the memory that the text needs. */
     struct config_place opened = place_of(p, p->at);
-    const char *close = p->at + 1; /* find the closing quote first, to know how much memory the text needs at most */
-    while (close < p->end && *close != quote && *close != '\n') close += quote == '"' && *close == '\\' ? 2 : 1;
+    const char *close = p->at + 1;
+    while (close < p->end && *close != quote && *close != '\n') {
+        bool is_escape = quote == '"' && *close == '\\';
+        close += is_escape ? 2 : 1;
+    }
     if (close >= p->end || *close != quote) {
         return fail_at(p, opened, "a string without its closing quote; write %c at its end", quote);
     }
+
     char *text = arena_allocate(&p->config->arena, (size_t)(close - p->at));
     lk_assert(text != NULL); /* tree_bytes() reserved the memory */
+
     size_t bytes = 0;
     p->at++;
     while (p->at < close) {
@@ -264,6 +286,7 @@ static int parse_string(struct parser *p, struct word *ret)
         }
         bytes += character_bytes;
     }
+
     lk_assert(p->at == close);
     p->at++;
     text[bytes] = '\0';
@@ -282,9 +305,11 @@ static int parse_name(struct parser *p, struct name *ret)
 {
     ret->place = place_of(p, p->at);
     if (peek(p) == '"' || peek(p) == '\'') return parse_string(p, &ret->word);
+
     const char *start = p->at;
     while (is_bare(peek(p))) p->at++;
     if (p->at == start) return fail(p, "a name is missing; write letters, digits, - and _, or a \"quoted name\"");
+
     ret->word = word_between(start, p->at);
     return 0;
 }
@@ -292,10 +317,12 @@ static int parse_name(struct parser *p, struct name *ret)
 static void add_named(struct parser *p, struct config_value *table, const struct name *name, struct config_value *value)
 {
     value->key_place = name->place;
+
     char *key = arena_allocate(&p->config->arena, name->word.bytes + 1);
     lk_assert(key != NULL); /* tree_bytes() reserved the memory */
     memcpy(key, name->word.text, name->word.bytes);
     key[name->word.bytes] = '\0';
+
     value->key = key;
     append_child(table, value);
 }
@@ -314,26 +341,36 @@ static int bad_value(struct parser *p)
 static int parse_integer(struct parser *p, struct config_value **ret)
 {
     const char *at = p->at, *end = p->at;
-    /* take the whole word for the error message */
+
+    /* Take the whole token, so that a float or a date is rejected as a whole, and not read as an integer with
+     * trailing text. */
     while (end < p->end && (is_bare(*end) || *end == '+' || *end == '.' || *end == ':')) end++;
+
     bool negative = *at == '-';
     if (*at == '-' || *at == '+') at++;
     const char *first = at;
-    uint64_t limit = (uint64_t)INT64_MAX + (negative ? 1 : 0), number = 0;
+
+    /* The magnitude of INT64_MIN is one more than INT64_MAX. */
+    uint64_t limit = (uint64_t)INT64_MAX + (negative ? 1 : 0);
+    uint64_t number = 0;
     for (bool digit_before = false; at < end; at++) {
+        /* TOML allows an underscore only between two digits. */
         if (*at == '_' && digit_before && at + 1 < end) {
             digit_before = false;
             continue;
         }
         if (*at < '0' || *at > '9') return bad_value(p);
         digit_before = true;
+
         uint64_t digit = (uint64_t)(*at - '0');
         if (number > (limit - digit) / 10)
             return fail(p, "an integer beyond 64 bits is not supported; write a smaller one");
         number = number * 10 + digit;
     }
+
     if (at == first) return bad_value(p);
     if (*first == '0' && at - first > 1) return fail(p, "an integer that begins with 0; leave the zeros out");
+
     int rc = new_value(p, CONFIG_INTEGER, place_of(p, p->at), ret);
     if (rc != 0) return rc;
     (*ret)->as.integer = negative ? (int64_t)(0 - number) : (int64_t)number;
@@ -345,18 +382,22 @@ static int parse_array(struct parser *p, uint32_t depth, struct config_value **r
 {
     if (depth == CONFIG_DEPTH_MAX)
         return fail(p, "arrays nested deeper than the limit of %d; flatten them", CONFIG_DEPTH_MAX);
+
     struct config_place opened = place_of(p, p->at);
     int rc = new_value(p, CONFIG_ARRAY, opened, ret);
     if (rc != 0) return rc;
     p->at++;
+
     for (;;) {
         skip_lines(p);
         if (p->at == p->end) return fail_at(p, opened, "an array without its end; write ] after the last element");
         if (peek(p) == ']') break;
+
         struct config_value *element;
         rc = parse_value(p, depth + 1, &element);
         if (rc != 0) return rc;
         append_child(*ret, element);
+
         skip_lines(p);
         if (peek(p) == ',') {
             p->at++;
@@ -364,6 +405,7 @@ static int parse_array(struct parser *p, uint32_t depth, struct config_value **r
             return fail(p, "there is no , or ] after an element of an array; write one of them");
         }
     }
+
     p->at++;
     return 0;
 }
@@ -372,6 +414,7 @@ static int parse_value(struct parser *p, uint32_t depth, struct config_value **r
 {
     struct config_place place = place_of(p, p->at);
     char c = peek(p);
+
     if (c == '"' || c == '\'') {
         struct word string;
         int rc = parse_string(p, &string);
@@ -381,15 +424,18 @@ static int parse_value(struct parser *p, uint32_t depth, struct config_value **r
         (*ret)->as.string.bytes = string.bytes;
         return 0;
     }
+
     if (c == '[') return parse_array(p, depth, ret);
     if ((c >= '0' && c <= '9') || c == '+' || c == '-') return parse_integer(p, ret);
+
     if (starts_with(p, "true") || starts_with(p, "false")) {
         int rc = new_value(p, CONFIG_BOOLEAN, place, ret);
         if (rc != 0) return rc;
         (*ret)->as.boolean = c == 't';
-        p->at += c == 't' ? 4 : 5;
+        p->at += c == 't' ? strlen("true") : strlen("false");
         return 0;
     }
+
     if (c == '\n' || c == '\0' || c == '#') return fail(p, "a value is missing; write one after the =");
     return bad_value(p);
 }
@@ -402,19 +448,23 @@ static int parse_pair(struct parser *p)
     struct name name;
     int rc = parse_name(p, &name);
     if (rc != 0) return rc;
+
     skip_blanks(p);
     if (peek(p) == '.') return fail(p, "dotted keys are not supported; write the key under a [table] header");
     if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", WORD_WHOLE(name.word));
     p->at++;
     skip_blanks(p);
+
     const struct config_value *earlier = find_named(p->table, name.word);
     if (earlier != NULL) {
         return fail_at(p, name.place, "'%.*s' is already set in line %u; keep only one of the two",
                        WORD_WHOLE(name.word), earlier->key_place.line);
     }
+
     struct config_value *value;
     rc = parse_value(p, 0, &value);
     if (rc != 0) return rc;
+
     add_named(p, p->table, &name, value);
     return expect_line_end(p, "the value");
 }
@@ -427,11 +477,13 @@ static int enter_table(struct parser *p, struct config_value *table, const struc
         return fail_at(p, name->place, "'%.*s' is already %s in line %u; choose another name for the table",
                        WORD_WHOLE(name->word), config_type_name(below->type), below->key_place.line);
     }
+
     if (below == NULL) {
         int rc = new_value(p, CONFIG_TABLE, name->place, &below);
         if (rc != 0) return rc;
         add_named(p, table, name, below);
     }
+
     *ret = below;
     return 0;
 }
@@ -442,25 +494,31 @@ static int parse_header(struct parser *p)
     struct config_place opened = place_of(p, p->at);
     if (starts_with(p, "[[")) return fail(p, "arrays of tables are not supported; write [table.NAME] for each");
     p->at++;
+
     struct config_value *table = p->config->root;
     for (uint32_t depth = 0;; depth++) {
         if (depth == CONFIG_DEPTH_MAX)
             return fail(p, "tables nested deeper than the limit of %d; flatten them", CONFIG_DEPTH_MAX);
+
         struct name name;
         skip_blanks(p);
         int rc = parse_name(p, &name);
         if (rc == 0) rc = enter_table(p, table, &name, &table);
         if (rc != 0) return rc;
+
         skip_blanks(p);
         if (peek(p) == ']') break;
         if (peek(p) != '.') return fail(p, "there is no . or ] after a table's name; write [name] or [name.below]");
         p->at++;
     }
     p->at++;
+
+    /* [a.b] creates `a` implicitly, and [a] may still follow once (G2). */
     if (table->as.children.by_header) {
         return fail_at(p, opened, "the table [%s] is already in line %u; put all its keys there", table->key,
                        table->place.line);
     }
+
     table->as.children.by_header = true;
     table->place = opened; /* this header, not the header of a table below that named this table first */
     p->table = table;
@@ -479,15 +537,17 @@ static int parse_lines(struct parser *p)
 
 /* ---- the whole text ---- */
 
-/* Refuse bytes that are not allowed anywhere in the file. Drop a byte order mark and replace \r\n by \n, in place.
+/* Reject bytes that are not allowed anywhere in the file. Drop a byte order mark and replace \r\n by \n, in place.
  * Afterwards the parser is at the start of the text. */
-static int clean(struct parser *p, char *text, size_t bytes)
+static int parser_normalize(struct parser *p, char *text, size_t bytes)
 {
     size_t kept = 0;
     p->line_start = text;
     if (text_is_utf16(text, bytes)) return fail_at(p, place_of(p, text), TEXT_UTF16_ERROR);
+
     for (size_t i = text_mark_bytes(text, bytes); i < bytes;) {
         if (text[i] == '\r' && i + 1 < bytes && text[i + 1] == '\n') i++;
+
         unsigned char c = (unsigned char)text[i];
         size_t length = text_utf8_bytes((const unsigned char *)text + i, bytes - i);
         if (length == 0)
@@ -496,6 +556,7 @@ static int clean(struct parser *p, char *text, size_t bytes)
             return fail_at(p, place_of(p, text + kept),
                            "a control character; remove it, or write it as an escape in a \"string\"");
         }
+
         memmove(text + kept, text + i, length);
         i += length;
         kept += length;
@@ -504,6 +565,7 @@ static int clean(struct parser *p, char *text, size_t bytes)
             p->line_start = text + kept;
         }
     }
+
     p->at = p->line_start = text;
     p->end = text + kept;
     p->line = 1;
@@ -516,6 +578,7 @@ static size_t tree_bytes(size_t name_bytes, size_t text_bytes)
     size_t values = text_bytes / 2 + 2; /* the root, and at most one value for every two characters */
     if (values > CONFIG_VALUES_MAX) values = CONFIG_VALUES_MAX;
     size_t strings = text_bytes / 2; /* every string has two quotes */
+
     size_t sum = 0;
     sum += name_bytes + 1 + ARENA_ALIGNMENT;
     sum += text_bytes + ARENA_ALIGNMENT;
@@ -530,18 +593,20 @@ int config_parse(const char *name, const char *text, size_t bytes, struct config
     if (bytes > CONFIG_BYTES_MAX)
         return text_fail(LOCKSTEP_EINVAL, error->text, sizeof error->text,
                          "%s:1:1: more than %d bytes, over the limit; write less", name, CONFIG_BYTES_MAX);
+
     struct config *config = calloc(1, sizeof *config);
     size_t name_bytes = strlen(name);
     if (config == NULL || !arena_open(&config->arena, tree_bytes(name_bytes, bytes))) {
         free(config);
         return text_fail(LOCKSTEP_ENOMEM, error->text, sizeof error->text, "%s:1:1: out of memory; free some", name);
     }
+
     config->name = memcpy(arena_allocate(&config->arena, name_bytes + 1), name, name_bytes + 1);
     char *copy = arena_allocate(&config->arena, bytes);
     if (bytes > 0) memcpy(copy, text, bytes);
 
     struct parser p = {.config = config, .line = 1, .error = error};
-    int rc = clean(&p, copy, bytes);
+    int rc = parser_normalize(&p, copy, bytes);
     if (rc == 0) rc = new_value(&p, CONFIG_TABLE, (struct config_place){1, 1}, &config->root);
     p.table = config->root;
     if (rc == 0) rc = parse_lines(&p);
@@ -549,21 +614,27 @@ int config_parse(const char *name, const char *text, size_t bytes, struct config
         config_close(config);
         return rc;
     }
+
     *ret = config;
     return 0;
 }
 
 int config_read(const char *path, struct config **ret, struct config_error *error)
 {
-    /* one byte more than allowed, so that config_parse() notices and refuses a longer file */
+    /* one byte more than allowed, so that config_parse() notices and rejects a longer file */
     const size_t capacity = CONFIG_BYTES_MAX + 1;
     FILE *file = fopen(path, "re");
     char *text = file != NULL ? malloc(capacity) : NULL;
     size_t bytes = text != NULL ? fread(text, 1, capacity, file) : 0;
-    int rc = text != NULL && !ferror(file)
-                 ? config_parse(path, text, bytes, ret, error)
-                 : text_fail(LOCKSTEP_EIO, error->text, sizeof error->text,
-                             "%s: cannot be read: %s; give the path of a readable file", path, strerror(errno));
+
+    /* errno belongs to whichever of the three calls failed. */
+    int rc;
+    if (text == NULL || ferror(file))
+        rc = text_fail(LOCKSTEP_EIO, error->text, sizeof error->text,
+                       "%s: cannot be read: %s; give the path of a readable file", path, strerror(errno));
+    else
+        rc = config_parse(path, text, bytes, ret, error);
+
     free(text);
     if (file != NULL) (void)fclose(file);
     return rc;

@@ -5,7 +5,7 @@
  * with config_complain() in the same form: `file:line:column: problem; advice`.
  * Supported: [table] and [table.below] headers, bare and quoted keys, "basic" and 'literal' strings, decimal integers,
  * true and false, arrays (mixed, nested, over several lines), comments. Sizes and durations are strings (base/text.h).
- * Refused with a clear error: dotted keys, inline tables, [[arrays of tables]], floats, dates, multi-line strings.
+ * Rejected with a clear error: dotted keys, inline tables, [[arrays of tables]], floats, dates, multi-line strings.
  * Rules, worded in README.md: G1 same result as TOML 1.0; G2 no duplicates; G3 bounded.
  * Thread: any; a finished tree never changes. */
 #ifndef LOCKSTEP_BASE_CONFIG_H
@@ -53,7 +53,7 @@ struct config_value {
 
 struct config;
 
-/* An error message for people, without a newline: `file:line:column: problem; advice`. */
+/* An error message for the user, without a newline: `file:line:column: problem; advice`. */
 struct config_error {
     char text[CONFIG_ERROR_BYTES];
 };

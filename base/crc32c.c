@@ -34,6 +34,7 @@ uint32_t crc32c_extend(uint32_t crc, const void *bytes, size_t count)
     const size_t chunk_max = 1u << 30; /* crc32_iscsi() takes the length as an int */
     /* crc32_iscsi() only reads, but its parameter is not const */
     unsigned char *at = (unsigned char *)(uintptr_t)bytes;
+
     while (count > chunk_max) {
         crc = ~crc32_iscsi(at, (int)chunk_max, ~crc);
         at += chunk_max;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dial.h - addresses, and a connect() for TCP that never keeps a server of this host from its port. Any thread; never allocates. */
+/* dial.h - address parsing, and a TCP connect() that never prevents a server on this host from binding its port.
+ * Any thread; never allocates. */
 #ifndef LOCKSTEP_BASE_DIAL_H
 #define LOCKSTEP_BASE_DIAL_H
 

@@ -36,11 +36,14 @@ int fds_send(int socket, const void *bytes, size_t count, const int *fds, unsign
         struct cmsghdr header; /* gives the buffer the alignment of a cmsghdr */
         char bytes[CMSG_SPACE(FDS_MAX * sizeof(int))];
     } control;
+
     /* iov_base is not const, but sendmsg() only reads */
     struct iovec iov = {.iov_base = (void *)(size_t)bytes, .iov_len = count};
     struct msghdr message = {.msg_iov = &iov, .msg_iovlen = 1};
+
     lk_assert(fd_count <= FDS_MAX);
     lk_assert(count > 0);
+
     if (fd_count > 0) {
         memset(&control, 0, sizeof control);
         message.msg_control = control.bytes;
@@ -51,10 +54,12 @@ int fds_send(int socket, const void *bytes, size_t count, const int *fds, unsign
         header->cmsg_len = CMSG_LEN(fd_count * sizeof(int));
         memcpy(CMSG_DATA(header), fds, fd_count * sizeof(int));
     }
+
     ssize_t sent;
     do {
         sent = sendmsg(socket, &message, MSG_DONTWAIT | MSG_NOSIGNAL);
     } while (sent < 0 && errno == EINTR);
+
     if (sent < 0) return error_of(errno);
     return (size_t)sent == count ? 0 : LOCKSTEP_EIO;
 }
@@ -81,16 +86,19 @@ ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigne
     int fds[RECEIVED_MAX];
     struct iovec iov = {.iov_base = to, .iov_len = capacity};
     struct msghdr message = {.msg_iov = &iov, .msg_iovlen = 1};
+
     if (fd_count > 0) { /* without a control buffer, the kernel itself drops all descriptors */
         message.msg_control = control.bytes;
         message.msg_controllen = sizeof control.bytes;
     }
     lk_assert(fd_count <= FDS_MAX);
+
     ssize_t got;
     do {
         got = recvmsg(socket, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     } while (got < 0 && errno == EINTR);
     if (got < 0) return errno == EAGAIN ? LOCKSTEP_EUNAVAILABLE : error_of(errno);
+
     unsigned count = received_fds(&message, fds);
     /* the kernel has closed the descriptors that did not fit */
     bool truncated = (message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0;
@@ -100,12 +108,14 @@ ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigne
         if (fd_count > 0) memcpy(ret_fds, fds, fd_count * sizeof(int));
         return got;
     }
+
+    /* The descriptors of a rejected packet are already installed, and would leak. */
     for (unsigned i = 0; i < count; i++) close(fds[i]);
     if (got == 0) return LOCKSTEP_ECLOSED;
     return no_descriptor ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
-/* The number after `skipped` other numbers at the beginning of a file. */
+/* Read a number from a small file, after skipping `skipped` numbers. Returns `otherwise` if the file cannot be read. */
 static unsigned long file_number_read(const char *path, unsigned skipped, unsigned long otherwise)
 {
     char text[64] = "", *at = text;
@@ -113,6 +123,7 @@ static unsigned long file_number_read(const char *path, unsigned skipped, unsign
     if (fd < 0) return otherwise;
     ssize_t got = read(fd, text, sizeof text - 1);
     (void)close(fd);
+
     for (; skipped > 0; skipped--) (void)strtoul(at, &at, 10);
     return got > 0 ? strtoul(at, NULL, 10) : otherwise;
 }
@@ -120,8 +131,10 @@ static unsigned long file_number_read(const char *path, unsigned skipped, unsign
 bool fds_user_is_known(uid_t user)
 {
     enum { OVERFLOW_UID_DEFAULT = 65534 };
-    return user != file_number_read("/proc/sys/kernel/overflowuid", 0, OVERFLOW_UID_DEFAULT) ||
-           file_number_read("/proc/self/uid_map", 2, 0) == UINT32_MAX; /* the first range has all users */
+    if (user != file_number_read("/proc/sys/kernel/overflowuid", 0, OVERFLOW_UID_DEFAULT)) return true;
+
+    /* The overflow id is a real user only if no user is unmapped, that is, if the first range covers all ids. */
+    return file_number_read("/proc/self/uid_map", 2, 0) == UINT32_MAX;
 }
 
 bool fds_peer_read(int socket, struct ucred *ret)

@@ -3,8 +3,8 @@
  *
  * A level is the number of the release that has added it: 10000 * major + 100 * minor, so 200 is 0.2. The version in a
  * record's header is the level that has last changed the record's layout. So a build can name the release for any data
- * that it cannot read. Each header keeps its magic, checksum and version in their places for ever.
- * The client API is versioned by its protobuf package, and a machine versions its own snapshots.
+ * that it cannot read. Each header keeps its magic, checksum and version in their places forever.
+ * The client API is versioned by its protobuf package, and a state machine versions its own snapshots.
  * docs/releasing.md says how to change a format. Any thread; pure functions. */
 #ifndef LOCKSTEP_BASE_FORMATS_H
 #define LOCKSTEP_BASE_FORMATS_H
@@ -24,9 +24,9 @@ struct format_levels {
 /* Each row defines NAME_VERSION, the newest layout, and NAME_VERSION_BEFORE, the layout at FORMAT_LEVEL_MIN. */
 #define FORMAT(name, newest, before) name##_VERSION = (newest), name##_VERSION_BEFORE = (before)
 enum {
-    /* The files of a data directory. STORAGE covers `identity` and the state record in data.mdb. The files `lock`, `crashes` and
-     * `backed-up` have no layout: only their existence, size and age count. plugins/ has machines' files, unchanged.
-     * audit.log and divergence-INDEX/ are for people, and no node reads them. */
+    /* The files of a data directory. STORAGE covers `identity` and the state record in data.mdb. The files `lock`,
+     * `crashes` and `backed-up` have no layout: only their existence, size and age matter. plugins/ holds unmodified
+     * plugins. audit.log and divergence-INDEX/ are for operators, and no node reads them. */
     FORMAT(STORAGE, 200, 200),       /* storage/directory/identity.c, storage/log/table.c */
     FORMAT(BOOT, 200, 200),          /* storage/directory/boot.h */
     FORMAT(JOURNAL, 200, 200),       /* storage/log/journal.h */
@@ -53,10 +53,10 @@ enum {
 };
 #undef FORMAT
 
-/* Whether this build reads this version of the format `name`. Readers stay for ever, because old records do. */
+/* Whether this build reads this version of the format `name`. Readers stay forever, because old records do. */
 #define FORMAT_IS_READ(name, version) ((version) >= FORMAT_LEVEL_FIRST && (version) <= name##_VERSION)
-/* The version to write at this level. A writer that does not know the level in force passes FORMAT_LEVEL_MIN. That is always
- * safe, and its new layout then comes a release later. */
+/* The version to write at this level. A writer that does not know the level in force passes FORMAT_LEVEL_MIN. That
+ * is always safe, and only delays the new layout by one release. */
 #define FORMAT_WRITTEN(name, level) ((uint32_t)(level) >= name##_VERSION ? name##_VERSION : name##_VERSION_BEFORE)
 
 static inline bool format_levels_have(struct format_levels levels, uint32_t level)
@@ -76,11 +76,12 @@ struct format_text format_refusal_by(struct format_levels runs, uint32_t level);
 /* The same for this build. */
 struct format_text format_refusal(uint32_t level);
 
-/* U11: the runtime in a machine's file has a version of its own, which no level covers. All zero = a plain machine. */
+/* The runtime that is linked into a plugin has its own version, independent of the format level (U11). All zero = a
+ * plain state machine. */
 struct runtime_version {
-    char text[24]; /* "managed 0.2.0" */
-    uint32_t format,
-        format_min; /* of snapshots: the runtime writes the first, and reads the second and those between */
+    char text[24];       /* "managed 0.2.0" */
+    uint32_t format;     /* the snapshot format that the runtime writes */
+    uint32_t format_min; /* the oldest snapshot format that the runtime reads */
 };
 
 static inline bool runtime_reads_format(const struct runtime_version *version, uint32_t format)

@@ -7,9 +7,14 @@ enum { UNIT_NS = 100, DIGITS_MAX = 100, DECADE_BUCKETS = 90 };
 static unsigned histogram_bucket_of(uint64_t ns)
 {
     if (ns >= HISTOGRAM_NS_MAX) return HISTOGRAM_BUCKETS - 1;
+
+    /* Round up to two significant digits. Each dropped digit skips the 90 buckets (11..100) of one decade. */
     uint64_t digits = (ns + UNIT_NS - 1) / UNIT_NS;
     unsigned below = 0;
-    for (; digits > DIGITS_MAX; digits = (digits + 9) / 10) below += DECADE_BUCKETS;
+    while (digits > DIGITS_MAX) {
+        digits = (digits + 9) / 10;
+        below += DECADE_BUCKETS;
+    }
     return below + (unsigned)digits;
 }
 
@@ -29,6 +34,8 @@ void histogram_add(struct histogram *histogram, uint64_t ns, uint64_t times)
 {
     if (ns > HISTOGRAM_NS_MAX) ns = HISTOGRAM_NS_MAX;
     unsigned bucket = histogram_bucket_of(ns);
+
+    /* With a single writer, a load and a store are enough, and cheaper than an atomic addition. */
     double sum_s = atomic_load_explicit(&histogram->sum_s, memory_order_relaxed) + (double)ns * 1e-9 * (double)times;
     atomic_store_explicit(&histogram->buckets[bucket], histogram_in(histogram, bucket) + times, memory_order_relaxed);
     atomic_store_explicit(&histogram->sum_s, sum_s, memory_order_relaxed);
@@ -45,16 +52,24 @@ uint64_t histogram_up_to(const struct histogram *histogram, uint64_t ns)
 
 uint64_t histogram_quantile(const struct histogram *histogram, uint64_t numerator, uint64_t denominator)
 {
-    uint64_t rank = (histogram_up_to(histogram, UINT64_MAX) * numerator + denominator - 1) / denominator;
+    uint64_t total = histogram_up_to(histogram, UINT64_MAX);
+    uint64_t rank = (total * numerator + denominator - 1) / denominator;
+
     unsigned bucket = 0;
-    while (rank > histogram_in(histogram, bucket)) rank -= histogram_in(histogram, bucket++);
+    while (rank > histogram_in(histogram, bucket)) {
+        rank -= histogram_in(histogram, bucket);
+        bucket++;
+    }
     if (bucket == 0) return 0;
-    uint64_t from_ns = histogram_bucket_end_ns(bucket - 1), to_ns = histogram_bucket_end_ns(bucket);
+
+    /* `rank` is now relative to the bucket. Assume that the durations are spread evenly within the bucket. */
+    uint64_t from_ns = histogram_bucket_end_ns(bucket - 1);
+    uint64_t to_ns = histogram_bucket_end_ns(bucket);
     if (to_ns > histogram->max_ns) to_ns = histogram->max_ns;
     return from_ns + (uint64_t)((double)(to_ns - from_ns) * (double)rank / (double)histogram_in(histogram, bucket));
 }
 
-/* The duration that has this place, from 1, in ascending order. */
+/* The duration with this rank, counted from 1 in ascending order. */
 static uint64_t histogram_at_rank_ns(const uint64_t buckets[HISTOGRAM_BUCKETS], uint64_t rank)
 {
     unsigned bucket = 0;
@@ -64,12 +79,14 @@ static uint64_t histogram_at_rank_ns(const uint64_t buckets[HISTOGRAM_BUCKETS], 
 
 struct histogram_summary histogram_since(const struct histogram *histogram, struct histogram_seen *seen)
 {
+    /* Read each bucket only once, because the writer may be adding concurrently. */
     uint64_t added[HISTOGRAM_BUCKETS], count = 0;
     for (unsigned i = 0; i < HISTOGRAM_BUCKETS; i++) {
         added[i] = histogram_in(histogram, i) - seen->buckets[i];
         seen->buckets[i] += added[i];
         count += added[i];
     }
+
     return (struct histogram_summary){.count = count,
                                       .p50_ns = histogram_at_rank_ns(added, count - count / 2),
                                       .p99_ns = histogram_at_rank_ns(added, count - count / 100)};

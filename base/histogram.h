@@ -20,7 +20,7 @@ struct histogram {
 
 /* Count a duration `times` times. A duration above HISTOGRAM_NS_MAX counts as that. */
 void histogram_add(struct histogram *histogram, uint64_t ns, uint64_t times);
-/* How many durations were at most so long. */
+/* How many durations were at most `ns`. */
 uint64_t histogram_up_to(const struct histogram *histogram, uint64_t ns);
 /* The quantile numerator/denominator; (999, 1000) is p99.9. Interpolates within a bucket, as Prometheus does, and
  * returns at most max_ns; 0 = the histogram is empty. No thread may add meanwhile. */

@@ -18,7 +18,7 @@ enum { RAFT_MEMBERS_MAX = 16 }; /* including learners */
 /* The number of a start (`boot`) identifies a start of a node on its data directory. The upper half counts the starts;
  * the lower half is 32 random bits. The random bits distinguish a start on a copied directory from a start on the
  * original. Compare all 64 bits to see whether two starts are the same; compare the counters to see which start is
- * later. Messages for people show only the counter. 0 = none. */
+ * later. Messages show only the counter. 0 = none. */
 static inline uint64_t boot_counter(uint64_t boot)
 {
     return boot >> 32;

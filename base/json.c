@@ -9,6 +9,8 @@
 #include "base/assert.h"
 #include "base/text.h"
 
+enum { REPLACEMENT_CHARACTER = 0xfffd };
+
 struct json json_to(FILE *file)
 {
     return (struct json){.file = file};
@@ -32,13 +34,18 @@ static void json_put_string(struct json *json, const uint8_t *bytes, size_t coun
     json_put(json, "\"", 1);
     for (size_t i = 0; i < count;) {
         char text[8];
+        uint8_t first = bytes[i];
         size_t size = text_utf8_bytes(bytes + i, count - i);
+
+        /* JSON allows DEL and U+0080 to U+009F unescaped, but a terminal may interpret them. In all control
+         * characters, the last byte equals the code point. */
+        bool is_control = first < ' ' || first == 0x7f || (size == 2 && first == 0xc2 && bytes[i + 1] < 0xa0);
+
         if (size == 0)
-            json_put(json, text, text_utf8_write(text, 0xfffd));
-        else if (bytes[i] == '"' || bytes[i] == '\\' || bytes[i] == '\n')
-            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\%c", bytes[i] == '\n' ? 'n' : bytes[i]));
-        else if (bytes[i] < 0x20 || bytes[i] == 0x7f ||
-                 (bytes[i] == 0xc2 && bytes[i + 1] < 0xa0)) /* control characters */
+            json_put(json, text, text_utf8_write(text, REPLACEMENT_CHARACTER));
+        else if (first == '"' || first == '\\' || first == '\n')
+            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\%c", first == '\n' ? 'n' : first));
+        else if (is_control)
             json_put(json, text, (size_t)snprintf(text, sizeof text, "\\u%04x", bytes[i + size - 1]));
         else
             json_put(json, bytes + i, size);
@@ -49,9 +56,10 @@ static void json_put_string(struct json *json, const uint8_t *bytes, size_t coun
 
 static void json_value_begin(struct json *json, const char *key)
 {
-    size_t separator_bytes = json->file != NULL ? 2 : 1;
+    size_t separator_bytes = json->file != NULL ? 2 : 1; /* a buffer gets the separators without the space */
     if (json->comma) json_put(json, ", ", separator_bytes);
     json->comma = true;
+
     if (key == NULL) return;
     json_put_string(json, (const uint8_t *)key, strlen(key));
     json_put(json, ": ", separator_bytes);
@@ -60,6 +68,7 @@ static void json_value_begin(struct json *json, const char *key)
 static void json_open(struct json *json, const char *key, char opener, char closer)
 {
     lk_assert(json->depth < (int)sizeof json->closers);
+
     json_value_begin(json, key);
     json_put(json, &opener, 1);
     json->closers[json->depth++] = closer;
@@ -82,6 +91,7 @@ void json_end(struct json *json)
     json_put(json, &json->closers[--json->depth], 1);
     json->comma = true;
     if (json->depth > 0) return;
+
     json->comma = false;
     json_put(json, "\n", 1);
     if (json->file != NULL) fflush(json->file);
@@ -102,6 +112,7 @@ void json_number(struct json *json, const char *key, uint64_t value)
         digits[--first] = (char)('0' + value % 10);
         value /= 10;
     } while (value > 0);
+
     json_verbatim(json, key, digits + first, sizeof digits - first);
 }
 
@@ -148,11 +159,17 @@ void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t
         json_put_string(json, bytes, count);
         return;
     }
-    char name[64], four[4];
+
+    char name[64];
     snprintf(name, sizeof name, "%s_base64", key);
     json_value_begin(json, name);
+
     json_put(json, "\"", 1);
-    for (size_t i = 0; i < count; i += 3)
-        json_put(json, four, (size_t)(text_write_base64(four, bytes + i, count - i < 3 ? count - i : 3) - four));
+    for (size_t i = 0; i < count; i += 3) {
+        char digits[4];
+        size_t group_bytes = count - i < 3 ? count - i : 3;
+        text_write_base64(digits, bytes + i, group_bytes);
+        json_put(json, digits, sizeof digits);
+    }
     json_put(json, "\"", 1);
 }

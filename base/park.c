@@ -18,10 +18,12 @@ void park_sleep(struct park *park, uint64_t ns)
     if (atomic_compare_exchange_strong_explicit(&park->state, &awake, ASLEEP, memory_order_acq_rel,
                                                 memory_order_acquire)) {
         struct timespec time = {.tv_sec = (time_t)(ns / 1000000000), .tv_nsec = (long)(ns % 1000000000)};
-        /* Returns at once if the state is not ASLEEP any more. An early return is harmless: the caller looks for
+        /* Returns immediately if the state is not ASLEEP any more. An early return is harmless: the caller looks for
          * work and sleeps again. */
         (void)syscall(SYS_futex, &park->state, FUTEX_WAIT, ASLEEP, ns == UINT64_MAX ? NULL : &time, NULL, 0);
     }
+
+    /* Consume the wake-up. A plain store could overwrite a concurrent WOKEN without acquiring the waker's writes. */
     (void)atomic_exchange_explicit(&park->state, AWAKE, memory_order_acq_rel);
 }
 
@@ -35,6 +37,7 @@ int park_thread_start(pthread_t *ret, const char *name, void *(*body)(void *cont
 {
     sigset_t all, before;
     (void)sigfillset(&all);
+
     /* The kernel sends a fault's signal to the thread that caused the fault. If it were blocked, the process would
      * die without a message. */
     (void)sigdelset(&all, SIGSEGV);
@@ -42,9 +45,12 @@ int park_thread_start(pthread_t *ret, const char *name, void *(*body)(void *cont
     (void)sigdelset(&all, SIGILL);
     (void)sigdelset(&all, SIGFPE);
     (void)sigdelset(&all, SIGABRT);
+
+    /* The new thread inherits the mask. Setting the mask inside the thread would leave a window for a signal. */
     (void)pthread_sigmask(SIG_SETMASK, &all, &before);
     int rc = pthread_create(ret, NULL, body, context);
     (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+
     if (rc == 0) (void)pthread_setname_np(*ret, name);
     return rc;
 }

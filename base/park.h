@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* park.h - a thread sleeps until another thread wakes it or a time has passed.
- * A wake-up is never lost: if the thread is awake, its next park_sleep() returns at once. Waking an awake thread
+ * A wake-up is never lost: if the thread is awake, its next park_sleep() returns immediately. Waking an awake thread
  * costs an atomic exchange and no system call.
  *   park_sleep()  AWAKE -> ASLEEP, then WOKEN -> AWAKE when it returns
  *   park_wake()   ASLEEP -> WOKEN, or AWAKE -> WOKEN

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* prefetch.h - hints for code that goes through a queue one small record at a time, with other work in between. The
- * processor does not recognise such a stream, so without a hint each record is a cache miss. A hint never faults, even
+ * CPU does not recognise such a stream, so without a hint each record is a cache miss. A hint never faults, even
  * beyond the end of the queue. Thread: any. */
 #ifndef LOCKSTEP_BASE_PREFETCH_H
 #define LOCKSTEP_BASE_PREFETCH_H

@@ -30,14 +30,18 @@ bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes)
     lk_assert(record_bytes <= RECORD_BYTES_MAX);
     lk_assert(capacity > 0);
     lk_assert(capacity <= UINT64_C(1) << 31);
+
     memset(queue, 0, sizeof *queue);
+
     /* with a single slot, "holds record n" and "free for push n + 1" would be the same sequence */
     uint64_t rounded = 2;
     while (rounded < capacity) rounded *= 2;
+
     size_t slot_bytes = sizeof(uint64_t) + howmany(record_bytes, 8) * 8;
     size_t bytes = howmany(rounded * slot_bytes, QUEUE_CACHE_LINE_BYTES) * QUEUE_CACHE_LINE_BYTES;
     queue->slots = aligned_alloc(QUEUE_CACHE_LINE_BYTES, bytes);
     if (queue->slots == NULL) return false;
+
     memset(queue->slots, 0, bytes); /* touch every page now, so that the data path has no page faults */
     queue->capacity = rounded;
     queue->record_bytes = record_bytes;
@@ -73,6 +77,7 @@ bool mpsc_try_push(struct mpsc *queue, const void *record)
             number = atomic_load_explicit(&queue->claimed, memory_order_relaxed);
         }
     }
+
     memcpy(mpsc_record(queue, number), record, queue->record_bytes);
     /* release: pairs with the acquire in mpsc_try_pop(). The record must be visible before its sequence. */
     atomic_store_explicit(mpsc_sequence(queue, number), number + 1, memory_order_release);
@@ -84,6 +89,7 @@ bool mpsc_try_pop(struct mpsc *queue, void *ret_record)
     uint64_t number = queue->popped;
     /* acquire: pairs with the release in mpsc_try_push() */
     if (atomic_load_explicit(mpsc_sequence(queue, number), memory_order_acquire) != number + 1) return false;
+
     memcpy(ret_record, mpsc_record(queue, number), queue->record_bytes);
     /* release: pairs with the acquire in mpsc_try_push(). The record is copied before its slot may be overwritten. */
     atomic_store_explicit(mpsc_sequence(queue, number), number + queue->capacity, memory_order_release);

@@ -35,7 +35,7 @@ struct mpsc {
  * Allocates. Call this before the threads start. */
 bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes);
 
-/* Call this after the threads have ended. Also takes a zeroed queue. */
+/* Call this after the threads have exited. Also takes a zeroed queue. */
 void mpsc_close(struct mpsc *queue);
 
 /* ret     false: the queue is full and unchanged

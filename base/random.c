@@ -6,7 +6,9 @@
 
 static uint64_t splitmix64(uint64_t *state)
 {
-    uint64_t z = (*state += UINT64_C(0x9e3779b97f4a7c15));
+    *state += UINT64_C(0x9e3779b97f4a7c15);
+
+    uint64_t z = *state;
     z = (z ^ (z >> 30)) * UINT64_C(0xbf58476d1ce4e5b9);
     z = (z ^ (z >> 27)) * UINT64_C(0x94d049bb133111eb);
     return z ^ (z >> 31);
@@ -28,6 +30,7 @@ uint64_t random_u64(struct random *r)
     uint64_t *s = r->state;
     uint64_t result = rotate_left(s[1] * 5, 7) * 9;
     uint64_t t = s[1] << 17;
+
     s[2] ^= s[0];
     s[3] ^= s[1];
     s[1] ^= s[2];
@@ -40,6 +43,7 @@ uint64_t random_u64(struct random *r)
 uint64_t random_below(struct random *r, uint64_t limit)
 {
     lk_assert(limit > 0);
+
     /* Draw again if the number is among the lowest 2^64 mod limit numbers, so that every remainder
      * is equally likely. The first comparison nearly always saves two divisions. */
     uint64_t number = random_u64(r);
@@ -66,7 +70,7 @@ void random_fill(struct random *r, void *bytes, size_t count)
     while (count > 0) {
         uint64_t number = random_u64(r);
         size_t chunk = count < sizeof number ? count : sizeof number;
-        /* the same bytes on little-endian and big-endian computers */
+        /* the same bytes on little-endian and big-endian hosts */
         for (size_t i = 0; i < chunk; i++) at[i] = (uint8_t)(number >> (8 * i));
         at += chunk;
         count -= chunk;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* random.h - a seeded random number generator for election timeouts, retry pauses, simulations and test data. A seed
- * gives the same numbers on every computer. Do not use it for secrets or for identities; those come from getrandom().
+ * gives the same numbers on every host. Do not use it for secrets or for identities; those come from getrandom().
  * Thread: each generator has one owner. Source: xoshiro256** by Blackman and Vigna, seeded by splitmix64. */
 #ifndef LOCKSTEP_BASE_RANDOM_H
 #define LOCKSTEP_BASE_RANDOM_H

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* reply.h - the answer to a command or a query, on its whole way from the machine to the client port. */
+/* reply.h - the response to a command or a query, all the way from the state machine to the client port. */
 #ifndef LOCKSTEP_BASE_REPLY_H
 #define LOCKSTEP_BASE_REPLY_H
 
@@ -13,12 +13,12 @@
 /* A function that hands out a reply says which errors are possible, and how long `body` is valid. */
 struct reply {
     int error;    /* 0, or an error of lockstep/errors.h */
-    int32_t code; /* 0 = OK, otherwise the machine's REJECT code */
+    int32_t code; /* 0 = OK, otherwise the state machine's REJECT code */
     /* Where the command is in the log. If a client sent the command twice, this is the copy that was applied.
      * For a query, index is the last log entry that was applied before the query ran, and position the last command. */
     raft_index index;
     log_position position;
-    const uint8_t *body; /* the machine's bytes; the reply does not own them */
+    const uint8_t *body; /* the state machine's bytes; the reply does not own them */
     size_t body_bytes;
     bool is_repeated; /* the answer is that of an earlier copy */
     bool is_partial;  /* SV9: further answers to the same query follow */

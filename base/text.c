@@ -43,6 +43,7 @@ static bool parse_with_unit(const char *text, const struct unit *units, size_t u
         number = number * 10 + digit;
     }
     if (rest == text) return false;
+
     for (size_t i = 0; i < unit_count; i++) {
         if (strcmp(rest, units[i].name) != 0) continue;
         if (number > UINT64_MAX / units[i].factor) return false;
@@ -64,9 +65,11 @@ bool text_parse_bytes(const char *text, uint64_t *ret_bytes)
 
 static struct text_bytes write_with_unit(uint64_t number, const struct unit *units, size_t unit_count)
 {
+    /* Choose the largest unit that divides the number. Zero gets the smallest. */
+    size_t i = number == 0 ? 0 : unit_count - 1;
+    while (number % units[i].factor != 0) i--;
+
     struct text_bytes ret;
-    size_t i = unit_count - 1;
-    while (number == 0 ? i > 0 : number % units[i].factor != 0) i--;
     (void)snprintf(ret.text, sizeof ret.text, "%" PRIu64 "%s", number / units[i].factor, units[i].name);
     return ret;
 }
@@ -91,6 +94,7 @@ struct text_bytes text_write_count(uint64_t count)
     struct text_bytes ret;
     uint64_t unit = 1;
     while (count / unit >= 1000) unit *= 1000;
+
     snprintf(ret.text, sizeof ret.text, "%" PRIu64, count / unit);
     for (unit /= 1000; unit > 0; unit /= 1000)
         text_append(ret.text, sizeof ret.text, ",%03" PRIu64, count / unit % 1000);
@@ -101,10 +105,14 @@ struct text_bytes text_about_bytes(uint64_t bytes)
 {
     static const char *const names[] = {"B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"};
     struct text_bytes ret = {""};
+
+    /* Show at most three digits. The thresholds allow for printf's rounding. */
     double value = (double)bytes;
     unsigned unit = 0;
     for (; value >= 999.5; value /= 1024) unit++;
-    text_append(ret.text, sizeof ret.text, "%.*f %s", unit > 0 && value < 9.95, value, names[unit]);
+    int decimals = unit > 0 && value < 9.95 ? 1 : 0;
+
+    text_append(ret.text, sizeof ret.text, "%.*f %s", decimals, value, names[unit]);
     return ret;
 }
 
@@ -114,7 +122,10 @@ struct text_bytes text_about_duration(uint64_t ms)
         uint64_t ms;
         const char *name;
     } spans[] = {{86400000, "days"}, {3600000, "h"}, {60000, "min"}, {1000, "s"}};
+
     struct text_bytes ret = {""};
+
+    /* Use a unit only from two on, because "1 h" could be anything up to 119 minutes. */
     size_t i = 0;
     while (i + 1 < sizeof spans / sizeof spans[0] && ms < 2 * spans[i].ms) i++;
     text_append(ret.text, sizeof ret.text, "%" PRIu64 " %s", ms / spans[i].ms, spans[i].name);
@@ -134,10 +145,14 @@ char *text_write_hex(char *to, const void *bytes, size_t count)
 bool text_parse_hex(const char *text, size_t digits, uint8_t *to)
 {
     if (digits % 2 != 0) return false;
+
     for (size_t i = 0; i < digits; i++) {
         if (!isxdigit((unsigned char)text[i])) return false;
         int digit = text[i] <= '9' ? text[i] - '0' : (text[i] | 0x20) - 'a' + 10;
-        to[i / 2] = (uint8_t)(i % 2 == 0 ? digit << 4 : to[i / 2] | digit);
+        if (i % 2 == 0)
+            to[i / 2] = (uint8_t)(digit << 4);
+        else
+            to[i / 2] |= (uint8_t)digit;
     }
     return true;
 }
@@ -145,9 +160,9 @@ bool text_parse_hex(const char *text, size_t digits, uint8_t *to)
 bool text_is_name(const char *text)
 {
     size_t length = strlen(text);
-    return length > 0 && length <= 63 &&
-           strspn(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-") == length &&
-           text[0] != '.' && text[0] != '-';
+    if (length == 0 || length > 63) return false;
+    if (text[0] == '.' || text[0] == '-') return false;
+    return strspn(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-") == length;
 }
 
 enum { WORD_BYTES_MAX = 63 };
@@ -159,16 +174,18 @@ static size_t word_distance(const char *a, size_t a_bytes, const char *b, size_t
     size_t rows[3][WORD_BYTES_MAX + 1]; /* the distances for the first i - 2, i - 1 and i letters of a */
     size_t *before = rows[0], *last = rows[1], *row = rows[2];
     for (size_t j = 0; j <= b_bytes; j++) before[j] = last[j] = j;
+
     for (size_t i = 1; i <= a_bytes; i++) {
         row[0] = i;
         for (size_t j = 1; j <= b_bytes; j++) {
-            size_t best = last[j - 1] + (a[i - 1] != b[j - 1]);
-            if (last[j] + 1 < best) best = last[j] + 1;
-            if (row[j - 1] + 1 < best) best = row[j - 1] + 1;
+            size_t best = a[i - 1] == b[j - 1] ? last[j - 1] : last[j - 1] + 1; /* match or substitution */
+            if (last[j] + 1 < best) best = last[j] + 1;                         /* deletion */
+            if (row[j - 1] + 1 < best) best = row[j - 1] + 1;                   /* insertion */
             bool swapped = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
             if (swapped && before[j - 2] + 1 < best) best = before[j - 2] + 1;
             row[j] = best;
         }
+
         size_t *oldest = before;
         before = last;
         last = row;
@@ -182,14 +199,17 @@ const char *text_nearest(const char *word, const char *const *words, size_t coun
     size_t word_bytes = strlen(word), best = SIZE_MAX;
     const char *nearest = NULL;
     if (word_bytes > WORD_BYTES_MAX) return NULL;
+
     for (size_t i = 0; i < count; i++) {
         size_t bytes = strlen(words[i]);
         if (bytes > WORD_BYTES_MAX) continue;
+
         size_t allowed = bytes / 3 > 1 ? bytes / 3 : 1;
         bool is_prefix = by_prefix && word_bytes >= 3 && strncmp(word, words[i], word_bytes) == 0;
-        size_t far = is_prefix ? 1 : word_distance(word, word_bytes, words[i], bytes);
-        if (far > allowed || far >= best) continue;
-        best = far;
+        size_t distance = is_prefix ? 1 : word_distance(word, word_bytes, words[i], bytes);
+        if (distance > allowed || distance >= best) continue;
+
+        best = distance;
         nearest = words[i];
     }
     return nearest;
@@ -200,6 +220,7 @@ void text_printable(char *to, size_t capacity, const void *bytes, size_t count)
     if (count >= capacity) count = capacity - 1;
     memmove(to, bytes, count);
     to[count] = 0;
+
     for (size_t i = 0; i < count; i++)
         if (to[i] < ' ' || to[i] > '~') to[i] = '?';
 }
@@ -228,7 +249,9 @@ struct text_error text_split_error(const char *text)
     for (bool is_quoted = false; text[at] != 0; at++) {
         if (text[at] == '"') is_quoted = !is_quoted;
         if (is_quoted) continue;
-        depth += (text[at] == '(') - (text[at] == ')');
+
+        if (text[at] == '(') depth++;
+        if (text[at] == ')') depth--;
         if (depth <= 0 && text[at] == ';' && text[at + 1] == ' ')
             return (struct text_error){at, TEXT_ADVICE_BREAK, text + at + 2};
     }
@@ -238,15 +261,20 @@ struct text_error text_split_error(const char *text)
 size_t text_utf8_bytes(const uint8_t *at, size_t capacity)
 {
     if (at[0] < 0x80) return 1;
-    size_t length = at[0] >= 0xf0 ? 4 : at[0] >= 0xe0 ? 3 : 2;
+
+    size_t length = 2;
+    if (at[0] >= 0xe0) length = 3;
+    if (at[0] >= 0xf0) length = 4;
     if (at[0] < 0xc2 || at[0] > 0xf4 || capacity < length) return 0;
+
     for (size_t i = 1; i < length; i++) {
         if ((at[i] & 0xc0) != 0x80) return 0;
     }
-    if (at[0] == 0xe0 && at[1] < 0xa0) return 0;
-    if (at[0] == 0xed && at[1] > 0x9f) return 0;
-    if (at[0] == 0xf0 && at[1] < 0x90) return 0;
-    if (at[0] == 0xf4 && at[1] > 0x8f) return 0;
+
+    if (at[0] == 0xe0 && at[1] < 0xa0) return 0; /* overlong */
+    if (at[0] == 0xed && at[1] > 0x9f) return 0; /* a surrogate */
+    if (at[0] == 0xf0 && at[1] < 0x90) return 0; /* overlong */
+    if (at[0] == 0xf4 && at[1] > 0x8f) return 0; /* above U+10FFFF */
     return length;
 }
 
@@ -258,14 +286,21 @@ size_t text_mark_bytes(const char *text, size_t bytes)
 bool text_is_utf16(const char *text, size_t bytes)
 {
     if (bytes < 2) return false;
-    return memcmp(text, "\xff\xfe", 2) == 0 || memcmp(text, "\xfe\xff", 2) == 0 || (text[0] == 0) != (text[1] == 0);
+
+    bool has_mark = memcmp(text, "\xff\xfe", 2) == 0 || memcmp(text, "\xfe\xff", 2) == 0;
+    bool has_one_zero = (text[0] == 0) != (text[1] == 0);
+    return has_mark || has_one_zero;
 }
 
 bool text_is_utf8(const uint8_t *at, size_t count)
 {
     size_t valid = 0;
-    for (size_t size; valid < count && (size = text_utf8_bytes(at + valid, count - valid)) > 0;) valid += size;
-    return valid == count;
+    while (valid < count) {
+        size_t size = text_utf8_bytes(at + valid, count - valid);
+        if (size == 0) return false;
+        valid += size;
+    }
+    return true;
 }
 
 size_t text_utf8_write(char *to, uint32_t code)
@@ -274,7 +309,11 @@ size_t text_utf8_write(char *to, uint32_t code)
         to[0] = (char)code;
         return 1;
     }
-    size_t more = code < 0x800 ? 1 : code < 0x10000 ? 2 : 3;
+
+    size_t more = 1; /* continuation bytes, with six bits each */
+    if (code >= 0x800) more = 2;
+    if (code >= 0x10000) more = 3;
+
     static const unsigned char first[] = {0, 0xc0, 0xe0, 0xf0};
     to[0] = (char)(first[more] | code >> (6 * more));
     for (size_t i = 1; i <= more; i++) to[i] = (char)(0x80 | (code >> (6 * (more - i)) & 0x3f));
@@ -283,18 +322,32 @@ size_t text_utf8_write(char *to, uint32_t code)
 
 bool text_parse_time(const char *text, uint64_t *ret_ns)
 {
-    struct tm given = {0}, zone = {0};
-    uint64_t fraction_ns = 0;
+    enum { TM_YEAR_MAX = 2500 - 1900 }; /* 64 bits of nanoseconds last until 2554 */
+
+    struct tm given = {0};
     const char *at = strptime(text, "%Y-%m-%d", &given);
-    at = at != NULL && (*at == 'T' || *at == ' ') ? strptime(at + 1, "%H:%M:%S", &given) : NULL;
+    if (at == NULL || (*at != 'T' && *at != ' ')) return false;
+    at = strptime(at + 1, "%H:%M:%S", &given);
     if (at == NULL) return false;
-    if (*at == '.')
-        for (uint64_t unit_ns = 100000000; *++at >= '0' && *at <= '9'; unit_ns /= 10)
+
+    uint64_t fraction_ns = 0;
+    if (*at == '.') {
+        uint64_t unit_ns = 100000000;
+        for (at++; *at >= '0' && *at <= '9'; at++) {
             fraction_ns += unit_ns * (uint64_t)(*at - '0');
+            unit_ns /= 10;
+        }
+    }
+
+    struct tm zone = {0};
     at = strptime(at, "%z", &zone);
+    if (at == NULL || *at != 0) return false;
+
+    /* timegm() normalises a date such as 30 February, which shows as a changed day. */
     int day = given.tm_mday;
     int64_t seconds = timegm(&given) - zone.tm_gmtoff;
-    if (at == NULL || *at != 0 || given.tm_mday != day || seconds < 0 || given.tm_year > 600) return false;
+    if (given.tm_mday != day || seconds < 0 || given.tm_year > TM_YEAR_MAX) return false;
+
     *ret_ns = (uint64_t)seconds * 1000000000 + fraction_ns;
     return true;
 }
@@ -303,7 +356,10 @@ struct text_bytes text_write_time(uint64_t ns, int digits)
 {
     struct text_bytes ret = {""};
     struct tm utc;
-    (void)strftime(ret.text, sizeof ret.text, "%FT%T", gmtime_r(&(time_t){(time_t)(ns / 1000000000)}, &utc));
+    const time_t seconds = (time_t)(ns / 1000000000);
+    (void)strftime(ret.text, sizeof ret.text, "%FT%T", gmtime_r(&seconds, &utc));
+
+    /* Print all nine digits, and overwrite the unwanted ones. */
     const size_t point = strlen(ret.text);
     text_append(ret.text, sizeof ret.text, ".%09" PRIu64, ns % 1000000000);
     strcpy(ret.text + point + 1 + digits, "Z");
@@ -317,6 +373,8 @@ char *text_write_base64(char *to, const void *bytes, size_t count)
         uint8_t three[3] = {0};
         memcpy(three, (const uint8_t *)bytes + i, count - i < 3 ? count - i : 3);
         const uint32_t bits = (uint32_t)three[0] << 16 | (uint32_t)three[1] << 8 | three[2];
+
+        /* A last group of n bytes gives n + 1 digits, followed by padding. */
         for (size_t digit = 0; digit < 4; digit++)
             *to++ = digit <= count - i ? digits[bits >> (18 - 6 * digit) & 63] : '=';
     }

@@ -14,10 +14,10 @@
 bool text_parse_u64(const char *text, uint64_t *ret);
 
 /* A number with the unit B, KiB, MiB, GiB or TiB (powers of 1,024). The unit is required, so that nobody writes 64 and
- * means 64 MiB. KB and MB are refused, because people disagree about their meaning. */
+ * means 64 MiB. KB and MB are rejected, because people disagree about their meaning. */
 bool text_parse_bytes(const char *text, uint64_t *ret_bytes);
 
-/* The text that text_parse_bytes() reads as this number, with the largest unit that needs no fraction: "64MiB", "1000B". */
+/* Format a size for text_parse_bytes(), in the largest unit that needs no fraction: "64MiB", "1000B". */
 struct text_bytes {
     char text[32];
 };
@@ -41,7 +41,7 @@ char *text_write_base64(char *to, const void *bytes, size_t count);
 /* Read `digits` hex digits into half as many bytes. On failure, a part of `to` may have been written. */
 bool text_parse_hex(const char *text, size_t digits, uint8_t *to);
 
-/* For sentences, and not to be read back: "48,211", "1.2 GiB", "95 s", "9 days". */
+/* For messages; these forms cannot be parsed again: "48,211", "1.2 GiB", "95 s", "9 days". */
 struct text_bytes text_write_count(uint64_t count);
 struct text_bytes text_about_bytes(uint64_t bytes);
 struct text_bytes text_about_duration(uint64_t ms);
@@ -49,16 +49,16 @@ struct text_bytes text_about_duration(uint64_t ms);
 /* Whether the text may name a cluster or a node. Such a name needs no quotes in files, metric labels and log lines. */
 bool text_is_name(const char *text);
 
-/* Copy `count` untrusted bytes as a text for people: truncated to `capacity` with the final 0, and '?' for each byte
+/* Copy `count` untrusted bytes for display: truncated to `capacity` with the final 0, and with '?' for each byte
  * that is not printable ASCII. */
 void text_printable(char *to, size_t capacity, const void *bytes, size_t count);
 /* Add to the end of a text; the result is truncated if it does not fit. */
 void text_append(char *text, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
-/* Write the sentence for an error to `why`, and return `error`. */
+/* Write an error message to `why`, and return `error`. */
 int text_fail(int error, char *why, size_t why_capacity, const char *format, ...) __attribute__((format(printf, 4, 5)));
 
-/* Inside the program an error is one line, "problem; advice". People see two lines, with this break between them. */
+/* Internally an error message is one line, "problem; advice". The user sees two lines, with this break between them. */
 #define TEXT_ADVICE_BREAK "\n  "
 /* The parts of such an error, for printf("%.*s%s%s"). Without advice, the last two parts are "". */
 struct text_error {

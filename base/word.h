@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* word.h - bytes that belong to somebody else, and need not end with a 0. Pure functions; any thread. */
+/* word.h - a string view: borrowed bytes that need not be NUL-terminated. Pure functions; any thread. */
 #ifndef LOCKSTEP_BASE_WORD_H
 #define LOCKSTEP_BASE_WORD_H
 
@@ -17,8 +17,11 @@ struct word {
 #define WORD_SHOWN(word) word_shown_bytes(word), (word).text
 static inline int word_shown_bytes(struct word word)
 {
-    size_t bytes = word.bytes < 60 ? word.bytes : 60;
-    while (bytes > 57 && bytes < word.bytes && (word.text[bytes] & 0xc0) == 0x80) bytes--;
+    const size_t bytes_max = 60;
+    size_t bytes = word.bytes < bytes_max ? word.bytes : bytes_max;
+
+    /* Back up over UTF-8 continuation bytes, of which a character has at most three. */
+    while (bytes > bytes_max - 3 && bytes < word.bytes && (word.text[bytes] & 0xc0) == 0x80) bytes--;
     return (int)bytes;
 }
 
@@ -59,12 +62,15 @@ static inline struct word word_split(struct word *rest, char separator)
     return first;
 }
 
-/* The number with these decimal digits; 0 = the word is no number of 64 bits, or begins with a 0. */
+/* Parse a decimal number. Returns 0 if the word is not a 64-bit number, or has a leading zero. */
 static inline uint64_t word_to_number(struct word word)
 {
     uint64_t number = 0;
     if (word.bytes == 0 || word.bytes > 20 || word.text[0] == '0') return 0;
+
+    /* Only 20 digits can overflow. Comparing them with UINT64_MAX here saves a check for every digit. */
     if (word.bytes == 20 && memcmp(word.text, "18446744073709551615", 20) > 0) return 0;
+
     for (const char *at = word.text; at < word.text + word.bytes; at++) {
         unsigned digit = (unsigned)*at - '0';
         if (digit > 9) return 0;
@@ -76,12 +82,17 @@ static inline uint64_t word_to_number(struct word word)
 /* Write the decimal digits of a number, without a final 0. Returns the end of the text. */
 static inline char *format_number(char *to, uint64_t number)
 {
+    /* Fast path for a single digit. */
     char *end = to + 1;
     *to = (char)('0' + number);
     if (number < 10) return end;
+
+    /* Count the digits. The limit of 20 ends the loop when `power` overflows. */
     for (uint64_t power = 10; end < to + 20 && number >= power; power *= 10) end++;
+
+    /* Write from the end, two digits for each 64-bit division. An odd count leaves the first digit. */
     char *at = end;
-    for (; number >= 10; number /= 100) { /* two digits for each division of 64 bits */
+    for (; number >= 10; number /= 100) {
         uint8_t pair = (uint8_t)(number % 100);
         *--at = (char)('0' + pair % 10);
         *--at = (char)('0' + pair / 10);
@@ -102,7 +113,7 @@ static inline bool word_equals(struct word a, struct word b)
     return a.bytes == b.bytes && (a.bytes == 0 || memcmp(a.text, b.text, a.bytes) == 0);
 }
 
-/* Pass this text if the word begins with it. */
+/* If the word begins with this prefix, remove the prefix and return true. */
 static inline bool word_take(struct word *word, const char *text)
 {
     const size_t bytes = strlen(text);
