@@ -102,7 +102,7 @@ static int refuse_invisible(struct parser *p)
     for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++)
         if (code >= ranges[i][0] && code <= ranges[i][1])
             return fail_at(p, place_of(p, p->at),
-                           "the invisible character U+%04X is not supported; delete it, or type a plain blank", code);
+                           "the invisible character U+%04X is not supported; delete it, or type a plain space", code);
     return 0;
 }
 
@@ -169,7 +169,7 @@ static int expect_line_end(struct parser *p, const char *after)
 static int new_value(struct parser *p, enum config_type type, struct config_place place, struct config_value **ret)
 {
     if (p->values == CONFIG_VALUES_MAX) {
-        return fail_at(p, place, "more than %d values, over the limit; write less", CONFIG_VALUES_MAX);
+        return fail_at(p, place, "more than %d values, over the limit; shorten the file", CONFIG_VALUES_MAX);
     }
 
     p->values++;
@@ -221,7 +221,7 @@ static int parse_unicode_escape(struct parser *p, char *to, size_t *ret_bytes)
     for (int i = 0; i < digits / 2; i++) code = code << 8 | bytes[i];
     bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
     if (code > 0x10ffff || is_surrogate) {
-        return fail_at(p, place, "an escape that is no Unicode character; write one of U+0001 to U+10FFFF");
+        return fail_at(p, place, "an escape that is not a Unicode character; write one of U+0001 to U+10FFFF");
     }
     if (code == 0) return fail_at(p, place, "a NUL character in a string is not supported; leave it out");
 
@@ -369,7 +369,7 @@ static int parse_integer(struct parser *p, struct config_value **ret)
     }
 
     if (at == first) return bad_value(p);
-    if (*first == '0' && at - first > 1) return fail(p, "an integer that begins with 0; leave the zeros out");
+    if (*first == '0' && at - first > 1) return fail(p, "an integer that begins with 0; remove the leading zeros");
 
     int rc = new_value(p, CONFIG_INTEGER, place_of(p, p->at), ret);
     if (rc != 0) return rc;
@@ -390,7 +390,7 @@ static int parse_array(struct parser *p, uint32_t depth, struct config_value **r
 
     for (;;) {
         skip_lines(p);
-        if (p->at == p->end) return fail_at(p, opened, "an array without its end; write ] after the last element");
+        if (p->at == p->end) return fail_at(p, opened, "an unterminated array; write ] after the last element");
         if (peek(p) == ']') break;
 
         struct config_value *element;
@@ -402,7 +402,7 @@ static int parse_array(struct parser *p, uint32_t depth, struct config_value **r
         if (peek(p) == ',') {
             p->at++;
         } else if (p->at < p->end && peek(p) != ']') {
-            return fail(p, "there is no , or ] after an element of an array; write one of them");
+            return fail(p, "expected , or ] after an array element; add one of them");
         }
     }
 
@@ -508,7 +508,7 @@ static int parse_header(struct parser *p)
 
         skip_blanks(p);
         if (peek(p) == ']') break;
-        if (peek(p) != '.') return fail(p, "there is no . or ] after a table's name; write [name] or [name.below]");
+        if (peek(p) != '.') return fail(p, "expected . or ] after a table name; write [name] or [name.below]");
         p->at++;
     }
     p->at++;
@@ -592,13 +592,14 @@ int config_parse(const char *name, const char *text, size_t bytes, struct config
 {
     if (bytes > CONFIG_BYTES_MAX)
         return text_fail(LOCKSTEP_EINVAL, error->text, sizeof error->text,
-                         "%s:1:1: more than %d bytes, over the limit; write less", name, CONFIG_BYTES_MAX);
+                         "%s:1:1: more than %d bytes, over the limit; shorten the file", name, CONFIG_BYTES_MAX);
 
     struct config *config = calloc(1, sizeof *config);
     size_t name_bytes = strlen(name);
     if (config == NULL || !arena_open(&config->arena, tree_bytes(name_bytes, bytes))) {
         free(config);
-        return text_fail(LOCKSTEP_ENOMEM, error->text, sizeof error->text, "%s:1:1: out of memory; free some", name);
+        return text_fail(LOCKSTEP_ENOMEM, error->text, sizeof error->text, "%s:1:1: out of memory; free some memory",
+                         name);
     }
 
     config->name = memcpy(arena_allocate(&config->arena, name_bytes + 1), name, name_bytes + 1);

@@ -20,7 +20,7 @@ struct format_text format_refusal_by(struct format_levels runs, uint32_t level)
 {
     struct format_text ret = {""};
     if (level < FORMAT_LEVEL_FIRST)
-        text_append(ret.text, sizeof ret.text, "is of a build from before the first release; use that build");
+        text_append(ret.text, sizeof ret.text, "was written by a build from before the first release; use that build");
     else if (level < runs.min)
         text_append(ret.text, sizeof ret.text,
                     "is too old for this release (format level %" PRIu32

@@ -10,14 +10,13 @@
 /* For corruption that a running node cannot repair. */
 #define ADVICE_CORRUPT "check the disk, then " ADVICE_REPAIR
 #define ADVICE_POWER_LOST                                                                                              \
-    "while a majority of the others runs, give this node an empty directory and run member replace; if the hosts of "  \
-    "a majority went down too, empty none of them: lockstep recover --config FILE --node NAME on one of them"
+    "if a majority is still running, give this node an empty directory and run member replace; if the hosts of a "     \
+    "majority went down too, keep their data and run lockstep recover --config FILE --node NAME on one of them"
 /* For a directory whose data.mdb, journal and boot do not belong together. */
 #define ADVICE_TIMES                                                                                                   \
-    "the files of this directory are from different times, and what was promised between them may be "                 \
-    "lost; " ADVICE_LOST
+    "the files of this directory are from different times, so votes or log entries may be lost; " ADVICE_LOST
 #define ADVICE_OUTDATED                                                                                                \
-    "this directory is an older copy: other members know what the node promised after it was made; " ADVICE_LOST
+    "this directory is an older copy: other members have seen newer state from this node; " ADVICE_LOST
 #define ADVICE_DISK "check the disk and its permissions"
 /* For a snapshot that cannot be read. */
 #define ADVICE_STATE "the other members have its state; if there are none, restore a backup"

@@ -99,10 +99,10 @@ static int first_start_check(struct opening *o)
         int rc = storage_file_absent(o->options->disk, o->options->directory, others[i]);
         if (rc == LOCKSTEP_EEXIST)
             return opening_refuse(o, LOCKSTEP_ECORRUPT,
-                                  "its file 'boot' is gone but '%s' is there: promises were lost; %s", others[i],
-                                  ADVICE_LOST);
+                                  "the file 'boot' is missing but '%s' exists: acknowledged data was lost; %s",
+                                  others[i], ADVICE_LOST);
         if (rc != 0)
-            return opening_refuse(o, rc, "cannot look for '%s': %s; %s", others[i], lockstep_error_text(rc),
+            return opening_refuse(o, rc, "cannot check for '%s': %s; %s", others[i], lockstep_error_text(rc),
                                   ADVICE_DISK);
     }
     return 0;
@@ -114,11 +114,11 @@ int storage_journal_absent(const struct disk *disk, const char *directory, const
     int rc = journal_directory != NULL ? storage_file_absent(disk, journal_directory, "journal") : 0;
     if (rc == LOCKSTEP_EEXIST)
         snprintf(why, why_capacity,
-                 "%s/journal: already exists, and no log in %s belongs to it; it was not written to: move the journal "
-                 "away if it is what is left of this node, or name another journal_dir",
+                 "%s/journal: already exists, and no log in %s belongs to it; it was not modified: move the journal "
+                 "away if it is left over from this node, or set a different journal_dir",
                  journal_directory, directory);
     else if (rc != 0)
-        snprintf(why, why_capacity, "a journal in %s: cannot be looked for: %s; check the folder and its permissions",
+        snprintf(why, why_capacity, "cannot check for a journal in %s: %s; check the directory and its permissions",
                  journal_directory, lockstep_error_text(rc));
     return rc;
 }
@@ -136,17 +136,16 @@ static int journal_absent_or_own(struct opening *o)
     if (own) return 0;
 
     if (rc != 0 && rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EVERSION)
-        return opening_refuse(o, rc, "cannot look for a journal in %s: %s; %s", o->journal_directory,
+        return opening_refuse(o, rc, "cannot check for a journal in %s: %s; %s", o->journal_directory,
                               lockstep_error_text(rc), ADVICE_DISK);
 
     /* With a separate journal_dir, the data disk may merely not be mounted yet. EIO lets the start be retried. */
     bool separate_journal = o->journal_directory != o->options->directory;
-    return opening_refuse(
-        o, separate_journal ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT,
-        "this node has no log yet, but there is a journal in %s that it did not make, and nothing was written "
-        "to it: mount the data's disk, or name another journal_dir; or, if it is what is left of this node, move it "
-        "away, and %s",
-        o->journal_directory, ADVICE_LOST);
+    return opening_refuse(o, separate_journal ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT,
+                          "this node has no log yet, but there is a journal in %s that it did not create and has not "
+                          "modified: mount the data disk, or set a different journal_dir; or, if the journal is left "
+                          "over from this node, move it away, and %s",
+                          o->journal_directory, ADVICE_LOST);
 }
 
 /* Read and validate the file `boot`, and prepare this start's record in o->next. Writes nothing. */
@@ -156,11 +155,10 @@ static int boot_prepare(struct opening *o)
     struct boot boot = {0};
     int rc = options->disk->host_boot(options->disk->context, &o->host_boot);
     if (rc != 0 && options->level != DURABILITY_LEVEL_FSYNC)
-        return opening_refuse(
-            o, rc,
-            "the system does not tell when its host was started (/proc/sys/kernel/random/boot_id): %s; only "
-            "durability \"fsync\" can do without it",
-            lockstep_error_text(rc));
+        return opening_refuse(o, rc,
+                              "cannot read the host's boot id (/proc/sys/kernel/random/boot_id): %s; only durability "
+                              "\"fsync\" works without it",
+                              lockstep_error_text(rc));
 
     rc = boot_read(options->disk, options->directory, &boot);
     if (rc == LOCKSTEP_ENOTFOUND) {
@@ -188,10 +186,9 @@ static int boot_prepare(struct opening *o)
      * member; only a new incarnation may use the remaining data. */
     o->power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, options->level, o->host_boot);
     if (o->power_lost && options->new_incarnation == NULL)
-        return opening_refuse(
-            o, LOCKSTEP_ECORRUPT,
-            "its host started anew without a clean stop of this node: what it promised last was not flushed and may be "
-            "lost, and it counts as wiped; " ADVICE_POWER_LOST);
+        return opening_refuse(o, LOCKSTEP_ECORRUPT,
+                              "the host restarted without a clean stop of this node: unflushed writes may be lost, so "
+                              "the directory counts as wiped; " ADVICE_POWER_LOST);
     if (boot.outdated) return opening_refuse(o, LOCKSTEP_ECORRUPT, "%s", ADVICE_OUTDATED);
 
     o->next = boot;
@@ -254,7 +251,7 @@ static int table_open(struct opening *o)
     /* A crash during a start leaves data.mdb at one of these two starts; see the table at the top of the file (I3). */
     if (s->table.boot != o->boot.boot && s->table.boot != o->boot.stored)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
-                              "data.mdb is of start %" PRIu64 " and the file 'boot' of start %" PRIu64
+                              "data.mdb is from start %" PRIu64 " and the file 'boot' from start %" PRIu64
                               ": " ADVICE_TIMES,
                               boot_counter(s->table.boot), boot_counter(o->boot.boot));
 
@@ -293,7 +290,7 @@ static int snapshots_check(struct opening *o)
 static int snapshots_recover(struct opening *o)
 {
     return opening_check_disk(o, storage_snapshot_recover(o->storage),
-                              "what was left of snapshots cannot be read or removed");
+                              "leftover snapshot files cannot be read or removed");
 }
 
 /* The state of an empty log, for a first start. */
@@ -438,18 +435,17 @@ static int journal_find(struct opening *o)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (o->journal_directory != o->options->directory)
-            return opening_refuse(
-                o, LOCKSTEP_EIO, /* the disk may not be mounted yet */
-                "there is no journal in %s: mount its disk, or name the right journal_dir; if it is lost, so is "
-                "what was promised: give the node an empty directory and run member replace",
-                o->journal_directory);
-        return opening_refuse(o, LOCKSTEP_ECORRUPT, "its journal is gone: promises were lost; %s", ADVICE_LOST);
+            return opening_refuse(o, LOCKSTEP_EIO, /* the disk may not be mounted yet */
+                                  "there is no journal in %s: mount its disk, or correct journal_dir; if the journal "
+                                  "is lost, give the node an empty directory and run member replace",
+                                  o->journal_directory);
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "the journal is missing: acknowledged data was lost; %s",
+                              ADVICE_LOST);
     case LOCKSTEP_ELOCKED:
-        return opening_refuse(
-            o, rc,
-            "its journal in %s is in use by another process, which runs in a copy of this directory; stop that "
-            "one first, and keep one of the two",
-            o->journal_directory);
+        return opening_refuse(o, rc,
+                              "its journal in %s is in use by another process, which runs in a copy of this directory; "
+                              "stop that process first, and keep only one of the directories",
+                              o->journal_directory);
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "the first page of its journal is corrupt; %s", ADVICE_LOST);
     case LOCKSTEP_EVERSION: return refuse_format(o, "its journal", s->journal.version);
     default:
@@ -459,7 +455,7 @@ static int journal_find(struct opening *o)
 
     if (s->journal.id != s->table.journal_id)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
-                              "the journal in %s belongs to another directory; name the right journal_dir, or %s",
+                              "the journal in %s belongs to another directory; correct journal_dir, or %s",
                               o->journal_directory, ADVICE_LOST);
     return 0;
 }
@@ -470,9 +466,9 @@ static int journal_reserve(struct opening *o)
     struct storage *s = o->storage;
     int rc = s->journal.disk->reserve(s->journal.file, s->shape.bytes);
     if (rc == 0) return 0;
-    return opening_refuse(o, rc,
-                          "no space for a journal of %" PRIu64 " bytes in %s: %s; free some or lower [storage] journal",
-                          s->shape.bytes, o->journal_directory, lockstep_error_text(rc));
+    return opening_refuse(
+        o, rc, "no space for a journal of %" PRIu64 " bytes in %s: %s; free some disk space or lower [storage] journal",
+        s->shape.bytes, o->journal_directory, lockstep_error_text(rc));
 }
 
 /* Replay the journal's entries that data.mdb lacks. */
@@ -514,7 +510,7 @@ static int configuration_stored(struct opening *o)
     if (!o->has_table || s->table.configuration_index == 0) return 0;
 
     struct storage_configuration *stored = configuration_add(s, s->table.configuration_index);
-    if (stored == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
+    if (stored == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some memory");
     int rc = table_configuration_read(s->kv, o->txn, stored->index, &stored->configuration);
     if (rc == 0) return 0;
 
@@ -541,11 +537,11 @@ static int ring_check(struct opening *o, uint64_t uncommitted_bytes_max)
 {
     uint64_t ring_bytes = o->options->ring_bytes, needed = RING_PER_UNCOMMITTED * uncommitted_bytes_max;
     if (ring_bytes >= needed) return 0;
-    return opening_refuse(
-        o, LOCKSTEP_EINVAL,
-        "the members of its cluster agreed on rings of at least %s, and limits.ring is %s; set it to %s or "
-        "more: what they agreed on never falls",
-        text_write_bytes(needed).text, text_write_bytes(ring_bytes).text, text_write_bytes(needed).text);
+    return opening_refuse(o, LOCKSTEP_EINVAL,
+                          "the members of its cluster agreed on rings of at least %s, and limits.ring is %s; set it to "
+                          "%s or more: the agreed size cannot be reduced",
+                          text_write_bytes(needed).text, text_write_bytes(ring_bytes).text,
+                          text_write_bytes(needed).text);
 }
 
 /* Read the live entries from the journal into the ring, and check them again. */
@@ -579,7 +575,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
 
         if (rc == 0 && header.type == ENTRY_CONFIGURATION) {
             struct storage_configuration *configuration = configuration_add(s, header.index);
-            if (configuration == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
+            if (configuration == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some memory");
             rc = configuration_read(to + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES,
                                     &configuration->configuration);
             if (rc == LOCKSTEP_EVERSION)
@@ -632,7 +628,7 @@ static int replacement_restart_log(struct opening *o)
     if (from->index == 0) return 0;
 
     struct storage_configuration *added = configuration_add(s, from->index);
-    if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
+    if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some memory");
     if (configuration_read(from->bytes, from->count, &added->configuration) != 0)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "the received snapshot has a corrupt configuration; %s",
                               ADVICE_LOST);
@@ -669,7 +665,7 @@ static int configuration_append(struct opening *o, const struct configuration *c
     struct entry_base last = ring_last(s->ring);
     struct storage_configuration *added = configuration_add(s, last.index + 1);
     uint8_t body[CONFIGURATION_BYTES_MAX], *to = NULL;
-    if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
+    if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some memory");
     added->configuration = *configuration;
 
     uint32_t bytes = configuration_write(configuration, body);
@@ -705,7 +701,7 @@ static int incarnation_begin(struct opening *o, uint32_t *run_count)
     uint32_t count = incarnation_steps(incarnation, newest, steps);
     if (count == 0)
         return opening_refuse(o, LOCKSTEP_EFULL,
-                              "the cluster has %d voters: there is no space for a step to another one",
+                              "the cluster has %d voters: there is no capacity to add this node as a voter",
                               RAFT_MEMBERS_MAX);
 
     struct entry_base last = ring_last(s->ring);
@@ -837,9 +833,9 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
                                               .boot = o->next.boot};
     int rc = ring_open(&ring_options, &s->ring);
     if (rc == LOCKSTEP_EINVAL)
-        return opening_refuse(o, rc,
-                              "a ring of %" PRIu64 " bytes is no power of two from 64KiB on; change [limits] ring",
-                              o->options->ring_bytes);
+        return opening_refuse(
+            o, rc, "a ring of %" PRIu64 " bytes is not a power of two of at least 64KiB; change [limits] ring",
+            o->options->ring_bytes);
 
     /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
     s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
@@ -849,7 +845,7 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
     if (rc != 0 || s->frames == NULL || s->install.bytes == NULL ||
         !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)))
         return opening_refuse(o, LOCKSTEP_ENOMEM,
-                              "no memory for a ring of %" PRIu64 " bytes; free some or lower [limits] ring",
+                              "no memory for a ring of %" PRIu64 " bytes; free some memory or lower [limits] ring",
                               o->options->ring_bytes);
     return 0;
 }
@@ -891,7 +887,7 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     const struct recovery *recovery = &o->recovery;
     uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new incarnation */
     int rc = table_runs_read(s->kv, o->txn, &s->table, more, &s->runs);
-    if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some");
+    if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some memory");
 
     /* The newest run must have the term of the last stored entry. */
     uint32_t count = o->restarts_log ? 0 : (uint32_t)s->table.run_count;
@@ -1059,9 +1055,9 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
                         .why_capacity = why_capacity};
 
     if (strlen(options->directory) >= sizeof o.storage->directory)
-        return opening_refuse(&o, LOCKSTEP_EINVAL, "its path is too long; give it a shorter one");
+        return opening_refuse(&o, LOCKSTEP_EINVAL, "its path is too long; choose a shorter one");
     o.storage = storage_allocate(options);
-    if (o.storage == NULL) return opening_refuse(&o, LOCKSTEP_ENOMEM, "out of memory; free some");
+    if (o.storage == NULL) return opening_refuse(&o, LOCKSTEP_ENOMEM, "out of memory; free some memory");
 
     *ret_recovered = (struct storage_recovered){0};
     int rc = open_steps(&o);

@@ -29,7 +29,7 @@ static int archive_refuse_version(uint32_t version, const char *path, char *why,
 
 static int archive_fail(int rc, const char *path, char *why, size_t why_capacity)
 {
-    const char *advice = rc == LOCKSTEP_ENOMEM ? "free some" : "check its path, its permissions and the disk";
+    const char *advice = rc == LOCKSTEP_ENOMEM ? "free some memory" : "check its path, its permissions and the disk";
     if (rc == LOCKSTEP_ECORRUPT)
         return text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path);
     return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
@@ -112,7 +112,7 @@ int archive_folders(const struct disk *disk, const char *directory, struct buffe
 {
     buffer_open(ret, SIZE_MAX / 4);
     if (strlen(directory) >= STORAGE_PATH_BYTES_MAX - NAMES_BYTES_MAX)
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the folder's path is too long; choose a shorter one");
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the directory's path is too long; choose a shorter one");
 
     int rc = disk->list(disk->context, directory, archive_on_folder, &(struct folder_listing){directory, ret});
     if (rc == 0 && ret->incomplete) rc = LOCKSTEP_ENOMEM;

@@ -190,15 +190,15 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
 
     int rc = disk->exists(disk->context, target->path, &there);
     if (rc != 0)
-        return text_fail(rc, why, why_capacity, "%s: cannot be looked for: %s; check the folder and its permissions",
+        return text_fail(rc, why, why_capacity, "%s: cannot be accessed: %s; check the directory and its permissions",
                          target->path, lockstep_error_text(rc));
     if (there)
-        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; name another file", target->path);
+        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; specify another file", target->path);
 
     /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
     rc = disk->open(disk->context, w->unfinished, DISK_READ_ONLY | DISK_LOCK, &w->file);
     if (rc == LOCKSTEP_ELOCKED)
-        return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; name another file",
+        return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; specify another file",
                          target->path);
     if (rc == 0) disk->close(w->file);
 
@@ -207,7 +207,7 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
         rc = disk->open(disk->context, w->unfinished, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
     if (rc == 0) return 0;
 
-    return text_fail(rc, why, why_capacity, "%s: cannot be made: %s; check the folder and its permissions",
+    return text_fail(rc, why, why_capacity, "%s: cannot be created: %s; check the directory and its permissions",
                      w->unfinished, lockstep_error_text(rc));
 }
 
@@ -344,7 +344,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         if (rc != 0 && w->error == 0)
             return text_fail(rc, why, why_capacity,
                              "its snapshot cannot be read at byte %" PRIu64
-                             ": %s; look at the disk, and make the backup from another node",
+                             ": %s; check the disk, and make the backup from another node",
                              offset, lockstep_error_text(rc));
     }
 
@@ -365,7 +365,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         rc = inspect_version(inspection, &version->id, &file);
         if (rc != 0)
             return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, why, why_capacity,
-                             "the log needs version %s of the machine, and " VERSION_FOLDER
+                             "the log needs version %s of the state machine, and " VERSION_FOLDER
                              "/%s.so %s; copy that file into the data directory, or make the backup from another node",
                              version->text, version_hex(&version->id).text, version_file_problem(rc));
         rc = backup_write_file(w, &file);
@@ -446,7 +446,7 @@ static int backup_refuse_version(struct reading *r, uint32_t version)
 static int backup_read_some(struct reading *r, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
 {
     int rc = r->disk->pread(r->source, to, bytes, offset, ret_count);
-    return rc == 0 ? 0 : BACKUP_REFUSE(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
+    return rc == 0 ? 0 : BACKUP_REFUSE(r, rc, "cannot be read: %s; check the disk", lockstep_error_text(rc));
 }
 
 /* Read exactly `bytes`. A shorter file is corrupt. */
@@ -455,14 +455,15 @@ static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offs
     size_t count = 0;
     int rc = backup_read_some(r, to, bytes, offset, &count);
     if (rc != 0) return rc;
-    return count == bytes ? 0 : backup_corrupt(r, "it ends here: it was truncated, or never finished");
+    return count == bytes ? 0
+                          : backup_corrupt(r, "unexpected end of file: the backup was truncated, or never finished");
 }
 
 /* Read exactly `bytes` into r->buffer. Callers need at most PART_BYTES_MAX. */
 static int backup_read_content(struct reading *r, size_t bytes, uint64_t offset)
 {
     r->buffer = buffer_claim(&r->space, bytes);
-    if (r->buffer == NULL) return BACKUP_REFUSE(r, LOCKSTEP_ENOMEM, "out of memory; free some");
+    if (r->buffer == NULL) return BACKUP_REFUSE(r, LOCKSTEP_ENOMEM, "out of memory; free some memory");
     return read_exactly(r, r->buffer, bytes, offset);
 }
 
@@ -474,7 +475,7 @@ static int backup_read_head(struct reading *r)
     if (rc != 0) return rc;
 
     if (h.magic != HEAD_MAGIC)
-        return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
+        return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "this is not a lockstep backup; specify another file");
     if (h.bytes < sizeof h || h.bytes > PART_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
 
     /* A newer format may have a longer header. Read it whole, so that the checksum can be verified first. */
@@ -497,13 +498,13 @@ static int backup_take_chunk(struct reading *r, uint32_t count)
     /* Chunks come before all entries, and add up to exactly the size in the header. */
     if (r->summary.entries != 0 || count == 0 || count > SNAPSHOT_CHUNK_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
-        return backup_corrupt(r, "a chunk of the snapshot where none can be");
+        return backup_corrupt(r, "unexpected snapshot chunk");
 
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
     r->snapshot_bytes += count;
     bool last = r->snapshot_bytes == is->bytes;
     if (last && r->snapshot_checksum != is->checksum)
-        return backup_corrupt(r, "the snapshot is not the one that the head names");
+        return backup_corrupt(r, "the snapshot does not match the checksum in the header");
 
     int rc = 0;
     if (r->sink.chunk != NULL) rc = r->sink.chunk(r->sink.context, r->buffer, count);
@@ -516,7 +517,7 @@ static int backup_take_entry(struct reading *r, uint32_t count)
     struct entry_header header;
     if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_corrupt(r, "the end of the snapshot is missing");
-    if (r->entries_ended) return backup_corrupt(r, "an entry follows a machine's file");
+    if (r->entries_ended) return backup_corrupt(r, "an entry follows a plugin");
 
     int rc = backup_entry_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION) return backup_refuse_version(r, header.version);
@@ -535,9 +536,9 @@ static int backup_take_entry(struct reading *r, uint32_t count)
 static int backup_take_file_chunk(struct reading *r, uint32_t count)
 {
     if (count == 0 || count > VERSION_FILE_BYTES_MAX - buffer_count(&r->file))
-        return backup_corrupt(r, "a chunk of a machine's file where none can be");
+        return backup_corrupt(r, "unexpected plugin chunk");
     if (!buffer_append(&r->file, r->buffer, count))
-        return BACKUP_REFUSE(r, LOCKSTEP_ENOMEM, "out of memory; free some");
+        return BACKUP_REFUSE(r, LOCKSTEP_ENOMEM, "out of memory; free some memory");
     r->entries_ended = true;
     return 0;
 }
@@ -545,9 +546,9 @@ static int backup_take_file_chunk(struct reading *r, uint32_t count)
 static int backup_take_file_end(struct reading *r, uint32_t count)
 {
     struct version_file file = {.bytes = r->file.memory, .count = buffer_count(&r->file)};
-    if (file.count == 0 || count != sizeof file.id) return backup_corrupt(r, "a machine's file is corrupt");
+    if (file.count == 0 || count != sizeof file.id) return backup_corrupt(r, "a plugin is corrupt");
     file.id = version_id_of(file.bytes, file.count);
-    if (memcmp(&file.id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
+    if (memcmp(&file.id, r->buffer, count) != 0) return backup_corrupt(r, "a plugin is corrupt");
 
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file.id);
@@ -562,18 +563,18 @@ static int backup_take_file_end(struct reading *r, uint32_t count)
 static int take_end(struct reading *r, uint32_t count)
 {
     struct end_bytes end;
-    if (count != sizeof end || buffer_count(&r->file) != 0) return backup_corrupt(r, "its end is corrupt");
+    if (count != sizeof end || buffer_count(&r->file) != 0) return backup_corrupt(r, "the end record is corrupt");
     memcpy(&end, r->buffer, sizeof end);
 
     const struct base_bytes base = base_to_bytes(&r->summary.base);
     bool matches_end = end.zero == 0 && end.entries == r->summary.entries && memcmp(&base, &end.base, sizeof base) == 0;
     bool matches_head = base.index == r->summary.head.last && r->snapshot_bytes == r->summary.head.snapshot.bytes;
-    if (!matches_end || !matches_head) return backup_corrupt(r, "it is not all that its head names");
+    if (!matches_end || !matches_head) return backup_corrupt(r, "the contents do not match the header");
 
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         if (!r->has_file[i])
             return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT,
-                                 "version %.12s of the machine is missing; use a different backup",
+                                 "version %.12s of the state machine is missing; use a different backup",
                                  version_hex(&r->summary.versions.of[i].version.id).text);
 
     r->ended = true;
@@ -626,7 +627,7 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     uint8_t more;
     size_t count = 0;
     if (rc == 0) rc = backup_read_some(&r, &more, 1, r.offset, &count);
-    if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
+    if (rc == 0 && count != 0) rc = backup_corrupt(&r, "unexpected data after the end record");
 
     disk->close(r.source);
     buffer_close(&r.space);

@@ -15,12 +15,12 @@ enum { CREATE_ATTEMPTS_MAX = 4 };
 static int fetch_malformed(struct backup_fetch *f, const char *what)
 {
     return text_fail(LOCKSTEP_EPROTO, f->why, f->why_capacity,
-                     "a member has sent %s; look at `lockstep status`, and ask another member", what);
+                     "a member has sent %s; check `lockstep status`, and try another member", what);
 }
 
 static int fetch_no_memory(struct backup_fetch *f)
 {
-    return text_fail(LOCKSTEP_ENOMEM, f->why, f->why_capacity, "out of memory; free some");
+    return text_fail(LOCKSTEP_ENOMEM, f->why, f->why_capacity, "out of memory; free some memory");
 }
 
 static int fetch_part(struct backup_fetch *f, struct backup_request request, struct backup_answer *ret)
@@ -28,13 +28,13 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
     static const char *const names[BACKUP_DONE + 1] = {[BACKUP_HEAD] = "a snapshot that is new enough",
                                                        [BACKUP_SNAPSHOT] = "the rest of the snapshot",
                                                        [BACKUP_ENTRIES] = "the next log entries",
-                                                       [BACKUP_FILE] = "a file of the machine that the log needs"};
+                                                       [BACKUP_FILE] = "a plugin that the log needs"};
 
     request.is_continuous = f->is_continuous;
     request.cluster_id = f->cluster_id;
     int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_capacity);
     if (rc == LOCKSTEP_EGONE && names[request.part] != NULL)
-        return text_fail(rc, f->why, f->why_capacity, "no member that answers has %s; make the backup again",
+        return text_fail(rc, f->why, f->why_capacity, "no reachable member has %s; make the backup again",
                          names[request.part]);
 
     /* BACKUP_NEWEST establishes the cluster id. All other parts must come from that same incarnation. */
@@ -42,7 +42,7 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
     if (ret->cluster_id != f->cluster_id)
         return text_fail(LOCKSTEP_EFOREIGN, f->why, f->why_capacity,
                          "the backup is of cluster %016" PRIx64 ", but cluster %016" PRIx64
-                         " answers now; name only nodes of one cluster, and make the backup again",
+                         " answers now; specify only nodes of one cluster, and make the backup again",
                          f->cluster_id, ret->cluster_id);
     return ret->count > 0 || request.part == BACKUP_DONE ? 0 : fetch_malformed(f, "an empty answer");
 }
@@ -83,7 +83,7 @@ int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backu
 
     rc = backup_head_read(answer.bytes, answer.count, ret);
     if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f, ret->version);
-    if (rc != 0 || ret->snapshot.base.index < index_min) return fetch_malformed(f, "a corrupt head");
+    if (rc != 0 || ret->snapshot.base.index < index_min) return fetch_malformed(f, "a corrupt header");
 
     ret->made_ns = f->client->wall_ns();
     ret->last = ret->snapshot.base.index;
@@ -104,8 +104,8 @@ static int fetch_check_entries(struct backup_fetch *f, const struct buffer *byte
         if (entry_chain_check(base, &header) != 0)
             return text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
                              "log entry %" PRIu64
-                             " of the cluster does not follow the backup's last entry: the cluster "
-                             "has lost committed entries; keep this backup, and begin another one",
+                             " of the cluster does not follow the backup's last entry: the cluster has lost committed "
+                             "entries; keep this backup, and start a new one",
                              header.index);
 
         *base = entry_base_after(&header);
@@ -148,7 +148,7 @@ int backup_fetch_file(struct backup_fetch *f, const struct version_id *id, struc
     }
 
     if (rc == 0) *ret = (struct version_file){version_id_of(bytes.memory, bytes.end), bytes.memory, bytes.end};
-    if (rc == 0 && !version_same(&ret->id, id)) rc = fetch_malformed(f, "a corrupt file of the machine");
+    if (rc == 0 && !version_same(&ret->id, id)) rc = fetch_malformed(f, "a corrupt plugin");
     if (rc != 0) buffer_close(&bytes);
     return rc;
 }
@@ -208,7 +208,7 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
 
     /* A retroactive skip or upgrade has invalidated the snapshot (X6). */
     return text_fail(LOCKSTEP_EGONE, f->why, f->why_capacity,
-                     "log entry %" PRIu64 " takes back a command that %s has in its snapshot; make the backup again",
+                     "log entry %" PRIu64 " invalidates a command that %s has in its snapshot; make the backup again",
                      summary->versions.outdated, summary->head.node);
 }
 

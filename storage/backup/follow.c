@@ -50,8 +50,9 @@ __attribute__((format(printf, 3, 4))) static void follow_tell(struct backup_foll
 
 static int follow_disk_fail(int rc, const char *path, char *why, size_t why_capacity)
 {
-    return text_fail(rc, why, why_capacity, "%s: cannot be written: %s; check the folder, its permissions and the disk",
-                     path, rc == LOCKSTEP_EINVAL ? "it is no folder, or access is denied" : lockstep_error_text(rc));
+    return text_fail(rc, why, why_capacity,
+                     "%s: cannot be written: %s; check the directory, its permissions and the disk", path,
+                     rc == LOCKSTEP_EINVAL ? "it is not a directory, or access is denied" : lockstep_error_text(rc));
 }
 
 static int follow_make_folder(const struct disk *disk, const char *path, char *why, size_t why_capacity)
@@ -66,7 +67,7 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     char path[STORAGE_PATH_BYTES_MAX];
     const struct disk *disk = options->disk;
     struct backup_follow *f = calloc(1, sizeof *f);
-    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
     f->options = *options;
     f->fetch = (struct backup_fetch){.client = options->for_log, .is_continuous = !options->is_single};
     buffer_open(&f->expired, SIZE_MAX / 4);
@@ -78,7 +79,7 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     if (archive_load(&f->archive, disk, options->directory, why, why_capacity) == 0 &&
         buffer_count(&f->archive.bases) + buffer_count(&f->archive.logs) > 0) {
         rc = text_fail(LOCKSTEP_EEXIST, why, why_capacity,
-                       "%s: is the folder of one incarnation; name the folder above it", options->directory);
+                       "%s: is the directory of one incarnation; specify its parent directory", options->directory);
         goto fail;
     }
 
@@ -90,7 +91,7 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     }
 
     if (rc == LOCKSTEP_ELOCKED)
-        snprintf(why, why_capacity, "%s: is in use by another process; name another folder", options->directory);
+        snprintf(why, why_capacity, "%s: is in use by another process; specify another directory", options->directory);
     else
         (void)follow_disk_fail(rc, options->directory, why, why_capacity);
 
@@ -170,7 +171,7 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
 
     if (rc != 0 || owner == 0 || owner == head->bootstrap.cluster_id) return rc;
     return text_fail(LOCKSTEP_EEXIST, f->fetch.why, f->fetch.why_capacity,
-                     "%s: has the backup of another cluster than this cluster %s; name another folder",
+                     "%s: contains the backup of another cluster, not of this cluster %s; specify another directory",
                      f->options.directory, head->bootstrap.cluster);
 }
 
@@ -419,7 +420,7 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
     if (rc == 0 && f->fetch.newest < f->cursor.index)
         return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
                          "the cluster's log ends at entry %" PRIu64 ", and the backup at %" PRIu64
-                         ": the cluster has lost committed entries; keep this backup, and begin another one",
+                         ": the cluster has lost committed entries; keep this backup, and start a new one",
                          f->fetch.newest, f->cursor.index);
 
     while (rc == 0 && f->cursor.index < f->fetch.newest) {
@@ -468,7 +469,7 @@ static bool follow_base_is_good(struct backup_follow *f, struct archive *a, raft
     /* Other errors say nothing about the content, so the base stays. */
     if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ENOTFOUND && is_there) return rc == 0;
 
-    follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt or gone, and no longer counts", path.text);
+    follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt or missing, and was dropped from the backup", path.text);
     (void)disk->unlink(disk->context, path.text);
 
     struct archive_base *bases = archive_bases(a);
@@ -668,7 +669,7 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
     if (rc != 0 || fetch.cluster_id != f->folder.cluster_id) return rc;
 
     if (archive_base_add(&f->archive, &head) != 0)
-        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
 
     f->bytes_since_base = 0;
     f->checked = head.last + 1;

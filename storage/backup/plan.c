@@ -10,7 +10,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 
-#define PLAN_ADVICE "`lockstep backup verify --list` shows what can be reached"
+#define PLAN_ADVICE "`lockstep backup verify --list` shows the restorable ranges"
 
 /* --- reading --- */
 
@@ -58,8 +58,8 @@ static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const s
 {
     if (backup_summary_add(&r->plan->summary, entry, header) != 0)
         return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
-                         "%s: log entry %" PRIu64 " does not follow the entries before it; the folder has files of "
-                         "different backups",
+                         "%s: log entry %" PRIu64
+                         " does not follow the entries before it; the directory has files of different backups",
                          r->plan->archive.folder.text, header->index);
     return r->sink.entry != NULL ? r->sink.entry(r->sink.context, entry, header) : 0;
 }
@@ -84,7 +84,7 @@ static int plan_on_entry(void *context, const uint8_t *entry, const struct entry
     shorter.bytes = (uint32_t)(cursor.at - entry);
 
     uint8_t *copy = malloc(shorter.bytes);
-    if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some");
+    if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some memory");
     memcpy(copy, entry, shorter.bytes);
     entry_seal(copy, &shorter);
 
@@ -150,7 +150,8 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
 
     if (!configuration_valid(&next))
         return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
-                         "%s: has an impossible machine change; use a different backup", r->plan->archive.folder.text);
+                         "%s: contains an invalid machine change; use a different backup",
+                         r->plan->archive.folder.text);
 
     struct entry_header header = {.bytes = ENTRY_HEADER_BYTES + configuration_write(&next, entry + ENTRY_HEADER_BYTES),
                                   .type = ENTRY_CONFIGURATION,
@@ -175,7 +176,7 @@ static int plan_give_version(struct plan_reading *r, const struct machine_versio
     int rc = version_file_read(a->disk, a->folder.text, &version->id, &file);
     if (rc != 0)
         return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, r->why, r->why_capacity,
-                         "%s: the log needs version %s of the machine, and " VERSION_FOLDER
+                         "%s: the log needs version %s of the state machine, and " VERSION_FOLDER
                          "/%s.so %s; copy that file there",
                          a->folder.text, version->text, version_hex(&version->id).text, version_file_problem(rc));
 
@@ -349,13 +350,14 @@ static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, c
 
         /* Skip only an empty archive. Falling back from one that has data would silently restore an older state. */
         if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
-            return text_fail(LOCKSTEP_EGONE, why, why_capacity,
-                             "%s: this incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
-                             plan->archive.folder.text);
+            return text_fail(
+                LOCKSTEP_EGONE, why, why_capacity,
+                "%s: this incarnation has no usable base; specify the directory of an earlier one: " PLAN_ADVICE,
+                plan->archive.folder.text);
     } while (left > 0);
 
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
-                     "%s: has no complete base; name a folder that `lockstep backup follow` has written", path);
+                     "%s: has no complete base; specify a directory that `lockstep backup follow` has written", path);
 }
 
 /* Translate `until` into plan->end. */
@@ -367,7 +369,7 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
 
     /* A single file is scanned into an archive with one base, so that the later steps treat both kinds alike. The
      * sink sets no message of its own. */
-    snprintf(why, why_capacity, "out of memory; free some");
+    snprintf(why, why_capacity, "out of memory; free some memory");
     int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
     if (rc == 0) rc = plan_scan_archive(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
 
@@ -424,19 +426,18 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
 
     if (plan->archive.corrupt_change > plan->summary.base.index)
         text_append(plan->doubts, sizeof plan->doubts,
-                    "a later log file with a skip or an upgrade is corrupt; if the restored machine is halted at a "
-                    "command, skip it again\n");
+                    "a later log file with a skip or an upgrade is corrupt; if the restored state machine is halted at "
+                    "a command, skip it again\n");
 
     bool is_in_base =
         until.kind == BACKUP_UNTIL_POSITION && record->active_index != 0 && record->active_from > until.value;
     bool is_from_start = until.kind != BACKUP_UNTIL_END && !plan->is_folder &&
                          record->active_index == plan->summary.base.index && record->active_from == 1;
     if (is_in_base || is_from_start)
-        text_append(
-            plan->doubts, sizeof plan->doubts,
-            "the backup has that point only with version %s (%.12s) of the machine, which came later; `lockstep "
-            "machine upgrade` can go back\n",
-            record->active.text, version_hex(&record->active.id).text);
+        text_append(plan->doubts, sizeof plan->doubts,
+                    "the backup has that point only with version %s (%.12s) of the state machine, which came later; "
+                    "`lockstep machine upgrade` can go back\n",
+                    record->active.text, version_hex(&record->active.id).text);
 }
 
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,

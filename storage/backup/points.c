@@ -173,7 +173,7 @@ int points_read(const struct disk *disk, const char *directory,
 
 static int points_fail(int rc, const char *directory, char *why, size_t why_capacity)
 {
-    return text_fail(rc, why, why_capacity, "%s/points: cannot be written: %s; check the folder and the disk",
+    return text_fail(rc, why, why_capacity, "%s/points: cannot be written: %s; check the directory and the disk",
                      directory, lockstep_error_text(rc));
 }
 

@@ -118,7 +118,7 @@ static int restore_take_file(void *context, const struct version_file *file)
     int rc = version_file_store(storage->disk, storage->directory, file);
     if (rc != 0)
         snprintf(r->why, r->why_capacity,
-                 "data directory %s: version %.12s of the machine cannot be stored: %s; check the disk",
+                 "data directory %s: version %.12s of the state machine cannot be stored: %s; check the disk",
                  storage->directory, version_hex(&file->id).text, lockstep_error_text(rc));
     return rc;
 }
@@ -131,7 +131,7 @@ static int journal_directory_make(const struct storage_options *storage, char *w
 
     int rc = storage->disk->make_directory(storage->disk->context, storage->journal_directory);
     if (rc != 0)
-        snprintf(why, why_capacity, "journal directory %s: cannot be made: %s; make the folder above it",
+        snprintf(why, why_capacity, "journal directory %s: cannot be created: %s; create its parent directory",
                  storage->journal_directory, lockstep_error_text(rc));
     return rc;
 }
@@ -195,7 +195,7 @@ int restore_from_survivor(const struct restore_options *options, struct restore_
 
     if (identity.state != IDENTITY_COMPLETE)
         rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                       "data directory %s: the node was never part of a cluster; start it as it is", path);
+                       "data directory %s: the node was never part of a cluster; start it normally", path);
     if (rc == 0) rc = restore_begin(options, &identity, ret, why, why_capacity);
 
     identity_close(directory);

@@ -50,7 +50,7 @@ int builder_open(const struct storage_options *options, struct builder **ret, ch
 {
     struct storage_options own = *options;
     struct builder *b = calloc(1, sizeof *b);
-    if (b == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+    if (b == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
 
     own.wake = no_wake;
     int rc = storage_open(&own, &b->storage, &b->recovered, why, why_capacity);
@@ -115,7 +115,8 @@ static int builder_work(struct builder *b)
 
     struct storage_status status;
     storage_status_read(b->storage, &status);
-    if (status.log_stalled) return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for data.mdb to grow; free some");
+    if (status.log_stalled)
+        return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for data.mdb to grow; free some disk space");
     return 0;
 }
 
@@ -159,8 +160,8 @@ int builder_snapshot(struct builder *b, const struct storage_snapshot *snapshot,
     lk_assert(is_idle);
     if (held.offset == before + count) return 0;
     if (held.discarded != discarded)
-        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot's bytes are not those that its record names");
-    return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the snapshot of %" PRIu64 " bytes; free some",
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot does not match its checksum");
+    return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the snapshot of %" PRIu64 " bytes; free some disk space",
                           snapshot->bytes);
 }
 
@@ -188,8 +189,7 @@ int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
     ring_epoch_begin(b->ring);
     bool done = storage_install_done(b->storage, &base);
     ring_epoch_end(b->ring, b->hard_state.term, false);
-    if (!done)
-        return builder_refuse(b, LOCKSTEP_ENOSPC, "no space to make the snapshot the beginning of the log; free some");
+    if (!done) return builder_refuse(b, LOCKSTEP_ENOSPC, "no space to install the snapshot; free some disk space");
 
     b->persisted = base.index;
     return builder_work(b);
@@ -206,7 +206,7 @@ static int builder_claim(struct builder *b, uint32_t bytes, uint8_t **ret)
     if (bytes > b->entry_bytes_max || !storage_persist_fits(b->storage, bytes) || ring_claim(b->ring, bytes, ret) != 0)
         return builder_refuse(
             b, LOCKSTEP_EFULL,
-            "an entry of %" PRIu32 " bytes does not fit; set [limits] ring and [storage] journal larger", bytes);
+            "an entry of %" PRIu32 " bytes does not fit; increase [limits] ring and [storage] journal", bytes);
 
     b->unsubmitted_bytes += bytes;
     return 0;

@@ -235,7 +235,7 @@ static int others_absent(const struct identity_directory *directory, const char 
         int rc = storage_file_absent(directory->disk, directory->path, others[i]);
         if (rc == LOCKSTEP_EEXIST) return rc;
         if (rc != 0)
-            return text_fail(rc, why, why_capacity, "data directory %s: cannot look for %s: %s; %s", directory->path,
+            return text_fail(rc, why, why_capacity, "data directory %s: cannot check for %s: %s; %s", directory->path,
                              others[i], lockstep_error_text(rc), ADVICE_DISK);
     }
     return 0;
@@ -247,9 +247,10 @@ static int identity_check_new(const struct identity_directory *directory, char *
     const char *other = NULL;
     int rc = others_absent(directory, &other, why, why_capacity);
     if (rc == LOCKSTEP_EEXIST)
-        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
-                         "data directory %s: its file 'identity' is gone but '%s' is there: promises may be lost; %s",
-                         directory->path, other, ADVICE_LOST);
+        return text_fail(
+            LOCKSTEP_ECORRUPT, why, why_capacity,
+            "data directory %s: the file 'identity' is missing but '%s' exists: acknowledged data may be lost; %s",
+            directory->path, other, ADVICE_LOST);
     return rc;
 }
 
@@ -258,7 +259,7 @@ static int identity_check_name(const struct identity_directory *directory, const
 {
     if (strcmp(identity->name, name) == 0) return 0;
     return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
-                     "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or name "
+                     "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or specify "
                      "another directory",
                      directory->path, identity->name, name, identity->name);
 }
@@ -331,7 +332,7 @@ static int directory_lock(struct identity_directory *directory, int flags, char 
 
     if (rc == LOCKSTEP_ELOCKED)
         snprintf(why, why_capacity,
-                 "data directory %s: in use by another process, which holds its file 'lock'; stop that one first",
+                 "data directory %s: in use by another process, which holds its file 'lock'; stop that process first",
                  directory->path);
     else if (rc != 0)
         snprintf(why, why_capacity,
@@ -351,7 +352,8 @@ static int directory_allocate(const struct disk *disk, const char *path, struct 
 
     struct identity_directory *directory = calloc(1, sizeof *directory);
     if (directory == NULL)
-        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "data directory %s: out of memory; free some", path);
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "data directory %s: out of memory; free some memory",
+                         path);
 
     directory->disk = disk;
     memcpy(directory->path, path, strlen(path) + 1);
@@ -365,7 +367,7 @@ static int directory_take(struct identity_directory *directory, char *why, size_
     int rc = directory->disk->make_directory(directory->disk->context, directory->path);
     if (rc == 0) return directory_lock(directory, DISK_CREATE, why, why_capacity);
     return text_fail(rc, why, why_capacity,
-                     "data directory %s: cannot be made: %s; check that the folder above it exists and may be written",
+                     "data directory %s: cannot be created: %s; check that the parent directory exists and is writable",
                      directory->path, lockstep_error_text(rc));
 }
 
@@ -399,14 +401,14 @@ static int directory_check_unused(const struct identity_directory *directory, ch
     int rc = storage_name_flush(directory->disk, directory->path);
     if (rc == 0) rc = storage_file_absent(directory->disk, directory->path, other);
     if (rc != 0 && rc != LOCKSTEP_EEXIST)
-        return text_fail(rc, why, why_capacity, "data directory %s: cannot be looked at: %s; check its permissions",
+        return text_fail(rc, why, why_capacity, "data directory %s: cannot be accessed: %s; check its permissions",
                          directory->path, lockstep_error_text(rc));
 
     if (rc == 0) rc = others_absent(directory, &other, why, why_capacity);
     if (rc == LOCKSTEP_EEXIST)
         snprintf(why, why_capacity,
-                 "data directory %s: holds a node's files already ('%s'); nothing was changed: name an empty or a new "
-                 "directory",
+                 "data directory %s: already contains a node's files ('%s'); nothing was changed: specify an empty or "
+                 "new directory",
                  directory->path, other);
     return rc;
 }
@@ -442,8 +444,8 @@ int identity_look(const struct disk *disk, const char *path, struct identity_dir
     if (rc == 0) rc = identity_load(directory, ret_identity, &alike, why, why_capacity);
     if (rc == LOCKSTEP_ENOTFOUND)
         snprintf(why, why_capacity,
-                 "data directory %s: holds no file 'identity': no node was ever started there; name the folder that "
-                 "'data' names in the node's configuration",
+                 "data directory %s: holds no file 'identity': no node was ever started there; specify the directory "
+                 "set as 'data' in the node's configuration",
                  path);
 
     /* With an unreadable identity this is still a data directory, and the caller can inspect the other files. */

@@ -69,9 +69,10 @@ static void inspect_load_boot(struct inspection *i)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (v->has_identity && v->identity.state == IDENTITY_COMPLETE)
-            issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
-                      "is missing, and the node was part of a cluster: it never started, or promises were lost; %s",
-                      ADVICE_LOST);
+            issue_add(
+                i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
+                "is missing, and the node was part of a cluster: it never started, or acknowledged data was lost; %s",
+                ADVICE_LOST);
         return;
     case LOCKSTEP_ECORRUPT: issue_add(i, rc, "boot", 0, 0, "is corrupt; %s", ADVICE_LOST); return;
     case LOCKSTEP_EVERSION: issue_add_format(i, "boot", 0, 0, "", boot.version); return;
@@ -90,10 +91,9 @@ static void inspect_load_boot(struct inspection *i)
     (void)i->options.disk->host_boot(i->options.disk->context, &host_boot);
     i->view.power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, level, host_boot);
     if (i->view.power_lost)
-        issue_add(
-            i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
-            "the host started anew without a clean stop of this node, or the directory was copied from a host where "
-            "it was not stopped: what it promised last was not flushed, and it counts as wiped; " ADVICE_POWER_LOST);
+        issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
+                  "the host restarted without a clean stop of this node, or the directory was copied from another host "
+                  "while in use: unflushed writes may be lost, so it counts as wiped; " ADVICE_POWER_LOST);
 
     if (boot.outdated) issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0, "%s", ADVICE_OUTDATED);
     if (v->has_identity && boot.member_id != v->identity.member_id)
@@ -152,7 +152,7 @@ static void inspect_load_table(struct inspection *i)
                   v->identity.member_id, ADVICE_LOST);
     if (v->has_boot && table.boot != v->boot.boot && table.boot != v->boot.stored)
         issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-                  "is of start %" PRIu64 " and the file 'boot' of start %" PRIu64 ": " ADVICE_TIMES,
+                  "is from start %" PRIu64 " and the file 'boot' from start %" PRIu64 ": " ADVICE_TIMES,
                   boot_counter(table.boot), boot_counter(v->boot.boot));
 
     raft_index snapshot = table.snapshot.base.index;
@@ -179,11 +179,10 @@ static void inspect_load_journal(struct inspection *i)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         if (v->has_table)
-            issue_add(
-                i, LOCKSTEP_ECORRUPT, "journal", UINT64_MAX, 0,
-                "is not in %s; if the configuration names a journal_dir, give --journal with the node's folder in "
-                "it; if not, promises were lost: %s",
-                directory, ADVICE_LOST);
+            issue_add(i, LOCKSTEP_ECORRUPT, "journal", UINT64_MAX, 0,
+                      "is not in %s; if the configuration sets journal_dir, pass the node's subdirectory as --journal; "
+                      "if not, acknowledged data was lost: %s",
+                      directory, ADVICE_LOST);
         return;
     case LOCKSTEP_ECORRUPT: issue_add(i, rc, "journal", 0, 0, "its first page is corrupt; %s", ADVICE_LOST); return;
     case LOCKSTEP_EVERSION: issue_add_format(i, "journal", 0, 0, "", i->journal.version); return;
@@ -194,8 +193,8 @@ static void inspect_load_journal(struct inspection *i)
 
     if (!v->has_table) return;
     if (i->journal.id != v->table.journal_id) {
-        issue_add(i, LOCKSTEP_EFOREIGN, "journal", 0, 0, "belongs to another directory; name the right one, or %s",
-                  ADVICE_LOST);
+        issue_add(i, LOCKSTEP_EFOREIGN, "journal", 0, 0,
+                  "belongs to another directory; specify the correct journal, or %s", ADVICE_LOST);
         return;
     }
 
@@ -291,7 +290,7 @@ static void inspect_load_configuration(struct inspection *i)
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)
 {
     struct inspection *i = calloc(1, sizeof *i);
-    if (i == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+    if (i == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
 
     i->options = *options;
     if (i->options.journal_directory == NULL) i->options.journal_directory = i->options.directory;
@@ -405,7 +404,7 @@ static void issue_add_entry(struct inspection *i, raft_index index, int rc, cons
     if (rc == LOCKSTEP_EVERSION)
         issue_add_format(i, "data.mdb", offset, index, "an entry ", header->version);
     else if (rc == LOCKSTEP_EIO)
-        issue_add(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
+        issue_add(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; check the disk", index);
     else
         issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
                   value == NULL ? "missing" : "corrupt", ADVICE_REPAIR);
@@ -429,7 +428,7 @@ static void verify_entry_rows(struct inspection *i, const uint8_t *entry, const 
     int rc = i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, header->index, &row, &count);
     if (rc != 0 || count != header->bytes - ENTRY_HEADER_BYTES || memcmp(row, entry + ENTRY_HEADER_BYTES, count) != 0)
         issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", rc == 0 ? i->options.kv->offset_of(i->txn, row) : UINT64_MAX,
-                  header->index, "the configuration kept beside entry %" PRIu64 " is not the one in it; %s",
+                  header->index, "the configuration stored for entry %" PRIu64 " does not match the entry; %s",
                   header->index, ADVICE_LOST);
 }
 
@@ -470,11 +469,11 @@ static int verify_log(struct inspection *i)
 
     if (v->stored >= v->first && chained && base.crc != v->table.last_crc)
         issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, v->stored,
-                  "entry %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
+                  "entry %" PRIu64 " does not match the state record; %s", v->stored, ADVICE_LOST);
     if (i->options.kv->last(i->txn, TABLE_ENTRIES, &last) == 0 && last > v->stored)
         issue_add(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
-                  "entry %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last,
-                  v->stored, ADVICE_LOST);
+                  "entry %" PRIu64 " is after the last entry in the state record, %" PRIu64 "; %s", last, v->stored,
+                  ADVICE_LOST);
 
     /* Unreadable entries are missing from the sum, so a mismatch means something only if there is no other issue. */
     if (i->issue_count == 0 && bytes != v->table.entries_bytes)
@@ -528,7 +527,7 @@ static void inspect_verify_snapshot(struct inspection *i)
     }
     if (rc == LOCKSTEP_ENOTFOUND) {
         issue_add(i, LOCKSTEP_ECORRUPT, i->snapshot_name, UINT64_MAX, is.base.index,
-                  "is missing, and data.mdb names it; %s", ADVICE_LOST);
+                  "is missing, but data.mdb refers to it; %s", ADVICE_LOST);
         return;
     }
 
@@ -554,7 +553,7 @@ void inspect_verify_versions(struct inspection *i)
         if (rc == 0) continue;
 
         issue_add(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, VERSION_FOLDER, UINT64_MAX, 0,
-                  "%s.so %s, and the log needs this version (%s) of the machine; copy the file from another node",
+                  "%s.so %s, and the log needs this version (%s) of the state machine; copy the file from another node",
                   version_hex(&version->id).text, version_file_problem(rc), version->text);
     }
 }

@@ -259,10 +259,9 @@ static uint64_t frame_result(struct storage *s, int rc, uint64_t now_ns)
         return STORAGE_STALL_RETRY_NS;
     }
 
-    storage_fail(
-        s, rc,
-        "the journal could not be written or flushed: what was promised last is not safe on this disk; replace "
-        "the disk, then start again");
+    storage_fail(s, rc,
+                 "the journal could not be written or flushed: the latest writes are not safe on this disk; replace "
+                 "the disk, then start again");
     s->wake(s->wake_context, STORAGE_LOOP);
     return UINT64_MAX;
 }

@@ -323,10 +323,11 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
 
     bool exists = access(path, F_OK) == 0;
     if (!exists && mode != KV_CREATE)
-        return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity, "%s: is gone: the log was lost; " ADVICE_LOST, path);
+        return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity, "%s: is missing: the log was lost; " ADVICE_LOST, path);
 
     struct kv_map *map = calloc(1, sizeof *map);
-    if (map == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "%s: out of memory; free some", directory);
+    if (map == NULL)
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "%s: out of memory; free some memory", directory);
     map->fd = -1;
     map->tables = tables;
 
@@ -334,7 +335,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
         int made = data_file_create(map, directory, path, map_bytes);
         rc = from_mdb(made);
         if (rc != 0 && !refused_space(made, path, map_bytes, why, why_capacity))
-            snprintf(why, why_capacity, "%s: cannot be made: %s; check the disk and its permissions", path,
+            snprintf(why, why_capacity, "%s: cannot be created: %s; check the disk and its permissions", path,
                      lockstep_error_text(rc));
         if (rc != 0) goto fail;
     }
@@ -359,7 +360,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     if (mdb_rc != 0) {
         rc = from_mdb(mdb_rc);
         if (!refused_space(mdb_rc, path, map_bytes, why, why_capacity))
-            snprintf(why, why_capacity, "%s: cannot be opened: %s; a map of %" PRIu64 " bytes was asked for", path,
+            snprintf(why, why_capacity, "%s: cannot be opened: %s; a map of %" PRIu64 " bytes was requested", path,
                      mdb_strerror(mdb_rc), map_bytes);
         goto fail;
     }

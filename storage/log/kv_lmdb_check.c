@@ -158,11 +158,11 @@ static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t 
 static int walk_take_pages(struct walk *w, uint64_t page, uint64_t count, uint64_t from)
 {
     if (page < META_FIRST_PAGES || page > w->last_page || count - 1 > w->last_page - page)
-        return corrupt(w, from, "names page %" PRIu64 ", which there is not", page);
+        return corrupt(w, from, "refers to page %" PRIu64 ", which does not exist", page);
 
     for (uint64_t p = page; w->used != NULL && p < page + count; p++) {
         uint8_t bit = (uint8_t)(1u << (p & 7));
-        if ((w->used[p >> 3] & bit) != 0) return corrupt(w, from, "names page %" PRIu64 ", which is in use", p);
+        if ((w->used[p >> 3] & bit) != 0) return corrupt(w, from, "refers to page %" PRIu64 ", which is in use", p);
         w->used[p >> 3] |= bit;
     }
     return 0;
@@ -181,7 +181,7 @@ static int take_large(struct walk *w, const struct node *node, uint64_t from)
     if (rc != 0) return rc;
 
     if (header.page != node->page || header.flags != PAGE_OVERFLOW || header.pages < least)
-        return corrupt(w, node->page, "is not the first one of a large value");
+        return corrupt(w, node->page, "is not the first page of a large value");
     return header.pages == 1 ? 0 : walk_take_pages(w, node->page + 1, header.pages - 1, from);
 }
 
@@ -192,7 +192,7 @@ static int take_free(struct walk *w, const struct node *node, uint64_t page)
     uint64_t count = 0, before = UINT64_MAX;
     uint64_t at = node->large ? node->page * w->page_bytes + PAGE_HEADER_BYTES : page * w->page_bytes + node->offset;
     if (node->key == 0 || node->key > w->transaction)
-        return corrupt(w, page, "holds what transaction %" PRIu64 " freed, the newest is %" PRIu64, node->key,
+        return corrupt(w, page, "lists pages freed by transaction %" PRIu64 ", but the newest is %" PRIu64, node->key,
                        w->transaction);
 
     int rc = walk_read_at(w, at, &count, sizeof count);
@@ -225,7 +225,7 @@ static int walk_take_name(struct walk *w, const struct node *node, const uint8_t
         return corrupt(w, page, "holds a name without a tree");
 
     memcpy(&table, bytes + node->offset, sizeof table);
-    if (table.flags != TABLE_INTEGER_KEYS) return corrupt(w, page, "holds a tree of another kind");
+    if (table.flags != TABLE_INTEGER_KEYS) return corrupt(w, page, "holds a tree of an unexpected type");
     if (w->mapping == NULL || node->key == w->name) w->tables[w->table_count++] = table;
     return 0;
 }
@@ -257,7 +257,7 @@ static int walk_node_read(struct walk *w, const uint8_t *bytes, enum tree_kind k
         ret->large = (flags & NODE_LARGE) != 0;
         inline_bytes = ret->large ? sizeof ret->page : ret->value_bytes;
         if ((flags & ~NODE_LARGE) != (kind == TREE_NAMES ? NODE_TABLE : 0))
-            return corrupt(w, header.page, "has node %u of another kind", i);
+            return corrupt(w, header.page, "has node %u of an unexpected type", i);
     } else {
         ret->page = low | (uint64_t)high << 16 | (uint64_t)flags << 32;
     }
@@ -269,7 +269,7 @@ static int walk_node_read(struct walk *w, const uint8_t *bytes, enum tree_kind k
 
     ret->end = ret->offset + inline_bytes;
     ret->end += ret->end & 1; /* nodes are 2-byte aligned */
-    if (ret->end > w->page_bytes) return corrupt(w, header.page, "has node %u over its end", i);
+    if (ret->end > w->page_bytes) return corrupt(w, header.page, "has node %u extending past its end", i);
 
     /* Names sort bytewise, which is the order of big-endian numbers. */
     memcpy(&ret->key, bytes + place + NODE_HEADER_BYTES, key_bytes);
@@ -286,7 +286,7 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
     struct node node;
     memcpy(&header, bytes, sizeof header);
     if (header.page != page || header.flags != (leaf ? PAGE_LEAF : PAGE_BRANCH))
-        return corrupt(w, page, "is not the %s page that it should be", leaf ? "leaf" : "branch");
+        return corrupt(w, page, "is not the expected %s page", leaf ? "leaf" : "branch");
     if (header.lower <= PAGE_HEADER_BYTES || (header.lower & 1) != 0 || header.upper < header.lower ||
         header.upper > w->page_bytes)
         return corrupt(w, page, "has its nodes from byte %u to byte %u", header.lower, header.upper);
@@ -302,7 +302,7 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
         if (rc != 0) return rc;
         nodes_bytes += node.end - node.begin;
         for (uint64_t at = node.begin; w->covered != NULL && at < node.end; at += 2)
-            if (w->covered[at / 2]++ != 0) return corrupt(w, page, "has node %u over another one", i);
+            if (w->covered[at / 2]++ != 0) return corrupt(w, page, "has node %u overlapping another node", i);
 
         /* The first key of a branch is implicit. */
         if (!leaf && i == 0) continue;
@@ -383,7 +383,7 @@ static int walk_meta(struct walk *w, const struct meta_page *meta)
     w->pages = malloc(DEPTH_MAX * w->page_bytes);
     w->covered = malloc(w->page_bytes / 2);
     int rc = w->used != NULL && w->pages != NULL && w->covered != NULL ? 0 : LOCKSTEP_ENOMEM;
-    if (rc != 0) snprintf(w->why, w->why_capacity, "%s: out of memory; free some", w->path);
+    if (rc != 0) snprintf(w->why, w->why_capacity, "%s: out of memory; free some memory", w->path);
 
     if (rc == 0) rc = walk_tree(w, &meta->tables[NAMES], TREE_NAMES, meta->page);
     for (uint32_t i = 0; rc == 0 && i < w->table_count; i++)
@@ -403,7 +403,7 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
 {
     int rc = walk_read_at(w, page * w->page_bytes, ret, sizeof *ret);
     if (rc != 0) return rc;
-    if (ret->magic != META_MAGIC) return corrupt(w, page, "is not one of a map's first two");
+    if (ret->magic != META_MAGIC) return corrupt(w, page, "is not a valid meta page");
     if (ret->version > META_VERSION)
         return text_fail(LOCKSTEP_EVERSION, w->why, w->why_capacity,
                          "%s: written by a newer version of LMDB (format %" PRIu32 ", this one reads up to %d); "
@@ -417,7 +417,7 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
     bool header_good = ret->page == page && ret->page_flags == PAGE_META && ret->version == META_VERSION;
     bool tables_good = (tables[FREE_PAGES].flags & TABLE_FLAGS) == TABLE_INTEGER_KEYS && tables[NAMES].flags == 0;
     if (!size_good || !header_good || !tables_good || ret->last_page >= (uint64_t)INT64_MAX / page_bytes)
-        return corrupt(w, page, "is not one of a map's first two");
+        return corrupt(w, page, "is not a valid meta page");
 
     w->page_bytes = page_bytes;
     return 0;
@@ -439,8 +439,7 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
     /* Transaction n writes meta page n % 2. */
     bool alternate = newest->transaction - older->transaction == 1 && metas[0].transaction % 2 == 0;
     bool same_page_size = metas[0].tables[FREE_PAGES].pad == metas[1].tables[FREE_PAGES].pad;
-    if (!same_page_size || !alternate)
-        return corrupt(&w, newest->page, "and the other one of the first two are not of one map");
+    if (!same_page_size || !alternate) return corrupt(&w, newest->page, "is inconsistent with the other meta page");
 
     /* Accessing a mapped page past the end of the file would raise SIGBUS. */
     uint64_t least = (newest->last_page + 1) * w.page_bytes;

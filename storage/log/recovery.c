@@ -147,7 +147,8 @@ static int parsed_reserve(struct replay *r, size_t count)
     if (count <= r->parsed_capacity) return 0;
 
     struct recovery_entry *more = realloc(r->parsed, count * sizeof *more);
-    if (more == NULL) return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
+    if (more == NULL)
+        return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory during replay; free some memory");
 
     r->parsed = more;
     r->parsed_capacity = count;
@@ -281,19 +282,19 @@ static int times_check(struct replay *r, const struct evidence *evidence)
 {
     if (evidence->unknown_boot != 0)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                             "journal: holds what start %" PRIu64
-                             " wrote, which the file 'boot' does not know: " ADVICE_TIMES,
+                             "journal: contains frames that start %" PRIu64
+                             " wrote, but the file 'boot' does not list that start: " ADVICE_TIMES,
                              boot_counter(evidence->unknown_boot));
 
     if (evidence->newest_seq < r->state->flushed_seq && !evidence->corrupt_header)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: ends with frame %" PRIu64 " of start %" PRIu64
-                             ", but data.mdb knows frame %" PRIu64 ": " ADVICE_TIMES,
+                             ", but data.mdb refers to frame %" PRIu64 ": " ADVICE_TIMES,
                              evidence->newest_seq, boot_counter(r->state->boot), r->state->flushed_seq);
 
     if (evidence->overwritten)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                             "journal: has written over what data.mdb still needs of it, frames from %" PRIu64
+                             "journal: has overwritten frames that data.mdb still needs, from frame %" PRIu64
                              " on: " ADVICE_TIMES,
                              r->state->checkpoint.seq + 1);
     return 0;
@@ -409,7 +410,7 @@ static int list_push(struct replay *r, const struct recovery_entry *entry)
         size_t capacity = r->list_capacity == 0 ? LIST_CAPACITY_INITIAL : r->list_capacity * 2;
         struct recovery_entry *more = realloc(r->list, capacity * sizeof *more);
         if (more == NULL)
-            return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
+            return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory during replay; free some memory");
         r->list = more;
         r->list_capacity = capacity;
     }
@@ -525,7 +526,7 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
     if (h->type == FRAME_INSTALL) {
         if (h->group.last_index > r->state->base.index)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                                 "journal: names a snapshot of entry %" PRIu64
+                                 "journal: refers to a snapshot of entry %" PRIu64
                                  " that data.mdb does not have: " ADVICE_TIMES,
                                  h->group.last_index);
 
@@ -755,7 +756,7 @@ static int list_follow_snapshot(struct replay *r)
     bool matches = reaches && last->crc == snapshot->crc;
     if (reaches && !matches && snapshot->index <= r->out->commit)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                             "the snapshot of entry %" PRIu64 " contradicts what is committed here; " ADVICE_LOST,
+                             "the snapshot of entry %" PRIu64 " contradicts this node's committed log; " ADVICE_LOST,
                              snapshot->index);
 
     if (!matches) r->list_count = 0;
@@ -780,8 +781,7 @@ static int replay_finish(struct replay *r)
         if (held != last->crc && r->power_lost) skip = r->list_count;
         if (held != last->crc && !r->power_lost)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                                 "journal: its entry %" PRIu64 " is not the one in data.mdb: " ADVICE_TIMES,
-                                 last->index);
+                                 "journal: its entry %" PRIu64 " does not match data.mdb: " ADVICE_TIMES, last->index);
 
         memmove(r->list, r->list + skip, (r->list_count - skip) * sizeof *r->list);
         r->list_count -= skip;
@@ -826,7 +826,7 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
     r.scan = malloc(SCAN_BYTES);
     int rc = 0;
     if (r.buffer == NULL || r.scan == NULL)
-        rc = replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some");
+        rc = replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some memory");
     if (rc == 0) rc = replay_frames(&r);
 
     /* A snapshot of a term that this node has never seen overrules the whole tail, even the entries that are

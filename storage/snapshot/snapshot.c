@@ -60,7 +60,7 @@ static int file_error(struct storage *s, int rc)
 
     storage_fail(
         s, LOCKSTEP_EIO,
-        "a snapshot's file could not be written, flushed, renamed or removed: replace the disk, then start again");
+        "a snapshot file could not be written, flushed, renamed or removed: replace the disk, then start again");
     s->wake(s->wake_context, STORAGE_LOOP);
     return LOCKSTEP_EIO;
 }

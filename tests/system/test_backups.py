@@ -215,7 +215,7 @@ class Continuous(BackupCase):
         self.assertIn("checks nothing", self.lockstep("backup", "verify", "--list", "--restore", self.folder, code=2))
         listed = self.lockstep("backup", "verify", "--list", self.folder).splitlines()[-1].split()[3]
         self.assertIn(f"position {end},", self.lockstep("backup", "verify", self.folder, "--until", listed))
-        self.assertIn("the folder above", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5))
+        self.assertIn("its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5))
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))
 
     def check_state(self, node, applied, position):

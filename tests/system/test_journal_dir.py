@@ -52,7 +52,7 @@ class JournalDir(Case):
             self.assertTrue((self.journals / node.name / "journal").exists())
             self.assertFalse((node.data / "journal").exists())
         own.rename(self.journals / "kept")
-        self.refused(one, 1, str(own), "mount its disk, or name the right journal_dir")
+        self.refused(one, 1, str(own), "mount its disk, or correct journal_dir")
         self.assertFalse(own.exists())
         self.journals.rename(cluster.directory / "unmounted")  # as if the disk were not mounted
         one.output.write_bytes(b"")
@@ -93,7 +93,7 @@ class JournalDir(Case):
         lost = cluster.followers(cluster.leader())[0]
         lost.kill()
         shutil.rmtree(self.journals / lost.name)
-        self.refused(lost, 1, "if it is lost, so is what was promised", "member replace")
+        self.refused(lost, 1, "if the journal is lost, give the node an empty directory", "member replace")
         shutil.rmtree(lost.data)  # as the error message advises
         (self.journals / lost.name).mkdir()
         left = self.journals / lost.name / "journal"

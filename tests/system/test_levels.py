@@ -125,7 +125,7 @@ class LevelOs(Case):
             node.restart_host()
             node.start()
             self.assertEqual(node.wait_exit(), 7)
-            self.assertIn(b"empty none of them: lockstep recover", node.output.read_bytes())
+            self.assertIn(b"keep their data and run lockstep recover", node.output.read_bytes())
         shown = {node.name: self.end_of_log(node, 7) for node in cluster.nodes}
         self.assertEqual(max(shown.values()), shown[best.name], shown)
         self.assertGreater(len(set(shown.values())), 1, shown)

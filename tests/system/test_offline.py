@@ -281,7 +281,7 @@ class Epochs(Offline):
         before = fingerprint(one.data)
         code, _, errors = lockstep(*restore)
         self.assertEqual(code, 5)
-        self.assertIn("holds a node's files already", errors)
+        self.assertIn("already contains a node's files", errors)
         self.assertEqual(fingerprint(one.data), before)
         one.data.rename(one.data.with_name("n1-old"))
         code, restored, errors = as_json(*restore)

@@ -176,7 +176,7 @@ class Hostile(PeerCase):
             wait_logged(victim, reason)
         n2, n3 = Identity(ours.folder, "n2"), ours.node("n3")
         for identity, name, reason in [
-            (n3, "n2", "the certificate is of node n3"),
+            (n3, "n2", "the certificate belongs to node n3"),
             (n3, "n3", "n3 has the member id of a node with another name"),
             (n2, "n2", ""),
         ]:

@@ -134,7 +134,7 @@ class PowerCuts(Case):
         )
         if code != 0:
             self.assertEqual(acknowledged, 0, f"{acknowledged} commands were acknowledged: {errors}")
-            self.assertRegex(errors, "holds no complete bootstrap record|cannot be made")
+            self.assertRegex(errors, "holds no complete bootstrap record|cannot be created")
             return 0
         judge(then, [], {node.name: parse_dump(dump.read_bytes())}, WHOLE_LOG)
         return acknowledged

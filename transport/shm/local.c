@@ -371,10 +371,11 @@ static void listen_again(struct local *local, uint64_t now)
     if (rc == 0 || local->listen_told) return;
 
     local->listen_told = true;
-    local->report(local->report_context,
-                  rc == LOCKSTEP_EEXIST
-                      ? "another process has this node's local name: peers on this host use TCP until that process ends"
-                      : "the system has no local socket for this node: peers on this host use TCP");
+    local->report(
+        local->report_context,
+        rc == LOCKSTEP_EEXIST
+            ? "another process has this node's local name: peers on this host use TCP until that process exits"
+            : "cannot create a local socket for this node: peers on this host use TCP");
 }
 
 /* Periodically bring the local connections in line with the inner transport, which has verified who the peers are. */

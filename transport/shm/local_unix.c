@@ -184,7 +184,8 @@ static const char *greeting_text(int rc, const struct local_reply *reply)
     case 0: return reply->why;
     case LOCKSTEP_ECLOSED: return "it closed the connection without an answer";
     case LOCKSTEP_EVERSION: return "it speaks another version of the local protocol";
-    case LOCKSTEP_ENOMEM: return "no descriptor is free here for its memory; raise the limit of open files (ulimit -n)";
+    case LOCKSTEP_ENOMEM:
+        return "this node has no free file descriptor for the shared memory; raise the limit of open files (ulimit -n)";
     default: return "it does not speak the local protocol";
     }
 }
@@ -320,7 +321,7 @@ static enum packet_result place_packet(struct place *place)
         place_lost(place, "it closed the connection");
     } else if (got < 0) {
         link->refused++;
-        place_lost(place, "it broke the local protocol");
+        place_lost(place, "it violated the local protocol");
     } else if (link->owner.packet(link->owner.context, place->number, link->packet, (size_t)got) != 0) {
         link->refused++;
         place_lost(place, "it sent an unknown packet");

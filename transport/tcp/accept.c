@@ -217,7 +217,7 @@ static void unidentified_refuse_name(struct connection *c, const struct transpor
 {
     struct peer_handshake_reply reply = {.code = LOCKSTEP_EHANDSHAKE};
     text_append(reply.reason, sizeof reply.reason,
-                "the handshake names %s, but the certificate is of node %s; each node needs its own certificate",
+                "the handshake names %s, but the certificate belongs to node %s; each node needs its own certificate",
                 handshake->name, tls_other(c->socket.tls)->name);
     unidentified_report(c, reply.reason);
     (void)unidentified_answer(c, &reply);

@@ -132,7 +132,7 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
 {
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) {
-        attempt_fail(peer, "no socket: %s", strerror(errno));
+        attempt_fail(peer, "cannot create a socket: %s", strerror(errno));
         return;
     }
 
@@ -146,7 +146,7 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
 
     peer->attempt = tcp_connection_open(peer->tcp, fd, CONNECTION_CONNECTING, UV_WRITABLE);
     if (peer->attempt == NULL) {
-        attempt_fail(peer, "no connection is free; trying again");
+        attempt_fail(peer, "too many connections; trying again");
         return;
     }
 

@@ -535,13 +535,13 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_capaci
 
     if (!dial_address_split(address, host, port))
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                         "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
+                         "peer address %s: not HOST:PORT; use a form such as 127.0.0.1:7501", address);
 
     int error = getaddrinfo(host, port, &hints, &found);
     if (error != 0) /* EIO: the name service may be late, so a service manager should try again */
         return text_fail(LOCKSTEP_EIO, why, why_capacity,
-                         "peer address %s: cannot resolve it: %s; write listen_peer with an address of this host",
-                         address, gai_strerror(error));
+                         "peer address %s: cannot resolve it: %s; set listen_peer to an address of this host", address,
+                         gai_strerror(error));
 
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) goto fail;
@@ -561,8 +561,8 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_capaci
 fail:
     error = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
     (void)snprintf(why, why_capacity, "peer address %s: cannot listen: %s; %s", address, strerror(errno),
-                   errno == EADDRINUSE ? "end the process that has it, or give this node another port"
-                                       : "write listen_peer with an address of this host");
+                   errno == EADDRINUSE ? "stop the process that is using it, or give this node another port"
+                                       : "set listen_peer to an address of this host");
     if (fd >= 0) close(fd);
     freeaddrinfo(found);
     return error;
@@ -577,7 +577,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     for (unsigned i = 0; i < options->peer_count; i++) {
         if (options->peers[i].address[0] == 0 || dial_address_split(options->peers[i].address, host, port)) continue;
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                         "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
+                         "peer address %s of node %s: not HOST:PORT; use a form such as 127.0.0.1:7501",
                          options->peers[i].address, options->peers[i].name);
     }
 

@@ -133,7 +133,7 @@ NOT_SUPPORTED = [
     "a = [" + "1," * 16384 + "]",
     "#" * (1 << 20) + "#",
 ]
-INVISIBLE = "the invisible character U+{} is not supported; delete it, or type a plain blank"
+INVISIBLE = "the invisible character U+{} is not supported; delete it, or type a plain space"
 # The place and the two halves of the message, word for word: people read them.
 MESSAGES = [
     ("\ufeffa = ", "sample:1:5: a value is missing; write one after the ="),
@@ -152,7 +152,7 @@ MESSAGES = [
     ("[r]\n[s]\n [r]", "sample:3:2: the table [r] is already in line 1; put all its keys there"),
     (r'"a\nb" 1', "sample:1:8: no = after the key 'a?b'; write key = value"),
     ("a.b = 1", "sample:1:2: dotted keys are not supported; write the key under a [table] header"),
-    ("a = [1,\n2,\n", "sample:1:5: an array without its end; write ] after the last element"),
+    ("a = [1,\n2,\n", "sample:1:5: an unterminated array; write ] after the last element"),
     ('a = "ä', 'sample:1:5: a string without its closing quote; write " at its end'),
     (b"\n\xff", "sample:2:1: bytes that are not UTF-8; save the file as UTF-8"),
     (

@@ -121,7 +121,7 @@ TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
     struct config *config = NULL;
     struct config_error error;
     ck_assert_int_eq(config_parse("big", text, CONFIG_BYTES_MAX + 1, &config, &error), LOCKSTEP_EINVAL);
-    ck_assert_str_eq(error.text, "big:1:1: more than 1048576 bytes, over the limit; write less");
+    ck_assert_str_eq(error.text, "big:1:1: more than 1048576 bytes, over the limit; shorten the file");
     ck_assert_int_eq(config_parse("big", text, CONFIG_BYTES_MAX, &config, &error), 0);
     config_close(config);
     free(text);

@@ -207,7 +207,7 @@ TEST(wiped_identity_beside_a_log_is_refused) /* I3 */
     snprintf(boot, sizeof boot, "%s/boot", path);
     close(open(boot, O_CREAT | O_WRONLY, 0600));
     ck_assert_int_eq(open_as("n1"), LOCKSTEP_ECORRUPT);
-    ck_assert_ptr_nonnull(strstr(why, "'identity' is gone"));
+    ck_assert_ptr_nonnull(strstr(why, "'identity' is missing"));
     ck_assert_int_ne(access(file_path, F_OK), 0);
 }
 

@@ -277,7 +277,7 @@ TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
     struct restore_options options = epoch_of(again);
     options.storage.journal_directory = journals;
     ck_assert_int_ne(restore_file(&options, file, &summary, &result), 0); /* the disk is not mounted */
-    ck_assert_msg(strstr(why, "make the folder above it") != NULL, "%s", why);
+    ck_assert_msg(strstr(why, "create its parent directory") != NULL, "%s", why);
     ck_assert_int_ne(access(again, F_OK), 0);
     ck_assert_int_eq(mkdir(disk, 0700), 0);
     int rc = restore_file(&options, file, &summary, &result);

@@ -542,7 +542,7 @@ TEST(without_its_boot_counter_a_directory_is_new_or_lost)
     for (size_t i = 0; i < 2; i++) {
         move_file(others[i][1], "kept too");
         ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
-        ck_assert_msg(strstr(store.why, "'boot' is gone") != NULL, "%s", store.why);
+        ck_assert_msg(strstr(store.why, "'boot' is missing") != NULL, "%s", store.why);
         ck_assert_msg(strstr(store.why, others[i][0]) != NULL, "%s", store.why);
         ck_assert_msg(strstr(store.why, "member replace") != NULL, "%s", store.why);
         move_file("kept too", others[i][1]);

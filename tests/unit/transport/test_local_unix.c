@@ -363,7 +363,7 @@ TEST(descriptors_after_the_handshake_end_the_connection)
     int fd = dial_raw_granted(grant);
     ck_assert_int_eq(fds_send(fd, &doorbell, 1, memory, 2), 0);
     ck_assert(run_until(&sides[1].ended, 1));
-    ck_assert_str_eq(sides[1].why, "it broke the local protocol");
+    ck_assert_str_eq(sides[1].why, "it violated the local protocol");
     close(fd);
     grant_close(grant);
 }

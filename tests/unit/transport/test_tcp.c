@@ -880,7 +880,7 @@ TEST(address_in_use_and_bad_addresses_are_named)
     ck_assert_ptr_nonnull(strstr(why, "in use"));
     options.peers[1].address = "nowhere";
     ck_assert_int_eq(tcp_open(&options, &t, why, sizeof why), LOCKSTEP_EINVAL);
-    ck_assert_str_eq(why, "peer address nowhere of node n2: not HOST:PORT; write it like 127.0.0.1:7501");
+    ck_assert_str_eq(why, "peer address nowhere of node n2: not HOST:PORT; use a form such as 127.0.0.1:7501");
 }
 
 TEST(host_name_is_resolved_when_dialled)

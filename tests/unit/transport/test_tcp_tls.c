@@ -71,7 +71,7 @@ TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P6 */
     end_open(n1);
     end_open(n2);
     RUN_UNTIL(says(n2, "node n3 of cluster demo, not node n1"));
-    RUN_UNTIL(says(n1, "the handshake names n1, but the certificate is of node n3") || n2->connections[0] > 0);
+    RUN_UNTIL(says(n1, "the handshake names n1, but the certificate belongs to node n3") || n2->connections[0] > 0);
     ck_assert_uint_eq(n1->connections[1] + n2->connections[0], 0);
     RUN_UNTIL(inside(n2)->refused >= 3);
     const char *line = strstr(n2->log, "from 127.0.0.1 failed: the handshake names");
