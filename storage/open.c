@@ -954,7 +954,7 @@ static int open_steps(struct opening *o)
     if (rc != 0) return rc;
 
     /* Load the tail and finish the checks. The start is recorded only after all of them have passed, so that a
-     * rejected directory can still be repaired (J7). */
+     * rejected directory stays as it was (I3). */
     ring_start(s->ring, &s->stored_base);
     rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));

@@ -314,7 +314,7 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .log_stalled = atomic_load_explicit(&s->log_stalled, memory_order_relaxed),
     };
 
-    /* Corruption marks are never cleared. Report them only until a newer snapshot has replaced the data. */
+    /* A corruption mark can outlive the data. Report the mark only until a newer snapshot has replaced that data. */
     raft_index entry = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
     if (storage_snapshot_is_corrupt(s, ret->snapshot)) ret->corrupt_snapshot = ret->snapshot;
     if (entry > ret->base) ret->corrupt_entry = entry;

@@ -592,7 +592,7 @@ static void follow_find_expired(struct backup_follow *f)
     bool visits_earlier = has_kept ? f->has_earlier : is_full;
     if (!visits_earlier) return;
 
-    char ignored[1];
+    char ignored[1] = "";
 
     struct buffer folders;
     const bool is_listed =

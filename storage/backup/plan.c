@@ -293,7 +293,7 @@ static int plan_scan_archive(struct plan_scan *scan, bool needs_time, char *why,
 static uint64_t plan_timely_ns(struct archive *a, uint64_t time_ns)
 {
     struct plan_scan scan = {.archive = a, .time_ns = time_ns};
-    char ignored[1];
+    char ignored[1] = "";
     (void)plan_scan_archive(&scan, true, ignored, sizeof ignored);
     return scan.timely_ns;
 }
@@ -309,7 +309,7 @@ static bool plan_is_earlier(struct archive *a, const struct archive_folder *fold
     uint64_t ended_ns = 0;
     for (size_t i = 0; i < count; i++) {
         struct archive earlier;
-        char ignored[1];
+        char ignored[1] = "";
         if (archive_load(&earlier, a->disk, folders[i].path.text, ignored, sizeof ignored) == 0) {
             const struct archive_log *logs = archive_logs(&earlier);
             const size_t files = archive_log_count(&earlier);

@@ -109,7 +109,7 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
             group->vote = r->hard_state.vote;
         }
 
-        /* A frame never declares one of its own new entries committed, only entries that were already durable. */
+        /* The recorded commit index never exceeds the last index that was durable before this frame. */
         group->commit = MAX(group->commit, MIN(r->commit, durable_last));
 
         if (r->count == 0) continue;
