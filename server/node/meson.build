@@ -4,6 +4,7 @@
 lib_node = static_library(
   'node',
   'common/common.c',
+  'common/problem_text.c',
   'common/problems.c',
   'common/telemetry.c',
   'replication/clocks.c',

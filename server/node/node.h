@@ -20,6 +20,7 @@
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
+#include "server/node/common/problem_text.h"
 #include "server/node/common/problems.h"
 #include "statemachine/runner/confinement.h"
 #include "server/watch/topics.h"
@@ -183,7 +184,8 @@ struct node_change_result {
 
 struct node_owner_warning {
     enum problem_code code;
-    char line[NODE_WARNING_BYTES]; /* "FACT; ADVICE" */
+    char fact[NODE_WARNING_BYTES];
+    const char *advice; /* a constant string; NULL = use the table of problems */
 };
 
 /* The callbacks of the API server, all called from node_drain(). A callback may call read-only functions, such as
@@ -552,7 +554,8 @@ struct node_status {
     char warnings[NODE_WARNINGS_MAX][NODE_WARNING_BYTES];
     struct node_warned {
         enum problem_code code;
-        unsigned peer; /* the member that has the problem; NODE_WARNING_OWN = this node */
+        unsigned peer;              /* the member that has the problem; NODE_WARNING_OWN = this node */
+        struct problem_parts parts; /* of the line in `warnings` */
     } warned[NODE_WARNINGS_MAX];
     uint32_t warning_count;
 };

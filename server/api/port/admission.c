@@ -242,8 +242,9 @@ static bool admission_expiry_warning(const char *what, int64_t warn_s, int64_t e
     int64_t left_s = expires_s - time(NULL);
     if (time(NULL) < warn_s) return false;
     ret->code = PROBLEM_CERTIFICATE_EXPIRING;
-    snprintf(ret->line, sizeof ret->line, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
-             certificate_date(expires_s).text, advice);
+    ret->advice = advice;
+    snprintf(ret->fact, sizeof ret->fact, "%s %s on %s", what, left_s > 0 ? "expires" : "expired",
+             certificate_date(expires_s).text);
     return true;
 }
 
@@ -262,16 +263,14 @@ size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNE
             "the certificate of this node's relay", tls->relay_warn_s, tls->relay_expires_s,
             "renew it with 'lockstep cert client', or see why its issuer has not", &ret[count]);
     if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* TL6 */
-        ret[count++] = (struct node_owner_warning){
-            PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated; get the current list from the CA"};
+        ret[count++] = (struct node_owner_warning){PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated",
+                                                   "get the current list from the CA"};
     if (tls->clients != TLS_REQUIRE)
-        ret[count++] = (struct node_owner_warning){
-            PROBLEM_TLS_OPTIONAL, "clients without TLS have all permissions; set tls.clients = \"require\" when all "
-                                  "clients have certificates"};
+        ret[count++] = (struct node_owner_warning){PROBLEM_TLS_OPTIONAL, "clients without TLS have all permissions",
+                                                   "set tls.clients = \"require\" when all clients have certificates"};
     if (tls->peers != TLS_REQUIRE)
-        ret[count++] = (struct node_owner_warning){
-            PROBLEM_TLS_OPTIONAL, "anybody can act as a node without TLS; set tls.peers = \"require\" when all "
-                                  "nodes run with \"prefer\""};
+        ret[count++] = (struct node_owner_warning){PROBLEM_TLS_OPTIONAL, "anybody can act as a node without TLS",
+                                                   "set tls.peers = \"require\" when all nodes run with \"prefer\""};
     return count;
 }
 
@@ -281,6 +280,9 @@ void admission_warn(struct api *api)
     size_t count = admission_warnings(api, warnings);
     if (count > 0 && time(NULL) - api->admission.warned_s < CERTIFICATE_DAY_S) return;
     api->admission.warned_s = count > 0 ? time(NULL) : 0;
-    for (size_t i = 0; i < count; i++)
-        api->options.log(api->options.log_context, NODE_LOG_WARN, "tls", warnings[i].line);
+    for (size_t i = 0; i < count; i++) {
+        char line[PROBLEM_LINE_BYTES] = "";
+        text_append(line, sizeof line, "%s; %s", warnings[i].fact, warnings[i].advice);
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "tls", line);
+    }
 }

@@ -355,7 +355,7 @@ struct node_machine {
     bool lacked_memory;          /* at the suspect */
     uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
     struct machine_halt halt;
-    char advice[NODE_WHY_BYTES_MAX];
+    struct problem_text problem; /* the description of the halt */
 };
 
 /* The child's status as of this iteration, and as of this moment. Both are zero unless the child runs. */
@@ -455,8 +455,8 @@ void node_replay_settle(struct apply *apply, bool all_agree);
 raft_index node_replays_recover_outvoted(struct apply *apply);
 /* Whether another build last ran in this directory, and this build's replica has not agreed with a member yet (U14). */
 bool node_build_is_new(const struct apply *apply);
-/* The end of a sentence about a difference, which the user's machine may not have caused; "" unless the build is new. */
-const char *node_build_suspicion(const struct apply *apply);
+/* If the build is new, add the advice that the build, rather than the state machine, may have caused a divergence. */
+void node_build_advise(const struct apply *apply, struct problem_text *text);
 /* The result of a comparison of this replica. Ignored unless the build is new, and after a first difference. */
 void node_build_compared(struct apply *apply, bool agrees);
 

@@ -1028,25 +1028,26 @@ static void children_status(const struct apply *apply, struct node_status *ret)
 
     if (child_does_without(apply, child, apply->children->report_faults))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine has failed twice in report(), so the figures of its state are missing; upgrade to a "
-                  "fixed machine");
-
+                  "the machine has failed twice in report(), so the figures of its state are missing");
     if (child_does_without(apply, child, apply->children->hash_faults))
-        node_warn(
-            ret, PROBLEM_MACHINE_DEGRADED,
-            "the machine has failed twice in hash(), so only its replies are compared; upgrade to a fixed machine");
-
-    if (node_child_writes_slowly(apply, child))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
-                  "hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
-                  text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
+                  "the machine has failed twice in hash(), so only its replies are compared");
 
-    if (node_child_fails_snapshots(apply, child))
-        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "
-                  "grows; " NODE_SUBSTITUTE_ADVICE,
-                  version_hex(&child->version.id).text);
+    if (node_child_writes_slowly(apply, child)) {
+        struct problem_text text =
+            problem_fact("the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile",
+                         text_about_duration(child->writer_stuck_ns / NODE_MS).text);
+        problem_advise(&text, "if the call hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
+                       version_hex(&child->version.id).text);
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
+    }
+
+    if (node_child_fails_snapshots(apply, child)) {
+        struct problem_text text =
+            problem_fact("the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows");
+        problem_advise(&text, NODE_SUBSTITUTE_ADVICE, version_hex(&child->version.id).text);
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
+    }
 }
 
 static void children_close(struct apply *apply)

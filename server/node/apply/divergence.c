@@ -26,7 +26,7 @@ struct node_divergence {
     /* For the thread "snapshots". These two change only when a repair begins. */
     raft_index evidence_index;
     char hashes[DIVERGENCE_TEXT_BYTES];
-    char why[NODE_WHY_BYTES_MAX];
+    struct problem_text why;
 };
 
 bool node_divergence_wants_state(const struct apply *apply)
@@ -42,11 +42,10 @@ void node_divergence_start(struct apply *apply)
 
     d->is_inherited = true;
     d->donor_ns = apply->now_ns;
-    snprintf(d->why, sizeof d->why,
-             "%s's state diverged at log entry %" PRIu64
-             " before its restart; it refuses requests until a state transfer",
-             apply->identity.name, apply->diverged_at);
-    node_log(apply, NODE_LOG_ERROR, "%s", d->why);
+    d->why = problem_fact("%s's state diverged at log entry %" PRIu64 " before its restart", apply->identity.name,
+                          apply->diverged_at);
+    problem_advise(&d->why, "it refuses requests until a state transfer");
+    node_log(apply, NODE_LOG_ERROR, "%s", d->why.line);
 }
 
 /* D8: whether no member has a better state. A member that is down, starting or halted may still have one. */
@@ -67,10 +66,10 @@ static void divergence_follow_upgrade(struct apply *apply)
     const raft_index version = node_record(apply)->active_index;
     if (d->version == version) return;
 
-    if (d->stays)
-        snprintf(d->why, sizeof d->why,
-                 "%s's state diverged before the upgrade; it refuses requests until a state transfer",
-                 apply->identity.name);
+    if (d->stays) {
+        d->why = problem_fact("%s's state diverged before the upgrade", apply->identity.name);
+        problem_advise(&d->why, "it refuses requests until a state transfer");
+    }
     d->stays = false;
     d->repaired_ns = 0;
     if (!node_state_differs(apply)) d->version = version;
@@ -95,14 +94,14 @@ void node_divergence_check(struct apply *apply)
         snprintf(d->hashes, sizeof d->hashes, "%s", found.hashes);
     }
 
-    snprintf(d->why, sizeof d->why,
-             "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/%s",
-             apply->identity.name, found.names, found.index,
-             d->stays ? " again within an hour, so it stays stopped; upgrade to a deterministic machine, or restart "
-                        "this node; see"
-                      : "; it refuses requests until a state transfer, and keeps the evidence in",
-             d->evidence_index, node_build_suspicion(apply));
-    node_log(apply, NODE_LOG_ERROR, "%s", d->why);
+    d->why = problem_fact("%s's state differs from that of %.512s at log entry %" PRIu64 "%s", apply->identity.name,
+                          found.names, found.index, d->stays ? " again within an hour, so it stays stopped" : "");
+    const char *advice = d->stays ? "upgrade to a deterministic machine, or restart this node; see"
+                                  : "it refuses requests until a state transfer, and keeps the evidence in";
+    problem_advise(&d->why, "%s divergence-%" PRIu64 "/", advice, d->evidence_index);
+    node_build_advise(apply, &d->why);
+
+    node_log(apply, NODE_LOG_ERROR, "%s", d->why.line);
     node_reports_soon(apply);
 }
 
@@ -225,7 +224,7 @@ void node_divergence_step(struct apply *apply)
 static void divergence_status(const struct apply *apply, struct node_status *ret)
 {
     ret->state_differs = node_state_differs(apply);
-    if (ret->state_differs) node_warn(ret, PROBLEM_STATE_DIVERGED, "%s", apply->divergence->why);
+    if (ret->state_differs) node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_STATE_DIVERGED, &apply->divergence->why);
 }
 
 const struct apply_module node_divergence_module = {NODE_STATE(divergence), .status = divergence_status};

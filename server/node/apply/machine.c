@@ -120,16 +120,16 @@ static void machine_advise_memory(struct apply *apply)
     const struct machine_halt *halt = &m->halt;
     bool has_command = halt->fault.call == CALL_APPLY;
 
-    snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", apply->identity.name,
-             facts[halt->memory_fault], has_command ? "command" : "log entry",
-             has_command ? halt->at.position : halt->at.index);
+    m->problem = problem_fact("%s's machine %s at %s %" PRIu64 ", and tries again", apply->identity.name,
+                              facts[halt->memory_fault], has_command ? "command" : "log entry",
+                              has_command ? halt->at.position : halt->at.index);
 
     if (halt->memory_fault != MEMORY_FAULT_KILLED && apply->options.memory_bytes < apply->host.memory_bytes_max)
-        text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
-                    text_about_bytes(apply->options.memory_bytes).text);
+        problem_advise(&m->problem,
+                       "raise runner.memory, which is %s, and restart the node. No command is lost by waiting",
+                       text_about_bytes(apply->options.memory_bytes).text);
     else
-        text_append(m->advice, sizeof m->advice, "give the node's host or container more memory");
-    text_append(m->advice, sizeof m->advice, ". No command is lost by waiting");
+        problem_advise(&m->problem, "give the node's host or container more memory. No command is lost by waiting");
 }
 
 static void machine_halt_at(struct apply *apply, const struct child *child, struct log_point at)
@@ -145,18 +145,20 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
                                     .mark = child->status.call.suspect};
     memcpy(m->halt.why, child->why, sizeof m->halt.why);
 
-    if (child->memory_fault != MEMORY_FAULT_NONE)
+    if (child->memory_fault != MEMORY_FAULT_NONE) {
         machine_advise_memory(apply);
-    else if (child->fault.call != CALL_APPLY)
-        snprintf(m->advice, sizeof m->advice, "%s is halted at entry %" PRIu64 ", and tries again: %s",
-                 apply->identity.name, at.index, child->why);
-    else
-        snprintf(m->advice, sizeof m->advice,
-                 "%s is halted at command %" PRIu64 ": %s; if that persists, run `lockstep machine skip %" PRIu64
-                 "`, or upgrade to a fixed machine",
-                 apply->identity.name, at.position, fault_text(m->halt.shown_fault).text, at.position);
+    } else if (child->fault.call != CALL_APPLY) {
+        m->problem = problem_fact("%s is halted at entry %" PRIu64 ", and tries again: %s", apply->identity.name,
+                                  at.index, child->why);
+    } else {
+        m->problem = problem_fact("%s is halted at command %" PRIu64 ": %s", apply->identity.name, at.position,
+                                  fault_text(m->halt.shown_fault).text);
+        problem_advise(&m->problem,
+                       "if that persists, run `lockstep machine skip %" PRIu64 "`, or upgrade to a fixed machine",
+                       at.position);
+    }
 
-    if (is_new) node_log(apply, NODE_LOG_ERROR, "%s", m->advice);
+    if (is_new) node_log(apply, NODE_LOG_ERROR, "%s", m->problem.line);
     node_reports_soon(apply);
 }
 
@@ -381,16 +383,16 @@ static void machine_status(const struct apply *apply, struct node_status *ret)
     if (ret->operational) ret->version = child_runs(m->child) ? m->child->version : node_record(apply)->active;
 
     ret->machine_halted = m->halt.at.index != 0;
+    enum problem_code halt_code =
+        m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED;
     if (ret->machine_halted)
-        node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED, "%s",
-                  m->advice);
+        node_warn_about(ret, NODE_WARNING_OWN, halt_code, &m->problem);
     else if (m->faults == 0 && m->child == NULL && apply->now_ns < m->retry_ns)
-        node_warn(ret, PROBLEM_OUT_OF_MEMORY,
-                  "this node was killed three times while its machine started, so it only votes for a minute; "
-                  "give it more memory, or set runner.memory");
+        node_warn_advising(ret, PROBLEM_OUT_OF_MEMORY, "give it more memory, or set runner.memory",
+                           "this node was killed three times while its machine started, so it only votes for a minute");
     else if (ret->runner.parked)
-        node_warn(ret, PROBLEM_BUILD_TOO_OLD,
-                  "the machine cannot apply a log entry that this build does not know; upgrade this node");
+        node_warn_advising(ret, PROBLEM_BUILD_TOO_OLD, "upgrade this node",
+                           "the machine cannot apply a log entry that this build does not know");
 }
 
 static void machine_close(struct apply *apply)

@@ -219,13 +219,14 @@ static void machine_changes_status(const struct apply *apply, struct node_status
 
     bool can_roll_back = record->active_index != 0 && !version_same(&record->previous.id, &record->active.id);
     bool is_current = apply->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(apply);
-    if (can_roll_back && is_current)
-        node_warn(
-            ret, PROBLEM_BAD_RELEASE,
-            "%s %s is a bad release: it has failed at %u commands in a row; roll back to version %s on the computer "
-            "of this node: lockstep machine upgrade %.12s --to %s",
-            apply->options.plugin->name, record->active.text, d->skips_in_a_row, record->previous.text,
-            version_hex(&record->previous.id).text, apply->options.members[apply->options.self].client);
+    if (!can_roll_back || !is_current) return;
+
+    struct problem_text text = problem_fact("%s %s is a bad release: it has failed at %u commands in a row",
+                                            apply->options.plugin->name, record->active.text, d->skips_in_a_row);
+    problem_advise(&text, "roll back to version %s on the computer of this node", record->previous.text);
+    problem_suggest(&text, "lockstep machine upgrade %.12s --to %s", version_hex(&record->previous.id).text,
+                    apply->options.members[apply->options.self].client);
+    node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_BAD_RELEASE, &text);
 }
 
 static void machine_changes_close(struct apply *apply)

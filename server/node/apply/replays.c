@@ -101,9 +101,10 @@ bool node_build_is_new(const struct apply *apply)
     return apply->replays->is.build != apply->replays->build;
 }
 
-const char *node_build_suspicion(const struct apply *apply)
+void node_build_advise(const struct apply *apply, struct problem_text *text)
 {
-    return node_build_is_new(apply) ? "; this build of lockstep is new here, so first try the previous build" : "";
+    if (node_build_is_new(apply))
+        problem_advise(text, "this build of lockstep is new here, so first try the previous build");
 }
 
 /* The first divergence is final. After a state transfer the replica agrees again, but that proves nothing about the
@@ -218,10 +219,12 @@ static void replays_status(const struct apply *apply, struct node_status *ret)
     const struct node_replays *r = apply->replays;
     const bool is_recent = apply->now_ns < r->alarm_until_ns && r->alarm_version == node_record(apply)->active_index;
     const raft_index index = is_recent ? r->alarm : node_replay_differs(apply);
-    if (index != 0)
-        node_warn(ret, PROBLEM_REPLAY_DIFFERS,
-                  "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state%s",
-                  index, node_build_suspicion(apply));
+    if (index != 0) {
+        struct problem_text text = problem_fact(
+            "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state", index);
+        node_build_advise(apply, &text);
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_REPLAY_DIFFERS, &text);
+    }
 
     if (apply->replays->build_has_differed)
         node_warn(ret, PROBLEM_BUILD_DIFFERS,

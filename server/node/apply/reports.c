@@ -59,13 +59,13 @@ struct node_reports {
                         /* The alarm. */
     uint32_t differing; /* a bit for each peer that differs from this node; 0 = no alarm */
     enum majority majority;
-    char why[NODE_WHY_BYTES_MAX];
+    struct problem_text why;
 
     /* D6: the peers that differ only in their replies, with no majority on either side. They are not in `differing`. */
     uint32_t replies_differing;
     bool has_copied_replies; /* since node_reports_forget(), until all members agree or the hash is reset */
     uint64_t reply_reset_ns; /* when the leader resets the reply hash */
-    char replies_why[NODE_WHY_BYTES_MAX];
+    struct problem_text replies_why;
 };
 
 /* A hash of zero is missing (X8, D6). It contradicts nothing. */
@@ -475,10 +475,12 @@ static void report_log(struct apply *apply, const char *name, const struct runne
 /* Logs a divergence with its evidence, and chooses the member to ask first for a state transfer. */
 static void reports_alarm(struct apply *apply, struct difference *ret)
 {
-    static const char *const advice[] = {
-        [MAJORITY_NOWHERE] = "no majority agrees; check that the machine and its hash() are deterministic",
-        [MAJORITY_HERE] = "a majority agrees with this node; check that the machine is deterministic",
-        [MAJORITY_ELSEWHERE] = "this node is in the minority",
+    static const struct {
+        const char *result, *advice;
+    } texts[] = {
+        [MAJORITY_NOWHERE] = {"no majority agrees", "check that the machine and its hash() are deterministic"},
+        [MAJORITY_HERE] = {"a majority agrees with this node", "check that the machine is deterministic"},
+        [MAJORITY_ELSEWHERE] = {"this node is in the minority", NULL},
     };
     struct node_reports *r = apply->reports;
     *ret = (struct difference){.index = 0};
@@ -499,11 +501,13 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     if (node_replay_differs(apply) != 0)
         r->named = replication_leader(&apply->replication) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
 
-    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s%s",
-             ret->names, ret->index,
-             node_replay_differs(apply) != 0 ? "this node's replay differs from its first run" : advice[r->majority],
-             node_build_suspicion(apply));
-    node_log(apply, NODE_LOG_ERROR, "%s", r->why);
+    bool is_replay = node_replay_differs(apply) != 0;
+    const char *result = is_replay ? "this node's replay differs from its first run" : texts[r->majority].result;
+    r->why = problem_fact("state or replies differ from those of %.512s at log entry %" PRIu64 ": %s", ret->names,
+                          ret->index, result);
+    if (!is_replay && texts[r->majority].advice != NULL) problem_advise(&r->why, "%s", texts[r->majority].advice);
+    node_build_advise(apply, &r->why);
+    node_log(apply, NODE_LOG_ERROR, "%s", r->why.line);
 }
 
 static bool reports_have_alarm(const struct node_reports *r)
@@ -523,11 +527,11 @@ static void reports_set_replies_differing(struct apply *apply, uint32_t peers)
     const struct report_peer *peer = &r->peers[__builtin_ctz(peers)];
     const log_position last = peer->differed_position;
     const log_position first = MIN(peer->agreed_position + 1, last);
-    snprintf(r->replies_why, sizeof r->replies_why,
-             "this node's replies to commands %" PRIu64 " to %" PRIu64
-             " differ from those of other members, and no majority agrees%s",
-             first, last, node_build_suspicion(apply));
-    node_log(apply, NODE_LOG_WARN, "%s", r->replies_why);
+    r->replies_why = problem_fact("this node's replies to commands %" PRIu64 " to %" PRIu64
+                                  " differ from those of other members, and no majority agrees",
+                                  first, last);
+    node_build_advise(apply, &r->replies_why);
+    node_log(apply, NODE_LOG_WARN, "%s", r->replies_why.line);
     r->reply_reset_ns = apply->now_ns + REPLY_RESET_NS;
 }
 
@@ -752,29 +756,33 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
 {
     const struct node_reports *r = apply->reports;
     uint32_t differing = node_state_differs(apply) ? 0 : r->differing;
-    if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
+    if (differing != 0 && r->majority != MAJORITY_HERE)
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_STATES_DISAGREE, &r->why);
     if (r->replies_differing != 0 && !node_state_differs(apply))
-        node_warn(ret, PROBLEM_REPLIES_DISAGREE, "%s", r->replies_why);
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_REPLIES_DISAGREE, &r->replies_why);
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
         if ((differing & (1u << peer)) == 0) continue;
         /* D2: a replica stops only when a report has told it of the majority. */
         const struct report *report = node_report_of(apply, r->peers[peer].from);
         const bool answers = report != NULL && (report->flags & REPORT_HEALTHY) != 0;
-        node_warn_about(ret, peer, answers ? PROBLEM_STATES_DISAGREE : PROBLEM_STATE_DIVERGED,
-                        "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node%s",
-                        apply->options.members[peer].name, r->peers[peer].ours.index,
-                        answers ? ", but that replica has not heard the majority, and still answers" : "");
+        const struct problem_text text =
+            problem_fact("%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node%s",
+                         apply->options.members[peer].name, r->peers[peer].ours.index,
+                         answers ? ", but that replica has not heard the majority, and still answers" : "");
+        node_warn_about(ret, peer, answers ? PROBLEM_STATES_DISAGREE : PROBLEM_STATE_DIVERGED, &text);
     }
 
     /* An older build rejects the handshake of a finalized cluster, but may have connected just before (U9). */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report = node_report_of(apply, node_peer_at(&apply->replication, peer)->id);
         if (report == NULL || report->format_level >= node_format_level(&apply->replication)) continue;
-        node_warn_about(
-            ret, peer, PROBLEM_BUILD_TOO_OLD,
-            "%s runs a build that cannot read format level %u, so it cannot follow the log; restart it with this build",
-            apply->options.members[peer].name, node_format_level(&apply->replication));
+
+        struct problem_text text =
+            problem_fact("%s runs a build that cannot read format level %u, so it cannot follow the log",
+                         apply->options.members[peer].name, node_format_level(&apply->replication));
+        problem_advise(&text, "restart it with this build");
+        node_warn_about(ret, peer, PROBLEM_BUILD_TOO_OLD, &text);
     }
 }
 

@@ -37,7 +37,7 @@ struct node_heal {
     raft_index index;  /* the corrupt entry, or the last entry of the corrupt snapshot; 0 = no corruption is left */
     uint64_t again_ns; /* no new snapshot is requested before then */
     uint64_t shown_until_ns; /* the alert outlasts the repair */
-    char why[TRANSPORT_REASON_BYTES_MAX];
+    struct problem_text why;
 };
 
 /* The regular check that the newest snapshot can still be read. Only the thread "snapshots" uses this struct. */
@@ -396,11 +396,12 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
         index = heal->index;
     }
 
-    snprintf(heal->why, sizeof heal->why, "%s %llu%s cannot be read from the disk of %.90s: %s; look at that disk",
-             is_snapshot ? "the snapshot of entry" : "entry", (unsigned long long)index,
-             is_snapshot ? "" : " of the log", apply->options.data_directory,
-             healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
-    node_log(apply, NODE_LOG_WARN, "%s", heal->why);
+    heal->why = problem_fact(
+        "%s %llu%s cannot be read from the disk of %.90s: %s", is_snapshot ? "the snapshot of entry" : "entry",
+        (unsigned long long)index, is_snapshot ? "" : " of the log", apply->options.data_directory,
+        healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
+    problem_advise(&heal->why, "look at that disk");
+    node_log(apply, NODE_LOG_WARN, "%s", heal->why.line);
 
     heal->is_snapshot = is_snapshot;
     heal->index = healed ? 0 : index;
@@ -609,7 +610,7 @@ bool node_snapshots_healing(const struct apply *apply)
 static void snapshots_status(const struct apply *apply, struct node_status *ret)
 {
     const struct node_heal *heal = &apply->snapshots->heal;
-    if (apply->now_ns < heal->shown_until_ns) node_warn(ret, PROBLEM_DISK_CORRUPT, "%s", heal->why);
+    if (apply->now_ns < heal->shown_until_ns) node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_DISK_CORRUPT, &heal->why);
 }
 
 static void snapshots_close(struct apply *apply)

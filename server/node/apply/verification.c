@@ -180,16 +180,17 @@ void node_verification_step(struct apply *apply)
 static void verification_status(const struct apply *apply, struct node_status *ret)
 {
     const struct node_verification *v = apply->verification;
-    if (node_snapshot_flaw(apply) == FLAW_LOSES_STATE)
-        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine's snapshots lose state, so the log grows; " NODE_SUBSTITUTE_ADVICE,
-                  version_hex(&v->version).text);
-    else if (v->flaw == FLAW_NOT_FROZEN)
-        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its "
-                  "snapshots; upgrade to a machine whose snapshot_begin() freezes the state");
-    else if (v->why[0] != 0)
+    if (node_snapshot_flaw(apply) == FLAW_LOSES_STATE) {
+        struct problem_text text = problem_fact("the machine's snapshots lose state, so the log grows");
+        problem_advise(&text, NODE_SUBSTITUTE_ADVICE, version_hex(&v->version).text);
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
+    } else if (v->flaw == FLAW_NOT_FROZEN) {
+        node_warn_advising(
+            ret, PROBLEM_MACHINE_DEGRADED, "upgrade to a machine whose snapshot_begin() freezes the state",
+            "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its snapshots");
+    } else if (v->why[0] != 0) {
         node_warn(ret, PROBLEM_MACHINE_DEGRADED, "the newest snapshot is not used, so the log grows: %s", v->why);
+    }
 }
 
 const struct apply_module node_verification_module = {NODE_STATE(verification), .status = verification_status};

@@ -8,7 +8,7 @@
 #define WATCHDOG_SLOW_NS (5000 * NODE_MS)
 
 struct node_watchdog {
-    char why[NODE_WHY_BYTES_MAX]; /* "" = the machine is not slow */
+    struct problem_text why; /* "" = the machine is not slow */
 };
 
 static uint64_t watchdog_stuck_ns(const struct apply *apply)
@@ -20,11 +20,11 @@ void node_watchdog_step(struct apply *apply)
 {
     struct node_watchdog *w = apply->watchdog;
     bool is_slow = watchdog_stuck_ns(apply) >= WATCHDOG_SLOW_NS;
-    bool was_slow = w->why[0] != 0;
+    bool was_slow = w->why.line[0] != 0;
     if (is_slow == was_slow) return;
 
     apply->changed = true;
-    w->why[0] = 0;
+    w->why.line[0] = 0;
     if (!is_slow) {
         if (child_runs(apply->machine->child)) node_log(apply, NODE_LOG_INFO, "the machine goes on");
         return;
@@ -33,22 +33,21 @@ void node_watchdog_step(struct apply *apply)
     const struct runner_call *call = &apply->machine->child->status.call;
     char command[48] = "";
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
-    snprintf(w->why, sizeof w->why,
-             "machine %s does not return from %s%s; this node still replicates and votes, and restarts the machine "
-             "after runner.call_timeout",
-             apply->options.plugin->name, machine_call_text(call->kind), command);
-    node_log(apply, NODE_LOG_WARN, "%s", w->why);
+    w->why = problem_fact("machine %s does not return from %s%s", apply->options.plugin->name,
+                          machine_call_text(call->kind), command);
+    problem_advise(&w->why, "this node still replicates and votes, and restarts the machine after runner.call_timeout");
+    node_log(apply, NODE_LOG_WARN, "%s", w->why.line);
 }
 
 bool node_machine_hangs_in_apply(const struct apply *apply)
 {
-    return apply->watchdog->why[0] != 0 && node_machine_status(apply)->call.kind == CALL_APPLY;
+    return apply->watchdog->why.line[0] != 0 && node_machine_status(apply)->call.kind == CALL_APPLY;
 }
 
 static void watchdog_status(const struct apply *apply, struct node_status *ret)
 {
-    ret->machine_is_slow = apply->watchdog->why[0] != 0;
-    if (ret->machine_is_slow) node_warn(ret, PROBLEM_MACHINE_STALLED, "%s", apply->watchdog->why);
+    ret->machine_is_slow = apply->watchdog->why.line[0] != 0;
+    if (ret->machine_is_slow) node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_STALLED, &apply->watchdog->why);
 }
 
 const struct apply_module node_watchdog_module = {NODE_STATE(watchdog), .status = watchdog_status};

@@ -40,15 +40,33 @@ bool node_drop_machine_words(char *text, size_t capacity)
     return true;
 }
 
-void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *format, ...)
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const struct problem_text *text)
 {
     if (ret->warning_count == NODE_WARNINGS_MAX) return;
-    ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer};
+
+    char *line = ret->warnings[ret->warning_count];
+    snprintf(line, NODE_WARNING_BYTES, "%.*s", NODE_WARNING_BYTES - 1, text->line);
+
+    /* The state machine's text is cut off together with everything after it, so only a fact remains. */
+    struct problem_parts parts = text->parts;
+    if (node_drop_machine_words(line, NODE_WARNING_BYTES))
+        parts = (struct problem_parts){.fact.bytes = (uint16_t)strlen(line)};
+
+    ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer, .parts = parts};
+    ret->warning_count++;
+}
+
+void node_warn_advising(struct node_status *ret, enum problem_code code, const char *advice, const char *format, ...)
+{
+    char fact[NODE_WARNING_BYTES];
     va_list args;
     va_start(args, format);
-    vsnprintf(ret->warnings[ret->warning_count], NODE_WARNING_BYTES, format, args);
+    vsnprintf(fact, sizeof fact, format, args);
     va_end(args);
-    (void)node_drop_machine_words(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES);
+
+    struct problem_text text = problem_fact("%s", fact);
+    if (advice != NULL) problem_advise(&text, "%s", advice);
+    node_warn_about(ret, NODE_WARNING_OWN, code, &text);
 }
 
 /* Records an allocation, for node_close() to free. */

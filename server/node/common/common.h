@@ -102,11 +102,12 @@ void *node_reserve(struct common *common, size_t bytes);
  * Returns whether anything was cut. */
 bool node_drop_machine_words(char *text, size_t capacity);
 
-/* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
- * line with this node's name in place of the words "this node". Warnings without space are dropped. */
-#define node_warn(ret, ...) node_warn_about(ret, NODE_WARNING_OWN, __VA_ARGS__)
-/* The same for a problem of the member with this peer number. */
-void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *format, ...)
+/* Add a problem of the member with this peer number, or NODE_WARNING_OWN, to the status (O3). Problems beyond
+ * NODE_WARNINGS_MAX are dropped. */
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const struct problem_text *text);
+/* A shorthand for a problem of this node. `format` gives the fact. advice: NULL = use the table of problems. */
+void node_warn_advising(struct node_status *ret, enum problem_code code, const char *advice, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
+#define node_warn(ret, code, ...) node_warn_advising(ret, code, NULL, __VA_ARGS__)
 
 #endif

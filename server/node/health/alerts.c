@@ -45,15 +45,7 @@ static const char *alerts_name(const struct health *health, unsigned peer)
     return peer != OVERVIEW_NOBODY ? health->options.members[peer].name : "";
 }
 
-/* --- from a warning's line to sentence, advice and command --- */
-
-/* Append `from` to `to`, with `name` in place of each `word`. */
-static void alerts_expand(char to[OVERVIEW_TEXT_BYTES], const char *from, const char *word, const char *name)
-{
-    for (const char *at; (at = strstr(from, word)) != NULL; from = at + strlen(word))
-        text_append(to, OVERVIEW_TEXT_BYTES, "%.*s%s", (int)(at - from), from, name);
-    text_append(to, OVERVIEW_TEXT_BYTES, "%s", from);
-}
+/* --- from a reported problem to the sentences that users see --- */
 
 static bool alerts_has_name_first(const char *text, const char *name)
 {
@@ -69,44 +61,32 @@ static bool alerts_is_plain_command(const char *command)
     return true;
 }
 
-/* Where the command at the end of a line begins, with its colon; NULL = the line has none. */
-static char *alerts_find_command(char *line)
-{
-    static const char *const beginnings[] = {": lockstep member ", ": lockstep machine ", ": lockstep jobs ",
-                                             ": lockstep list ", ": lockstep cluster "};
-    char *found = NULL;
-    for (size_t i = 0; found == NULL && i < sizeof beginnings / sizeof *beginnings; i++)
-        found = strstr(line, beginnings[i]);
-    return found;
-}
-
-/* node_warn() gives the form of a line. The table supplies the parts that the line lacks. */
-static void alerts_format(const struct health *health, const char *line, unsigned reporter, struct overview_problem *p)
+/* Fills in the problem's text, advice and command. The table of problems supplies the defaults. */
+static void alerts_format(const struct health *health, const char *line, struct problem_parts parts, unsigned reporter,
+                          struct overview_problem *p)
 {
     const struct problem_kind *kind = &problem_kinds[p->code];
-    const char *name = alerts_name(health, p->node), *reporter_name = alerts_name(health, reporter);
-    char fact[OVERVIEW_TEXT_BYTES] = "";
-    alerts_expand(fact, line, "this node", reporter_name);
-    text_printable(fact, sizeof fact, fact, strlen(fact));
+    const struct problem_fields fields = problem_fields_of(line, parts);
+    const char *name = alerts_name(health, p->node);
+    const char *reporter_name = alerts_name(health, reporter);
 
-    char *command = alerts_find_command(fact);
-    if (command != NULL && alerts_is_plain_command(command)) {
-        text_append(p->command, sizeof p->command, "%s", command + 2);
-        *command = 0;
-    } else if (strstr(fact, "lockstep ") == NULL && alerts_is_plain_command(name)) {
-        alerts_expand(p->command, kind->command, "NODE", name);
-    }
+    if (!alerts_has_name_first(fields.fact, name)) text_append(p->text, sizeof p->text, "%s: ", reporter_name);
+    text_append(p->text, sizeof p->text, "%s.", fields.fact);
 
-    char *advice = strstr(fact, "; ");
-    if (advice != NULL) {
-        text_append(p->advice, sizeof p->advice, "%s.", advice + 2);
+    if (fields.advice[0] != 0) {
+        text_append(p->advice, sizeof p->advice, "%s.", fields.advice);
         if (!alerts_has_name_first(p->advice, reporter_name)) p->advice[0] = (char)toupper(p->advice[0]);
-        *advice = 0;
     } else {
-        alerts_expand(p->advice, kind->advice, "NODE", name);
+        problem_expand(p->advice, sizeof p->advice, kind->advice, "NODE", name);
     }
-    if (!alerts_has_name_first(fact, name)) text_append(p->text, sizeof p->text, "%s: ", reporter_name);
-    text_append(p->text, sizeof p->text, "%s.", fact);
+
+    /* The table's command could contradict more specific advice. A line from below REPORT_PARTS_LEVEL is shown whole, and
+ * may contain such advice too. */
+    bool is_bare_fact = parts.fact.bytes != 0 && parts.advice.bytes == 0 && parts.command.bytes == 0;
+    if (is_bare_fact && alerts_is_plain_command(name))
+        problem_expand(p->command, sizeof p->command, kind->command, "NODE", name);
+    else if (alerts_is_plain_command(fields.command))
+        text_append(p->command, sizeof p->command, "%s", fields.command);
 }
 
 /* --- the list --- */
@@ -136,7 +116,7 @@ static void alerts_insert(struct overview *o, const struct overview_problem *pro
 
 /* List a problem of `peer`, in the words of `reporter`. */
 static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
-                        const struct reported_problem *reported)
+                        const struct reported_problem *reported, struct problem_parts parts)
 {
     struct alert_target *target = &health->alerts->targets[peer];
     const enum problem_level level = (enum problem_level)reported->level;
@@ -148,7 +128,7 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
     if (is_undecided && p.age_ms < node_silence_ns(health) / NODE_MS) return;
 
     memcpy(p.name, reported->name, sizeof p.name);
-    alerts_format(health, reported->line, reporter, &p);
+    alerts_format(health, reported->line, parts, reporter, &p);
 
     /* Complete the suggested command with arguments that the table of problems cannot know. */
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
@@ -166,8 +146,8 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
 }
 
 /* This node sees that a problem's condition is true. The problem is listed when that has lasted for `after_ns`. */
-__attribute__((format(printf, 5, 6))) static void
-alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint64_t after_ns, const char *format, ...)
+static void alerts_raise_text(struct health *health, unsigned peer, enum problem_code code, uint64_t after_ns,
+                              const struct problem_text *text)
 {
     struct alert_target *target = &health->alerts->targets[peer];
     if (target->now.holds[code]) return;
@@ -178,11 +158,25 @@ alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint6
 
     struct reported_problem reported = {.level = problem_kinds[code].level, .age_ms = target->age_ms[code]};
     text_append(reported.name, sizeof reported.name, "%s", problem_kinds[code].code);
+
+    const unsigned self = health->options.self;
+    const struct problem_text named = problem_with_name(text->line, text->parts, alerts_name(health, self));
+    text_append(reported.line, sizeof reported.line, "%s", named.line);
+    alerts_show(health, peer, self, &reported, named.parts);
+}
+
+/* The same for a bare fact, which gets its advice and command from the table of problems. */
+__attribute__((format(printf, 5, 6))) static void
+alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint64_t after_ns, const char *format, ...)
+{
+    char fact[NODE_WARNING_BYTES];
     va_list args;
     va_start(args, format);
-    vsnprintf(reported.line, sizeof reported.line, format, args);
+    vsnprintf(fact, sizeof fact, format, args);
     va_end(args);
-    alerts_show(health, peer, health->options.self, &reported);
+
+    const struct problem_text text = problem_fact("%s", fact);
+    alerts_raise_text(health, peer, code, after_ns, &text);
 }
 
 /* --- the sources --- */
@@ -193,7 +187,7 @@ static void alerts_reported(struct health *health, unsigned peer)
     for (uint32_t i = 0; i < view->latest.health.problem_count; i++) {
         struct reported_problem reported = view->latest.problems[i];
         reported.age_ms += (health->now_ns - view->heard_ns) / NODE_MS;
-        alerts_show(health, peer, peer, &reported);
+        alerts_show(health, peer, peer, &reported, view->latest.parts[i]);
     }
 }
 
@@ -223,14 +217,16 @@ static void alerts_silent(struct health *health, unsigned peer)
     /* A node answers at the member's address, but with another id and without a cluster. */
     bool was_wiped = link.connected_out && link.member_id != view->id &&
                      node_peer_at(&health->replication, peer)->handshake_cluster_id == 0;
-    if (was_wiped)
+    if (was_wiped) {
         alerts_raise(health, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
-    else if (witness < RAFT_MEMBERS_MAX)
-        alerts_raise(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0,
-                     "%s reaches %s, but not this node: %s; check the network between %s and this node", name,
-                     alerts_name(health, witness), why, name);
-    else
+    } else if (witness < RAFT_MEMBERS_MAX) {
+        struct problem_text text =
+            problem_fact("%s reaches %s, but not this node: %s", name, alerts_name(health, witness), why);
+        problem_advise(&text, "check the network between %s and this node", name);
+        alerts_raise_text(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0, &text);
+    } else {
         alerts_raise(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0, "%s does not answer: %s", name, why);
+    }
 }
 
 /* Reports a partition between running members. Members notice at different times that another member has left or
@@ -348,15 +344,16 @@ static void alerts_no_leader(struct health *health, const struct presence *prese
     uint64_t after_ns = node_is_operational(health) ? 2 * health->options.election_timeout_ns : node_silence_ns(health);
     unsigned needed = presence->voters / 2 + 1;
 
-    if (presence->here < needed)
+    if (presence->here < needed) {
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
                      "Commands are refused: %u of %u voters %s available, %u %s needed", presence->here,
                      presence->voters, presence->here == 1 ? "is" : "are", needed, needed == 1 ? "is" : "are");
-    else
-        alerts_raise(
-            health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
-            "Commands are refused: this node reaches no leader; if that persists, check the network between the "
-            "nodes, and their disks");
+        return;
+    }
+
+    struct problem_text text = problem_fact("Commands are refused: this node reaches no leader");
+    problem_advise(&text, "if that persists, check the network between the nodes, and their disks");
+    alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns, &text);
 }
 
 /* --- O9: work that is stuck. A problem names the worst queue or type. --- */
@@ -392,11 +389,12 @@ static void alerts_failed_jobs(struct health *health, const struct application *
         text_append(others, sizeof others, ", and %s in other queues",
                     text_write_count(figures->totals.failed_jobs - worst->failed).text);
 
-    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0,
-                 "Queue %s has %s%s; fix the cause, then run `lockstep jobs --retry %s`, or discard the jobs with "
-                 "--drop: lockstep jobs %s --failed",
-                 worst->name, alerts_amount(worst->failed, "failed job", "failed jobs").text, others, worst->name,
-                 worst->name);
+    struct problem_text text = problem_fact("Queue %s has %s%s", worst->name,
+                                            alerts_amount(worst->failed, "failed job", "failed jobs").text, others);
+    problem_advise(&text, "fix the cause, then run `lockstep jobs --retry %s`, or discard the jobs with --drop",
+                   worst->name);
+    problem_suggest(&text, "lockstep jobs %s --failed", worst->name);
+    alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0, &text);
 }
 
 static void alerts_old_jobs(struct health *health, const struct overview_application *application)
@@ -417,11 +415,14 @@ static void alerts_old_jobs(struct health *health, const struct overview_applica
                     application->figures->totals.queues_left_out > 0 ? "At least " : "",
                     alerts_amount(stuck - 1, "other queue has", "other queues have").text);
 
-    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0,
-                 "Queue %s has %s, the oldest for %s%s; start a worker, such as `lockstep work %s --exec PROGRAM`, "
-                 "or see why the jobs do not finish: lockstep jobs %s",
-                 queue->name, alerts_amount(queue->jobs, "open job", "open jobs").text,
-                 text_about_duration(application->queues[oldest].age_ms).text, others, queue->name, queue->name);
+    struct problem_text text = problem_fact("Queue %s has %s, the oldest for %s%s", queue->name,
+                                            alerts_amount(queue->jobs, "open job", "open jobs").text,
+                                            text_about_duration(application->queues[oldest].age_ms).text, others);
+    problem_advise(&text,
+                   "start a worker, such as `lockstep work %s --exec PROGRAM`, or see why the jobs do not finish",
+                   queue->name);
+    problem_suggest(&text, "lockstep jobs %s", queue->name);
+    alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0, &text);
 }
 
 static void alerts_stopped_entities(struct health *health, const struct application *figures)
@@ -439,9 +440,11 @@ static void alerts_stopped_entities(struct health *health, const struct applicat
     if (stopped > worst->stopped)
         text_append(others, sizeof others, ", and %s of other types", text_write_count(stopped - worst->stopped).text);
 
-    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_ENTITIES_STOPPED, 0,
-                 "A fault has stopped %s of type %s%s: lockstep list %s --stopped",
-                 alerts_amount(worst->stopped, "entity", "entities").text, worst->name, others, worst->name);
+    struct problem_text text =
+        problem_fact("A fault has stopped %s of type %s%s", alerts_amount(worst->stopped, "entity", "entities").text,
+                     worst->name, others);
+    problem_suggest(&text, "lockstep list %s --stopped", worst->name);
+    alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_ENTITIES_STOPPED, 0, &text);
 }
 
 /* Adds hysteresis: under load a full state hovers around its limit, so a problem lasts until the state is 1 % below. */
@@ -581,9 +584,14 @@ void node_alerts_collect(struct health *health, const struct node_status *status
         alerts_links(health, peer);
     }
 
-    for (uint32_t i = 0; i < status->warning_count; i++)
-        if (status->warned[i].peer != NODE_WARNING_OWN)
-            alerts_raise(health, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
+    for (uint32_t i = 0; i < status->warning_count; i++) {
+        const struct node_warned *warned = &status->warned[i];
+        if (warned->peer == NODE_WARNING_OWN) continue;
+
+        struct problem_text text = {.parts = warned->parts};
+        text_append(text.line, sizeof text.line, "%s", status->warnings[i]);
+        alerts_raise_text(health, warned->peer, warned->code, 0, &text);
+    }
 
     if (health->identity.state == IDENTITY_COMPLETE && node_cluster_leader(health) == RAFT_MEMBERS_MAX)
         alerts_no_leader(health, presence);

@@ -74,6 +74,9 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / sizeof *ret->problems)
         return false;
 
+    const size_t parts_offset = c.bytes + c.problem_count * sizeof *ret->problems;
+    const bool has_parts = count - parts_offset >= c.problem_count * sizeof *ret->parts;
+
     /* The report is untrusted: enums index tables, and texts reach terminals and the dashboard. */
     if (c.problem_count > NODE_WARNINGS_MAX) c.problem_count = NODE_WARNINGS_MAX;
     if (c.state.role >= HEALTH_ROLES) c.state.role = ROLE_UNKNOWN;
@@ -89,9 +92,14 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     ret->health = c;
     memcpy(ret->problems, bytes + c.bytes, c.problem_count * sizeof *ret->problems);
     for (uint32_t i = 0; i < c.problem_count; i++) report_clean_problem(&ret->problems[i]);
+
+    /* problem_fields_of() checks the positions when they are used. */
+    memset(ret->parts, 0, sizeof ret->parts);
+    if (has_parts) memcpy(ret->parts, bytes + parts_offset, c.problem_count * sizeof *ret->parts);
     return true;
 }
 
+/* The size of the body up to the end of its last problem. */
 static size_t report_body_bytes(const struct report_body *body)
 {
     lk_assert(body->health.problem_count <= NODE_WARNINGS_MAX);
@@ -129,6 +137,7 @@ static void cluster_health_take(struct health *health, const struct transport_me
 
     node_backups_hear(&health->requests, body->health.figures.backups);
     memcpy(&view->latest, body, report_body_bytes(body));
+    memcpy(view->latest.parts, body->parts, sizeof body->parts);
     view->has_reported = view->is_heard = true;
     view->is_silent = false;
     view->heard_ns = health->now_ns;
@@ -139,7 +148,11 @@ static void cluster_health_send(struct health *health, unsigned peer, const stru
 {
     struct report_body *own = &health->cluster_health->of[health->options.self].latest;
     own->report = *report;
-    (void)node_send(&health->replication, peer, MESSAGE_REPORT, own, report_body_bytes(own), NULL, 0);
+
+    bool sends_parts = node_format_level(&health->replication) >= REPORT_PARTS_LEVEL;
+    size_t parts_bytes = sends_parts ? own->health.problem_count * sizeof *own->parts : 0;
+    (void)node_send(&health->replication, peer, MESSAGE_REPORT, own, report_body_bytes(own),
+                    (const uint8_t *)own->parts, parts_bytes);
 }
 
 void node_reports_send(struct health *health)

@@ -60,15 +60,20 @@ static_assert(sizeof(struct member_health) == 24 + 8 * RAFT_MEMBERS_MAX + 248 + 
 struct reported_problem {
     char name[PROBLEM_NAME_BYTES_MAX]; /* the code's text */
     uint64_t level, age_ms;
-    char line[NODE_WARNING_BYTES]; /* see node_warn() */
+    char line[NODE_WARNING_BYTES]; /* see problem_text.h */
 };
 static_assert(sizeof(struct reported_problem) == 560, "the size on the wire");
 
-/* The body of MESSAGE_REPORT. Only problem_count problems are sent. */
+/* From this format level on, a struct problem_parts for each problem follows the last problem. */
+enum { REPORT_PARTS_LEVEL = 400 };
+static_assert(sizeof(struct problem_parts) == 12, "the size on the wire");
+
+/* The body of MESSAGE_REPORT. Only problem_count elements of each array are sent. */
 struct report_body {
     struct report report;
     struct member_health health;
     struct reported_problem problems[NODE_WARNINGS_MAX];
+    struct problem_parts parts[NODE_WARNINGS_MAX]; /* of each problem's line; all zero = not sent */
 };
 
 /* This node's view of a member. All enums are in range, and all texts are printable. */

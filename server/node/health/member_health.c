@@ -320,7 +320,7 @@ static void health_status(const struct health *health, struct node_status *ret)
 
     struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
     size_t count = health->owner.warnings != NULL ? health->owner.warnings(health->owner.context, owners) : 0;
-    for (size_t i = 0; i < count; i++) node_warn(ret, owners[i].code, "%s", owners[i].line);
+    for (size_t i = 0; i < count; i++) node_warn_advising(ret, owners[i].code, owners[i].advice, "%s", owners[i].fact);
 
     for (size_t i = 0; i < sizeof limits / sizeof limits[0]; i++) {
         const struct queue_use *use = &gauges.queues[limits[i]];
@@ -367,11 +367,15 @@ static void health_list_problems(struct health *health, const struct node_status
         has[code] = true;
         own->health.state.effects |= (uint8_t)kind->effects;
 
+        const char *name = health->options.members[health->options.self].name;
+        const struct problem_text text = problem_with_name(status->warnings[i], status->warned[i].parts, name);
+        own->parts[own->health.problem_count] = text.parts;
+
         struct reported_problem *problem = &own->problems[own->health.problem_count++];
         *problem =
             (struct reported_problem){.level = kind->level, .age_ms = (health->now_ns - h->since_ns[code]) / NODE_MS};
         text_printable(problem->name, sizeof problem->name, kind->code, strlen(kind->code));
-        text_printable(problem->line, sizeof problem->line, status->warnings[i], strlen(status->warnings[i]));
+        text_printable(problem->line, sizeof problem->line, text.line, strlen(text.line));
     }
 
     memcpy(h->has, has, sizeof has);

@@ -20,7 +20,6 @@
  *             count.
  *   COMPLETE  the complete record, to a member or to a node that was admitted
  *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum bootstrap_refusal */
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -39,7 +38,7 @@ struct node_bootstrap {
     /* A member of an existing cluster has contacted this node. identity.has_heard is the durable copy. */
     bool heard;
     /* What must happen before this node belongs to a cluster; "" = this node has a cluster. */
-    char waits[NODE_WHY_BYTES_MAX];
+    struct problem_text waits;
     struct {
         bool answered; /* the peer belongs to no cluster and has heard of none */
         bool has_listened;
@@ -134,19 +133,13 @@ static void bootstrap_refuse(struct membership *membership, unsigned peer, enum 
 }
 
 /* Set what must happen before this node has a cluster, and log it if it is new. `status` and /readyz show it, too. */
-__attribute__((format(printf, 3, 4))) static void bootstrap_waits(struct membership *membership,
-                                                                  enum node_log_level level, const char *format, ...)
+static void bootstrap_waits(struct membership *membership, enum node_log_level level, const struct problem_text *text)
 {
-    char waits[sizeof membership->bootstrap->waits];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(waits, sizeof waits, format, args);
-    va_end(args);
+    if (strcmp(text->line, membership->bootstrap->waits.line) == 0) return;
 
-    if (strcmp(waits, membership->bootstrap->waits) == 0) return;
-    memcpy(membership->bootstrap->waits, waits, sizeof waits);
+    membership->bootstrap->waits = *text;
     membership->changed = true;
-    node_log(membership, level, "%s", waits);
+    node_log(membership, level, "%s", text->line);
 }
 
 /* Reports that `source` knows of the cluster. Whether this node is a member is not known yet. */
@@ -154,26 +147,30 @@ static void bootstrap_exists(struct membership *membership, enum node_log_level 
 {
     const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
-    bootstrap_waits(
-        membership, level,
-        "not admitted: %s has shown that cluster \"%s\" exists, and no other one is bootstrapped: lockstep member "
-        "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is permanently lost, empty "
-        "the data directory",
-        source, o->cluster, self->name, self->client, self->peer);
+
+    struct problem_text text = problem_fact(
+        "not admitted: %s has shown that cluster \"%s\" exists, and no other one is bootstrapped", source, o->cluster);
+    problem_advise(&text, "if that cluster is permanently lost, empty the data directory. Otherwise admit this node, "
+                          "with `member add` if it is new");
+    problem_suggest(&text, "lockstep member replace %s --client %s --peer %s", self->name, self->client, self->peer);
+    bootstrap_waits(membership, level, &text);
 }
 
 void node_bootstrap_begin(struct membership *membership)
 {
     membership->bootstrap->listen_rounds = NODE_BOOTSTRAP_LISTEN_NS / NODE_BOOTSTRAP_RETRY_NS;
     membership->bootstrap->heard = membership->identity.has_heard;
-    if (membership->bootstrap->heard)
+    if (membership->bootstrap->heard) {
         bootstrap_exists(membership, NODE_LOG_WARN, "a member");
-    else
-        bootstrap_waits(
-            membership, NODE_LOG_WARN,
-            "this node has an empty data directory, and has found no cluster \"%s\"; if the cluster had data, "
-            "mount that data or restore a backup. Begin a cluster only if it is new: lockstep cluster init",
-            membership->options.cluster);
+        return;
+    }
+
+    struct problem_text text = problem_fact("this node has an empty data directory, and has found no cluster \"%s\"",
+                                            membership->options.cluster);
+    problem_advise(&text,
+                   "if the cluster had data, mount that data or restore a backup. Begin a cluster only if it is new");
+    problem_suggest(&text, "lockstep cluster init");
+    bootstrap_waits(membership, NODE_LOG_WARN, &text);
 }
 
 /* I2: whether the first listed node may bootstrap the cluster now. */
@@ -219,15 +216,19 @@ static int bootstrap_store(struct membership *membership, enum identity_state st
     if (state == IDENTITY_COMPLETE) next.has_heard = false;
 
     int rc = identity_store(membership->directory, &next);
-    if (rc == 0)
+    if (rc == 0) {
         membership->identity = next;
-    else if (rc == LOCKSTEP_ENOSPC) /* the other nodes are asked again, and send this record again */
-        bootstrap_waits(membership, NODE_LOG_WARN,
-                        "%s: the disk is full, so the bootstrap record cannot be stored; free some space",
-                        membership->options.data_directory);
-    else
+    } else if (rc == LOCKSTEP_ENOSPC) {
+        /* Not fatal: the other nodes are asked again, and send this record again. */
+        struct problem_text text = problem_fact("%s: the disk is full, so the bootstrap record cannot be stored",
+                                                membership->options.data_directory);
+        problem_advise(&text, "free some space");
+        bootstrap_waits(membership, NODE_LOG_WARN, &text);
+    } else {
         node_fail(membership, rc, "%s: cannot store the bootstrap record: %s; repair the disk, then start again",
                   membership->options.data_directory, lockstep_error_text(rc));
+    }
+
     return rc;
 }
 
@@ -254,7 +255,7 @@ static void become_complete(struct membership *membership, const struct bootstra
     char why[NODE_WHY_BYTES_MAX];
     if (bootstrap_store(membership, IDENTITY_COMPLETE, record, joined) != 0) return;
 
-    membership->bootstrap->waits[0] = 0;
+    membership->bootstrap->waits.line[0] = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
     node_log(membership, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u", record->cluster,
              (unsigned long long)members->cluster_id, members->member_count);
@@ -453,16 +454,18 @@ static void bootstrap_refused(struct membership *membership, bool wiped)
     const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
     bootstrap_hear(membership);
+
+    struct problem_text text;
     if (wiped)
-        bootstrap_waits(
-            membership, NODE_LOG_WARN,
-            "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter: "
-            "lockstep member replace %s --client %s --peer %s",
-            o->cluster, self->name, self->name, self->client, self->peer);
+        text = problem_fact(
+            "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter",
+            o->cluster, self->name);
     else
-        bootstrap_waits(membership, NODE_LOG_INFO,
-                        "waiting to be admitted to cluster \"%s\": lockstep member add %s --client %s --peer %s",
-                        o->cluster, self->name, self->client, self->peer);
+        text = problem_fact("waiting to be admitted to cluster \"%s\"", o->cluster);
+
+    problem_suggest(&text, "lockstep member %s %s --client %s --peer %s", wiped ? "replace" : "add", self->name,
+                    self->client, self->peer);
+    bootstrap_waits(membership, wiped ? NODE_LOG_WARN : NODE_LOG_INFO, &text);
 }
 
 /* The coordinator records the answer of a fresh node. */
@@ -593,9 +596,10 @@ static uint64_t bootstrap_deadline_ns(const struct membership *membership)
 
 static void bootstrap_status(const struct membership *membership, struct node_status *ret)
 {
-    if (membership->bootstrap->waits[0] != 0)
-        node_warn(ret, membership->bootstrap->heard ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, "%s",
-                  membership->bootstrap->waits);
+    const struct node_bootstrap *b = membership->bootstrap;
+    if (b->waits.line[0] == 0) return;
+
+    node_warn_about(ret, NODE_WARNING_OWN, b->heard ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, &b->waits);
 }
 
 const struct membership_module node_bootstrap_module = {NODE_STATE(bootstrap), .deadline_ns = bootstrap_deadline_ns,

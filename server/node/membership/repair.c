@@ -40,7 +40,7 @@ struct node_repair {
     uint32_t patch_count;
     uint64_t repaired; /* entries and snapshots repaired since the start */
     uint64_t due_ns;   /* of the next iteration */
-    char why[NODE_WHY_BYTES_MAX];
+    struct problem_text why;
 };
 
 static const struct storage_patch *repair_patch_find(const struct node_repair *repair, raft_index index, uint32_t crc)
@@ -69,8 +69,7 @@ __attribute__((format(printf, 2, 3))) static void repair_explain(struct membersh
     va_start(arguments, format);
     vsnprintf(rest, sizeof rest, format, arguments);
     va_end(arguments);
-    snprintf(repair->why, sizeof repair->why, "%s in %.512s is corrupt%s", what, membership->options.data_directory,
-             rest);
+    repair->why = problem_fact("%s in %.512s is corrupt%s", what, membership->options.data_directory, rest);
 }
 
 static void repair_want_snapshot(struct membership *membership)
@@ -109,8 +108,8 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
     repair->needed = repair_snapshot_needed(repair, recovered);
     repair->wants_snapshot = false;
     repair->lacking_peers = 0;
-    repair_explain(membership, ": this node neither votes nor leads until another member has sent a good copy%s",
-                   entries ? "" : "; if no other member is left, restore a backup");
+    repair_explain(membership, ": this node neither votes nor leads until another member has sent a good copy");
+    if (!entries) problem_advise(&repair->why, "if no other member is left, restore a backup");
 
     /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
@@ -247,11 +246,10 @@ static void repair_chunk_take(struct membership *membership, const struct fetch_
     struct node_repair *repair = membership->repair;
     const char *donor = membership->options.members[chunk->peer].name;
     if (chunk->count == 0) {
-        repair_explain(
-            membership,
-            ", and %s has no snapshot yet that reaches entry %" PRIu64
-            "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
-            donor, repair->needed);
+        repair_explain(membership, ", and %s has no snapshot yet that reaches entry %" PRIu64, donor, repair->needed);
+        problem_advise(
+            &repair->why,
+            "if no member gets one, give the node an empty directory and run member replace, or restore a backup");
         return;
     }
 
@@ -260,18 +258,19 @@ static void repair_chunk_take(struct membership *membership, const struct fetch_
 
     struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
     int rc = storage_receive(repair->receiver, &is, chunk->head.offset, chunk->bytes, chunk->count);
-    if (rc == 0)
+    if (rc == 0) {
         repair_explain(membership,
                        ": this node neither votes nor leads until %s has sent a snapshot, %" PRIu64 " of %" PRIu64
                        " bytes have arrived",
                        donor, chunk->head.offset + chunk->count, is.bytes);
-    else if (rc == LOCKSTEP_ENOSPC)
-        repair_explain(membership, ", and there is no space left for a snapshot of %" PRIu64 " bytes; free some",
-                       is.bytes);
-    else if (rc == LOCKSTEP_ECORRUPT)
+    } else if (rc == LOCKSTEP_ENOSPC) {
+        repair_explain(membership, ", and there is no space left for a snapshot of %" PRIu64 " bytes", is.bytes);
+        problem_advise(&repair->why, "free some space");
+    } else if (rc == LOCKSTEP_ECORRUPT) {
         node_log(membership, NODE_LOG_WARN, "repair: the snapshot from %s is corrupt; it is asked for again", donor);
-    else
+    } else {
         repair_disk_failed(membership, rc);
+    }
 }
 
 static void snapshot_step(struct membership *membership)
@@ -393,7 +392,8 @@ static uint64_t repair_deadline_ns(const struct membership *membership)
 
 static void repair_status(const struct membership *membership, struct node_status *ret)
 {
-    if (membership->repair->opening) node_warn(ret, PROBLEM_REPAIRING, "%s", membership->repair->why);
+    if (membership->repair->opening)
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_REPAIRING, &membership->repair->why);
 }
 
 static void repair_close(struct membership *membership)

@@ -51,7 +51,7 @@ struct node_disk {
     enum trouble full; /* the last lack of space, seen at full_ns; TROUBLE_NONE = there is space again */
     uint64_t full_ns;
     struct install_progress install;
-    char why[NODE_WHY_BYTES_MAX]; /* the trouble as a sentence for people; "" = the disk works */
+    struct problem_text why; /* the description of the trouble; "" = the disk works */
 };
 
 void node_disk_persist(struct replication *replication, const struct raft_effects *fx)
@@ -161,54 +161,49 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
     struct node_disk *d = replication->disk;
     const struct node_options *o = &replication->options;
     const char *journal = o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
-    char why[NODE_WHY_BYTES_MAX] = "";
+    struct problem_text why = {.line = ""};
 
     switch (trouble) {
     case TROUBLE_NONE: break;
     case TROUBLE_LOG_FULL:
-        snprintf(why, sizeof why,
-                 "the disk is full: the log in %.512s cannot grow, so this node stores commands only while its ring "
-                 "and journal have space; free some space, and this node resumes automatically",
-                 o->data_directory);
+        why = problem_fact("the disk is full: the log in %.512s cannot grow, so this node stores commands only while "
+                           "its ring and journal have space",
+                           o->data_directory);
+        problem_advise(&why, "free some space, and this node resumes automatically");
         break;
     case TROUBLE_JOURNAL_FULL:
-        snprintf(
-            why, sizeof why,
-            "the disk is full: the journal in %.512s cannot be written, so this node refuses commands and casts no "
-            "vote; free some space, and this node resumes automatically",
-            journal);
+        why = problem_fact("the disk is full: the journal in %.512s cannot be written, so this node refuses commands "
+                           "and casts no vote",
+                           journal);
+        problem_advise(&why, "free some space, and this node resumes automatically");
         break;
     case TROUBLE_SNAPSHOT_FULL:
-        snprintf(why, sizeof why,
-                 "the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s; free "
-                 "that much, and this node resumes automatically",
-                 (unsigned long long)d->install.bytes, o->data_directory);
+        why =
+            problem_fact("the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s",
+                         (unsigned long long)d->install.bytes, o->data_directory);
+        problem_advise(&why, "free that much, and this node resumes automatically");
         break;
     case TROUBLE_JOURNAL_STALLED:
-        snprintf(
-            why, sizeof why,
-            "the disk of the journal in %.512s does not complete a write; until it does this node neither leads nor "
-            "votes",
-            journal);
+        why = problem_fact("the disk of the journal in %.512s does not complete a write", journal);
+        problem_advise(&why, "until it does this node neither leads nor votes");
         break;
     case TROUBLE_LOG_STALLED:
-        snprintf(why, sizeof why,
-                 "the disk of the log in %.512s does not complete a write; until it does this node gives leadership to "
-                 "others, and commands are refused once the ring is full",
-                 o->data_directory);
+        why = problem_fact("the disk of the log in %.512s does not complete a write", o->data_directory);
+        problem_advise(
+            &why, "until it does this node gives leadership to others, and commands are refused once the ring is full");
         break;
     }
 
-    if (strcmp(why, d->why) == 0) return;
-    if (why[0] != 0) {
-        if (d->why[0] == 0) d->since_ns = replication->now_ns;
-        node_log(replication, NODE_LOG_WARN, "%s", why);
+    if (strcmp(why.line, d->why.line) == 0) return;
+    if (why.line[0] != 0) {
+        if (d->why.line[0] == 0) d->since_ns = replication->now_ns;
+        node_log(replication, NODE_LOG_WARN, "%s", why.line);
     } else {
         node_log(replication, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
                  (unsigned long long)((replication->now_ns - d->since_ns) / NODE_MS));
     }
 
-    snprintf(d->why, sizeof d->why, "%s", why);
+    d->why = why;
     replication->changed = true;
 }
 
@@ -230,7 +225,7 @@ void node_disk_step(struct replication *replication, struct install_progress ins
     storage_status_read(replication->storage, &status);
     disk_measure(replication, &status);
     d->trouble = disk_trouble_judge(replication, &status);
-    if (d->trouble != TROUBLE_NONE || d->why[0] != 0) disk_trouble_say(replication, d->trouble);
+    if (d->trouble != TROUBLE_NONE || d->why.line[0] != 0) disk_trouble_say(replication, d->trouble);
 
     /* A node with a stalled journal can promise nothing. A leader first gets the time for a handover. */
     bool abstains = d->trouble == TROUBLE_JOURNAL_STALLED;
@@ -252,13 +247,14 @@ bool node_disk_abstains(const struct replication *replication)
 
 const char *node_disk_trouble(const struct replication *replication)
 {
-    return replication->disk->trouble != TROUBLE_NONE ? replication->disk->why : NULL;
+    return replication->disk->trouble != TROUBLE_NONE ? replication->disk->why.line : NULL;
 }
 
 static void disk_status(const struct replication *replication, struct node_status *ret)
 {
     enum problem_code code = replication->disk->full != TROUBLE_NONE ? PROBLEM_DISK_FULL : PROBLEM_DISK_STALLED;
-    if (replication->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", replication->disk->why);
+    if (replication->disk->trouble != TROUBLE_NONE)
+        node_warn_about(ret, NODE_WARNING_OWN, code, &replication->disk->why);
 }
 
 const struct replication_module node_disk_module = {NODE_STATE(disk), .status = disk_status};

@@ -51,7 +51,7 @@ struct node_peers {
     bool handshake_due;  /* likewise for this node's handshake */
     uint64_t look_ns;    /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
-    char moved[NODE_WHY_BYTES_MAX];
+    char moved[PROBLEM_LINE_BYTES];
 };
 
 const struct node_peer *node_peer_at(const struct replication *replication, unsigned number)
@@ -276,16 +276,19 @@ static void warn_of_claims(const struct replication *replication, struct node_st
         text_append(names, sizeof unknown, "%s%s", names[0] != 0 ? "," : "", claim->name);
     }
 
-    if (unknown[0] != 0)
-        node_warn(ret, PROBLEM_PEER_UNKNOWN,
-                  "this node refuses %s, which its log and file lack; add each one that is a member to the file, and "
-                  "restart the node",
-                  unknown);
-    if (removed[0] != 0)
-        node_warn(ret, PROBLEM_PEER_UNKNOWN,
-                  "this node refuses %s, which its log shows as removed; restart the node with --raft.trusted_peers "
-                  "and each one that is a member again",
-                  removed);
+    if (unknown[0] != 0) {
+        struct problem_text text = problem_fact("this node refuses %s, which its log and file lack", unknown);
+        problem_advise(&text, "add each one that is a member to the file, and restart the node");
+        problem_suggest(&text, "lockstep member list");
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_PEER_UNKNOWN, &text);
+    }
+
+    if (removed[0] != 0) {
+        struct problem_text text = problem_fact("this node refuses %s, which its log shows as removed", removed);
+        problem_advise(&text, "restart the node with --raft.trusted_peers and each one that is a member again");
+        problem_suggest(&text, "lockstep member list");
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_PEER_UNKNOWN, &text);
+    }
 }
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
@@ -601,7 +604,7 @@ static void presence_look(struct replication *replication)
 
 /* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
  * agree, or the member's addresses are not known. */
-static bool advise_move(const struct replication *replication, unsigned peer, char *ret, size_t ret_capacity)
+static bool advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret)
 {
     const struct node_peer *s = &replication->peers->table[peer];
     const struct storage_configuration *known = node_configuration_known(replication);
@@ -611,9 +614,9 @@ static bool advise_move(const struct replication *replication, unsigned peer, ch
     bool same_peer = strcmp(m->peer, s->said_peer) == 0;
     if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
 
-    snprintf(ret, ret_capacity, "%s is at %s, the cluster knows %s: lockstep member move %s --client %s --peer %s",
-             m->name, same_peer ? s->said_client : s->said_peer, same_peer ? m->client : m->peer, m->name,
-             s->said_client, s->said_peer);
+    *ret = problem_fact("%s is at %s, the cluster knows %s", m->name, same_peer ? s->said_client : s->said_peer,
+                        same_peer ? m->client : m->peer);
+    problem_suggest(ret, "lockstep member move %s --client %s --peer %s", m->name, s->said_client, s->said_peer);
     return true;
 }
 
@@ -621,16 +624,16 @@ static bool advise_move(const struct replication *replication, unsigned peer, ch
  * both log it. */
 static void moves_look(struct replication *replication)
 {
-    char text[sizeof replication->peers->moved];
+    struct problem_text text;
     bool leads = node_is_operational(replication) && raft_is_leader(replication->raft);
     replication->peers->moved[0] = 0;
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *s = &replication->peers->table[peer];
         bool is_self = peer == replication->options.self;
-        bool advised = (is_self || leads) && advise_move(replication, peer, text, sizeof text);
-        if (advised && !s->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text);
-        if (advised && is_self) memcpy(replication->peers->moved, text, sizeof text);
+        bool advised = (is_self || leads) && advise_move(replication, peer, &text);
+        if (advised && !s->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text.line);
+        if (advised && is_self) memcpy(replication->peers->moved, text.line, sizeof text.line);
         s->move_advised = advised;
     }
 }
@@ -955,10 +958,10 @@ static void warn_of_differences(const struct replication *replication, struct no
     for (uint32_t i = 0; i < known->member_count; i++) {
         const struct configuration_member *m = &known->members[i];
         unsigned peer = node_peer_of(replication, m->id);
-        char move[NODE_WHY_BYTES_MAX];
-        if (peer != RAFT_MEMBERS_MAX && advise_move(replication, peer, move, sizeof move)) {
+        struct problem_text move;
+        if (peer != RAFT_MEMBERS_MAX && advise_move(replication, peer, &move)) {
             node_warn_about(ret, peer == replication->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS,
-                            "%s", move);
+                            &move);
             continue;
         }
 

@@ -94,9 +94,9 @@ static uint64_t ticks_deadline_ns(const struct requests *requests)
 static void ticks_status(const struct requests *requests, struct node_status *ret)
 {
     if (ticks_follow_skip(requests) && requests->now_ns < requests->ticks->resume_ns)
-        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "a timer or a waiting message has broken the machine, so all of them wait for up to a minute; see "
-                  "`lockstep machine skip --list`, and upgrade to a fixed machine");
+        node_warn_advising(
+            ret, PROBLEM_MACHINE_DEGRADED, "see `lockstep machine skip --list`, and upgrade to a fixed machine",
+            "a timer or a waiting message has broken the machine, so all of them wait for up to a minute");
 }
 
 const struct requests_module node_ticks_module = {NODE_STATE(ticks), .deadline_ns = ticks_deadline_ns,

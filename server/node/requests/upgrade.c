@@ -389,10 +389,9 @@ static void upgrade_status(const struct requests *requests, struct node_status *
 
     if (node_format_level(&requests->replication) < requests->options.build.levels.max &&
         raft_is_leader(requests->raft))
-        node_warn(ret, PROBLEM_UPGRADE_OPEN,
-                  "the cluster writes format level %u; when all members will stay on this build, run `lockstep cluster "
-                  "finalize-upgrade`",
-                  node_format_level(&requests->replication));
+        node_warn_advising(ret, PROBLEM_UPGRADE_OPEN,
+                           "when all members will stay on this build, run `lockstep cluster finalize-upgrade`",
+                           "the cluster writes format level %u", node_format_level(&requests->replication));
 
     /* Do not suggest an upgrade to the configured plugin if the cluster has deliberately moved on from it. */
     bool is_rollback = requests->upgrade->has_used_configured ||

@@ -252,7 +252,8 @@ void node_status_read(struct node *node, struct node_status *ret)
     struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
     size_t count = node->owner.warnings != NULL ? node->owner.warnings(node->owner.context, owners) : 0;
     for (size_t i = 0; i < count; i++)
-        snprintf(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES, "%s", owners[i].line);
+        snprintf(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES, "%.255s; %.250s", owners[i].fact,
+                 owners[i].advice);
 }
 
 const struct overview *node_overview(struct node *node)

@@ -373,6 +373,14 @@ TEST(history_has_a_row_for_each_of_the_last_600_seconds)
 
 static void report_garbled(uint8_t *body, size_t *bytes)
 {
+    /* Claim that the last problem's fact is also its command. */
+    if (*bytes > offsetof(struct report_body, problems)) {
+        struct problem_parts parts;
+        memcpy(&parts, body + *bytes - sizeof parts, sizeof parts);
+        parts.command = parts.fact;
+        memcpy(body + *bytes - sizeof parts, &parts, sizeof parts);
+    }
+
     struct random *random = cluster_random(cluster);
     for (size_t at = sizeof(struct report), odds = random_between(random, 1, 20); at < *bytes; at++)
         if (random_below(random, at < offsetof(struct report_body, health.state) ? 40 : odds) == 0)
@@ -388,7 +396,7 @@ static void expect_printable(const char *text)
 
 TEST(hostile_report_yields_only_printable_text_and_plain_commands)
 {
-    static const struct node_owner_warning warning = {PROBLEM_ADDRESS_DIFFERS, "run: lockstep member move $(reboot)"};
+    static const struct node_owner_warning warning = {PROBLEM_ADDRESS_DIFFERS, "lockstep member move $(reboot)", NULL};
     begin();
     cluster_owner_warns(cluster, follower, &warning);
     sim_net_edit_reports(cluster_net(cluster), follower, report_garbled);
@@ -407,6 +415,52 @@ TEST(hostile_report_yields_only_printable_text_and_plain_commands)
         }
     }
     expect_healthy(CLUSTER_V1);
+}
+
+static const struct node_owner_warning punctuated = {PROBLEM_CERTIFICATE_EXPIRING,
+                                                     "this node has a; b: lockstep member list", "renew it"};
+
+TEST(punctuation_in_a_fact_is_not_mistaken_for_advice_or_a_command)
+{
+    begin();
+    cluster_owner_warns(cluster, follower, &punctuated);
+    cluster_run(cluster, 2000 * CLUSTER_MS);
+
+    const struct overview_problem *problem = shown(leader, PROBLEM_CERTIFICATE_EXPIRING);
+    ck_assert_str_eq(problem->text + strlen("n1"), " has a; b: lockstep member list.");
+    ck_assert_str_eq(problem->advice, "Renew it.");
+    ck_assert_str_eq(problem->command, "");
+}
+
+static void report_without_parts(uint8_t *body, size_t *bytes)
+{
+    struct member_health health;
+    memcpy(&health, body + offsetof(struct report_body, health), sizeof health);
+    *bytes -= health.problem_count * sizeof(struct problem_parts);
+}
+
+TEST(problem_from_the_previous_format_level_is_shown_whole)
+{
+    begin();
+    sim_net_edit_reports(cluster_net(cluster), follower, report_without_parts);
+    cluster_owner_warns(cluster, follower, &punctuated);
+    cluster_run(cluster, 2000 * CLUSTER_MS);
+
+    const struct overview_problem *problem = shown(leader, PROBLEM_CERTIFICATE_EXPIRING);
+    expect_words(problem->text, " has a; b: lockstep member list; renew it.");
+    ck_assert_str_eq(problem->command, "");
+}
+
+TEST(truncated_command_is_not_suggested)
+{
+    struct problem_text text = problem_fact("halted");
+    problem_suggest(&text, "lockstep machine skip 1234");
+    struct problem_fields fields = problem_fields_of(text.line, text.parts);
+    ck_assert_str_eq(fields.command, "lockstep machine skip 1234");
+
+    text.line[strlen(text.line) - 1] = 0;
+    fields = problem_fields_of(text.line, text.parts);
+    ck_assert_str_eq(fields.command, "");
 }
 
 TEST(problems_are_found_after_the_fields_of_a_newer_build)

@@ -291,19 +291,21 @@ static void clocks_set_back(bool on)
 
 static void certificate_old(bool on)
 {
-    static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_EXPIRING, "this node's certificate expires"};
+    static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_EXPIRING, "this node's certificate expires",
+                                                      NULL};
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
 static void plain_text(bool on)
 {
-    static const struct node_owner_warning warning = {PROBLEM_TLS_OPTIONAL, "clients need no TLS; require it"};
+    static const struct node_owner_warning warning = {PROBLEM_TLS_OPTIONAL, "clients need no TLS", "require it"};
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
 static void crl_old(bool on)
 {
-    static const struct node_owner_warning warning = {PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated"};
+    static const struct node_owner_warning warning = {PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated",
+                                                      NULL};
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
@@ -657,7 +659,7 @@ static const struct {
     {PROBLEM_SETTINGS_CHANGING, rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
     {PROBLEM_SETTINGS_DIFFER, file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
     {PROBLEM_RELOAD_FAILED, file_mistyped, LEVEL_WARN, 1,
-     "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
+     "nF keeps its previous permissions: a.toml:3:1: no such key; leave it out.|Fix the file"},
     {PROBLEM_BACKUP_STALLED, backup_silent, LEVEL_WARN, 1, "continuous backup has stored nothing for 5 min.|Check"},
     {PROBLEM_STOP_WAITS, wants_to_stop, LEVEL_OK, 1, "nF stops when the cluster can spare it.|"},
     {PROBLEM_READ_ONLY, started_read_only, LEVEL_WARN, 1, "nF"},

@@ -198,7 +198,7 @@ TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
     ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), -1);
     check_not_admitted(cluster, 0);
     ck_assert_int_eq(node_cluster_init(cluster_node(cluster, 0), NODE_INIT_AT_ONCE), LOCKSTEP_EEXIST);
-    check_says(cluster, 0, "If that cluster is permanently lost, empty the data directory");
+    check_says(cluster, 0, "if that cluster is permanently lost, empty the data directory");
     cluster_close(cluster);
 }
 
