@@ -10,7 +10,7 @@
 struct group_client {
     struct group group;
     const struct cli *cli;
-    int confirm_flag; /* that accepts the differences of a rejoin */
+    int confirm_flag; /* index of the flag that accepts the differences of a rejoin */
     bool is_quiet;    /* print no plan */
     struct group_progress progress;
     uint64_t began_ns;
@@ -19,7 +19,7 @@ struct group_client {
     /* For group_client.c. */
     uint64_t drawn_ns;
     struct lockstep_result result;
-    struct buffer reply; /* this member and the next: of a call by its path */
+    struct buffer reply; /* `reply` and `text` store the result of a call by path */
     char text[GROUP_WHY_BYTES];
     uint32_t link_count;
     struct group_link {
@@ -30,23 +30,32 @@ struct group_client {
 
 /* Read the group of the cluster at these endpoints; NULL = those of --to. Call group_client_close() in any case. */
 int group_client_open(const struct cli *cli, const char *endpoints, struct group_client **ret);
+
 /* The same, without reading anything. */
 int group_client_make(const struct cli *cli, struct group_client **ret);
 void group_client_close(struct group_client *client); /* takes NULL */
 
 /* The client for these endpoints. NULL = it cannot be opened; client->result then says why. */
 struct lockstep_client *group_client_link(struct group_client *client, const char *endpoints);
+
 /* The exit code for the return value of an operation of the group. */
 int group_client_exit(struct group_client *client, int error);
+
 /* The status of a node at these endpoints. Returns an error of errors.h, with the reason in client->group.why. */
 int group_client_status(struct group_client *client, const char *endpoints, struct lockstep_status *ret);
+
 /* Check the empty cluster at `endpoints`, and make it a shard of the group that was read at `known`. */
 int group_client_add(struct group_client *client, const char *known, const char *endpoints, uint32_t *ret_number);
-/* Read the shards that the cluster of `link` knows, also if its machine is halted. Their cluster ids are 0 then.
- * ret  static. `last` is 0 if the cluster is no shard, does not know that yet, or is fenced and so may be a copy */
+
+/* Read the shards that the cluster of `link` knows. This works even if the state machine is halted, but the cluster
+ * ids are then 0.
+ * *ret points to static memory. `last` is 0 if the cluster is not a shard, has not learned so yet, or is fenced and
+ * may therefore be a copy. */
 int group_client_find_shards(const struct cli *cli, struct lockstep_client *link, const struct shard_map **ret);
+
 /* Set cli->to to the endpoints of cli->shard. */
 int group_client_select_shard(struct cli *cli);
+
 /* The endpoints of --to, or of the environment. */
 const char *group_client_endpoints(const struct cli *cli);
 

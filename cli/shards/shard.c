@@ -31,11 +31,13 @@ static int shard_add(struct group_client *client)
     uint32_t number;
     int rc = group_client_add(client, group_client_endpoints(cli), cli->words[0], &number);
     if (rc != EXIT_OK) return rc;
+
     const char *endpoints = client->group.map.shards[number].endpoints;
     if (cli->json) {
         output_print(OUTPUT(ShardChanged, .outcome = "added", .shard = number, .endpoints = endpoints));
         return EXIT_OK;
     }
+
     printf("shard %" PRIu32 " is at %s\n", number, endpoints);
     if (number > last) printf("it has no buckets until you run '%s shard rebalance'\n", cli->program);
     return EXIT_OK;
@@ -44,12 +46,13 @@ static int shard_add(struct group_client *client)
 const struct command command_shard_add = {
     .name = "shard add",
     .words = "HOST:PORT",
-    .text = "make an empty cluster a further shard of the entities",
+    .text = "add an empty cluster as a new shard",
     .details =
         "  lockstep shard add 10.0.0.7:7401\n"
-        "HOST:PORT is a member of an empty cluster that runs the same machine. The cluster of --to becomes shard 1 "
-        "if it is no shard yet. The new shard gets the settings of the queues and the limits, but keeps its quota.\n"
-        "Exit: 5 if the cluster has entities, runs another file of the machine, has another time, or is a shard of "
+        "HOST:PORT is a member of an empty cluster that runs the same state machine. The cluster of --to becomes shard "
+        "1 "
+        "if it is not a shard yet. The new shard inherits the queue settings and the limits, but keeps its own quota.\n"
+        "Exit: 5 if the cluster has entities, runs a different plugin, has a skewed clock, or is a shard of "
         "another application.\n",
     .talks = true,
     .variant = SHARD_ADD,
@@ -64,6 +67,7 @@ static int shard_print_moves(struct group_client *client, int error)
     const uint64_t took_ns = cli_now_ns() - client->began_ns;
     int rc = group_client_exit(client, error);
     if (rc != EXIT_OK) return rc;
+
     if (client->cli->json) {
         output_print(OUTPUT(ShardsMoved, .buckets = progress->moved, .entities = progress->entities,
                             .seconds = (double)took_ns / 1e9,
@@ -85,19 +89,19 @@ static int shard_rebalance(struct group_client *client)
 
 const struct command command_shard_rebalance = {
     .name = "shard rebalance",
-    .text = "move buckets until all shards have equal shares",
-    .details = "First checks that all shards run the same file, agree on the time, and have space for the plan, which "
-               "it prints. "
-               "Buckets move a few at a time, while the application runs. A command for a moving bucket waits. If this "
-               "command is interrupted, the current move ends by itself; run the command again for the rest.\n"
-               "Exit: 5 if a check fails or a shard declines a bucket, 3 if a move has not ended within --timeout.\n",
+    .text = "distribute the buckets evenly across the shards",
+    .details =
+        "Checks that all shards run the same plugin, agree on the time and have enough quota, and prints the plan. "
+        "Buckets move a few at a time while the application runs. Commands for a moving bucket wait. If you "
+        "interrupt the rebalance, the current move still completes; run the command again for the rest.\n"
+        "Exit: 5 if a check fails or a shard declines a bucket, 3 if a move does not finish within --timeout.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
     .variant = SHARD_REBALANCE,
     .run = shard_run,
 };
 
-enum { UNPIN = 0, CANCEL = 0 }; /* places in the commands' tables of flags */
+enum { UNPIN = 0, CANCEL = 0 }; /* indexes in the flag tables of `move` and `remove` */
 
 static int shard_read_number(const struct cli *cli, int word, const char *noun, uint64_t max, uint64_t *ret)
 {
@@ -113,6 +117,7 @@ static int shard_move(struct group_client *client)
     if (shard_read_number(cli, 0, "bucket", BUCKETS - 1, &bucket) != EXIT_OK ||
         shard_read_number(cli, 1, "shard", SHARDS_MAX, &number) != EXIT_OK)
         return EXIT_USAGE;
+
     return shard_print_moves(
         client, group_place(&client->group, (uint32_t)bucket, (uint32_t)number, cli->values[UNPIN] == NULL));
 }
@@ -120,7 +125,7 @@ static int shard_move(struct group_client *client)
 const struct command command_shard_move = {
     .name = "shard move",
     .words = "BUCKET SHARD",
-    .text = "move one bucket to a shard, and keep it there",
+    .text = "move one bucket to a shard and pin it there",
     .details =
         "  lockstep shard move 784 2\n"
         "'lockstep shard list' shows the buckets of the busiest keys. The bucket is then pinned: 'lockstep shard "
@@ -139,16 +144,21 @@ static int shard_remove(struct group_client *client)
     const struct cli *cli = client->cli;
     uint64_t number;
     if (shard_read_number(cli, 0, "shard", SHARDS_MAX, &number) != EXIT_OK) return EXIT_USAGE;
+
     if (cli->values[CANCEL] != NULL) {
         int rc = group_client_exit(client, group_cancel_removal(&client->group, (uint32_t)number));
         if (rc == EXIT_OK)
             shard_print_outcome(cli, "active", "the shard stays; 'lockstep shard rebalance' gives it its share again");
         return rc;
     }
+
     int rc = shard_print_moves(client, group_remove(&client->group, (uint32_t)number));
-    /* SH15: within this time each running watch gets a bookmark after the shard's last position. */
-    if (rc == EXIT_OK) (void)nanosleep(&(struct timespec){1, 200000000}, NULL);
-    if (rc == EXIT_OK && !cli->json)
+    if (rc != EXIT_OK) return rc;
+
+    /* Wait before telling the operator to stop the nodes. Within this time, every running watch receives a bookmark
+     * past the shard's last position, and can then continue without the shard (SH15). */
+    (void)nanosleep(&(struct timespec){.tv_sec = 1, .tv_nsec = 200000000}, NULL);
+    if (!cli->json)
         printf("shard %" PRIu64 " is removed; stop its nodes once no client names them as its endpoints\n", number);
     return rc;
 }
@@ -157,14 +167,12 @@ const struct command command_shard_remove = {
     .name = "shard remove",
     .words = "NUMBER",
     .text = "move all buckets off a shard, and remove the shard",
-    .details =
-        "The other shards get equal shares of its buckets. If this command is interrupted, the shard is "
-        "'leaving'; run the command again, or take it back with --cancel. A removed shard only redirects clients.\n"
-        "Exit: as for 'lockstep shard rebalance'.\n",
+    .details = "The buckets are distributed across the other shards. If this command is interrupted, the shard is "
+               "'leaving'; run the command again, or undo it with --cancel. A removed shard only redirects clients.\n"
+               "Exit: as for 'lockstep shard rebalance'.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
-    .flags = (const struct cli_flag[]){[CANCEL] = {"cancel", NULL, "take back a removal that has not ended"},
-                                       {NULL, NULL, NULL}},
+    .flags = (const struct cli_flag[]){[CANCEL] = {"cancel", NULL, "cancel an unfinished removal"}, {NULL, NULL, NULL}},
     .variant = SHARD_REMOVE,
     .run = shard_run,
 };
@@ -173,8 +181,10 @@ const struct command command_shard_remove = {
 
 enum { CONFIRM, GIVE_UP };
 static const struct cli_flag rejoin_flags[] = {
-    [CONFIRM] = {"confirm", "CLUSTER", "accept all differences, without a question; the name of the cluster of --to"},
-    [GIVE_UP] = {"give-up", "N", "go on without this shard, which is lost and has no backup; its buckets begin empty"},
+    [CONFIRM] = {"confirm", "CLUSTER",
+                 "accept all differences without prompting; give the name of the cluster of --to"},
+    [GIVE_UP] = {"give-up", "N",
+                 "continue without this shard, which is lost and has no backup; its buckets start empty"},
     {NULL, NULL, NULL},
 };
 
@@ -184,19 +194,24 @@ static int shard_rejoin(struct group_client *client)
     int error = 0;
     uint64_t lost = 0;
     if (cli_number(client->cli, GIVE_UP, 1, SHARDS_MAX, &lost) != EXIT_OK) return EXIT_USAGE;
+
     client->confirm_flag = CONFIRM;
     for (int i = 0; error == 0 && i < client->cli->word_count; i++) error = group_locate(group, client->cli->words[i]);
-    /* SH17: if no shard remembers the later shards, their relays get the time to call. */
+
     bool are_all_fenced = error == 0, is_needed = false, differ = false;
     for (uint32_t number = 1; number <= group->map.last; number++) {
         are_all_fenced &= !shard_map_has(&group->map, number) || group->members[number].mode == SHARD_MODE_FENCED;
         is_needed |= group->members[number].mode == SHARD_MODE_FENCED || client->cli->word_count > 0;
     }
+
+    /* If every shard was restored, none remembers the shards that were added after the backup. Give the relays of
+     * such shards time to make contact, so that the rejoin detects them (SH17). */
     if (are_all_fenced) {
         fprintf(stderr, "waiting %d s for calls of shards that the backup lacks\n", RELAY_CALLS_WITHIN_MS / 1000);
         (void)nanosleep(&(struct timespec){.tv_sec = RELAY_CALLS_WITHIN_MS / 1000}, NULL);
         client->move_began_ns = cli_now_ns();
     }
+
     int rc = group_client_exit(client, error != 0 ? error : group_rejoin(group, (uint32_t)lost, &differ));
     if (rc == EXIT_OK && differ)
         shard_print_outcome(client->cli, "rejoined", "all shards serve, with these differences");
@@ -233,6 +248,7 @@ static int shard_run(struct cli *cli)
                                                          [SHARD_MOVE] = shard_move,
                                                          [SHARD_REMOVE] = shard_remove,
                                                          [SHARD_REJOIN] = shard_rejoin};
+
     struct group_client *client;
     int rc = group_client_open(cli, NULL, &client);
     if (rc == EXIT_OK) rc = runs[cli->command->variant](client);

@@ -22,25 +22,33 @@ int group_locate(struct group *group, const char *endpoints)
     const uint32_t number = group->scratch.self;
     if (rc != 0) return rc;
     if (number == 0 || group->scratch.group != group->map.group)
-        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is no shard of this application", endpoints);
+        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is not a shard of this application", endpoints);
+
     (void)shard_map_merge(&group->map, &group->scratch);
     if (!shard_map_has(&group->map, number) || !shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " was removed, or its endpoints are too long",
                           number);
+
     group->members[number].located = endpoints;
     return 0;
 }
 
 /* --- buckets --- */
 
+/* Whether exactly one shard serves the newest copy of the bucket, and the map does not contradict that. */
 static bool rejoin_is_in_order(const struct group *group, uint32_t number)
 {
     const struct group_bucket *bucket = &group->buckets[number];
     const struct bucket_owner *hint = &group->map.owners[number];
-    return bucket->is_served && !bucket->is_moving && bucket->copies == 1 && bucket->epoch == bucket->last_epoch &&
-           (hint->epoch < bucket->epoch || (hint->epoch == bucket->epoch && hint->shard == bucket->holder));
+
+    const bool has_one_owner = bucket->is_served && !bucket->is_moving && bucket->copies == 1;
+    const bool hint_agrees =
+        hint->epoch < bucket->epoch || (hint->epoch == bucket->epoch && hint->shard == bucket->holder);
+    return has_one_owner && bucket->epoch == bucket->last_epoch && hint_agrees;
 }
 
+/* The shard with the newest copy gets the bucket. A lost bucket goes to the owner in the map, or to the next shard
+ * that still exists. */
 static uint32_t rejoin_owner(const struct group *group, uint32_t number)
 {
     uint32_t owner = group->buckets[number].holder;
@@ -56,6 +64,7 @@ static void rejoin_list_buckets(struct buffer *to, const char *words, const bool
     for (uint32_t first = 0, end; first < BUCKETS; first = end + 1) {
         for (end = first; end < BUCKETS && is_chosen[end];) end++;
         if (end == first) continue;
+
         buffer_print(to, "%s %" PRIu32, before, first);
         if (end > first + 1) buffer_print(to, "-%" PRIu32, end - 1);
         before = ",";
@@ -63,7 +72,7 @@ static void rejoin_list_buckets(struct buffer *to, const char *words, const bool
     if (before != words) buffer_print(to, "\n");
 }
 
-/* A move that was under way loses nothing. */
+/* Describe the buckets that lose data. An interrupted move loses nothing, and is not listed. */
 static void rejoin_describe_buckets(const struct group *group, struct buffer *to)
 {
     bool is_lost[BUCKETS], goes_back[BUCKETS], has_left[BUCKETS];
@@ -73,6 +82,7 @@ static void rejoin_describe_buckets(const struct group *group, struct buffer *to
         goes_back[number] = bucket->holder != 0 && bucket->epoch < bucket->last_epoch;
         has_left[number] = bucket->copies > 0 && bucket->first_epoch < bucket->epoch;
     }
+
     rejoin_list_buckets(to, "buckets that are lost, and begin empty:", is_lost);
     rejoin_list_buckets(to, "buckets that go back to an older copy:", goes_back);
     rejoin_list_buckets(
@@ -80,13 +90,17 @@ static void rejoin_describe_buckets(const struct group *group, struct buffer *to
         "buckets that have moved on, and keep the effects of messages that their old shard has forgotten:", has_left);
 }
 
+/* Survey the buckets once no shard is packing, unpacking or deleting one. */
 static int rejoin_survey(struct group *group)
 {
     for (;;) {
         bool is_busy = false;
         int rc = group_survey(group);
         for (uint32_t number = 0; number < BUCKETS; number++) is_busy |= group->buckets[number].is_busy;
-        if (rc != 0 || !is_busy || (rc = group_wait(group)) != 0) return rc;
+        if (rc != 0 || !is_busy) return rc;
+
+        rc = group_wait(group);
+        if (rc != 0) return rc;
     }
 }
 
@@ -96,16 +110,21 @@ static int rejoin_assign_at(struct group *group, uint32_t shard, uint32_t number
     for (;;) {
         int rc = GROUP_CALL(group, shard, KIND_ASSIGN,
                             &(struct pb_bucket_owner){number, owner->epoch, (uint32_t)owner->shard});
-        if (rc != 0 || !group->response.assign_response.busy || (rc = group_wait(group)) != 0) return rc;
+        if (rc != 0 || !group->response.assign_response.busy) return rc;
+
+        rc = group_wait(group);
+        if (rc != 0) return rc;
     }
 }
 
-/* The owner comes first. So the newest copy also has the highest epoch if this run is interrupted. */
+/* Give a bucket one owner, with an epoch higher than any that a shard has seen. */
 static int rejoin_assign(struct group *group, uint32_t number)
 {
     struct bucket_owner *owner = &group->map.owners[number];
     *owner =
         (struct bucket_owner){MAX(owner->epoch, group->buckets[number].last_epoch) + 1, rejoin_owner(group, number)};
+
+    /* Tell the owner first, so that the newest copy has the highest epoch even if this run is interrupted. */
     int rc = rejoin_assign_at(group, (uint32_t)owner->shard, number);
     for (uint32_t shard = 1; rc == 0 && shard <= group->map.last; shard++)
         if (shard != owner->shard && shard_map_has(&group->map, shard)) rc = rejoin_assign_at(group, shard, number);
@@ -122,11 +141,12 @@ static int rejoin_buckets(struct group *group)
 
 /* --- the counts of messages --- */
 
+/* For consistent shards, confirmed <= handled <= sent holds for each pair of buckets (SH3). */
 struct counts {
     struct pair_counts {
         uint64_t sent, confirmed, handled;
     } pairs[BUCKETS][BUCKETS]; /* by the sending bucket, then by the receiving bucket */
-    /* By shard, for people. */
+    /* Totals by shard, for the report. */
     uint64_t lost[SHARDS_MAX + 1], forgotten[SHARDS_MAX + 1];
 };
 
@@ -164,13 +184,16 @@ static void rejoin_describe_counts(const struct group *group, struct counts *cou
     for (uint32_t from = 0; from < BUCKETS; from++)
         for (uint32_t to_bucket = 0; to_bucket < BUCKETS; to_bucket++) {
             const struct pair_counts *pair = &counts->pairs[from][to_bucket];
-            if ((pair->confirmed <= pair->handled && pair->handled <= pair->sent) ||
-                !rejoin_can_compare(group, from, to_bucket))
-                continue;
+            const bool is_consistent = pair->confirmed <= pair->handled && pair->handled <= pair->sent;
+            if (is_consistent || !rejoin_can_compare(group, from, to_bucket)) continue;
+
+            /* A restored receiver has lost messages that were confirmed. A restored sender has forgotten messages
+             * that were handled. */
             counts->lost[group->buckets[to_bucket].holder] += pair->confirmed - MIN(pair->confirmed, pair->handled);
             counts->forgotten[group->buckets[from].holder] += pair->handled - MIN(pair->handled, pair->sent);
             differs[from] = differs[to_bucket] = true;
         }
+
     for (uint32_t shard = 1; shard <= group->map.last; shard++) {
         if (counts->lost[shard] != 0)
             buffer_print(to, "shard %" PRIu32 " has lost %" PRIu64 " message%s that it had handled\n", shard,
@@ -181,10 +204,12 @@ static void rejoin_describe_counts(const struct group *group, struct counts *cou
                          "and may repeat that work\n",
                          shard, counts->forgotten[shard], counts->forgotten[shard] > 1 ? "s" : "");
     }
+
     rejoin_list_buckets(to, "buckets that have sent or received those messages:", differs);
 }
 
-/* Raise the counts that one bucket keeps. */
+/* Raise the counts of one bucket until they are consistent. Otherwise a receiver would wait forever for a lost
+ * message, or take new messages for duplicates. */
 static int rejoin_raise(struct group *group, uint32_t own, const struct counts *counts)
 {
     struct pb_pair_count raised[2 * BUCKETS], *end = raised;
@@ -194,39 +219,57 @@ static int rejoin_raise(struct group *group, uint32_t own, const struct counts *
         if (in->handled < in->confirmed)
             *end++ = (struct pb_pair_count){.from = other, .to = own, .handled = in->confirmed};
     }
-    for (const struct pb_pair_count *at = raised; at < end;
-         at += MIN(group->response.raise_counts_response.done, end - at)) {
+
+    /* A shard may process only a prefix of the list in one command. */
+    for (const struct pb_pair_count *at = raised; at < end;) {
         int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_RAISE_COUNTS,
                             &(struct pb_pair_counts){PB_ITEMS(at, (size_t)(end - at))});
         if (rc != 0) return rc;
+        at += MIN(group->response.raise_counts_response.done, end - at);
     }
     return 0;
 }
 
 /* --- comparing --- */
 
-/* Positions count only within one incarnation of a cluster. */
+/* Positions are comparable only within one incarnation of a cluster. Across incarnations, use log time. */
 static bool rejoin_is_later(const struct pb_origin *seen, const struct pb_origin *end)
 {
     return seen->cluster_id == end->cluster_id ? seen->position > end->position : seen->time_ns > end->time_ns;
 }
 
-/* Tell of each fenced shard whose state ends before a request that another shard has seen. */
+/* Read a shard's history into group->response. For a fenced shard, record where the restored state ends. */
+static int rejoin_read_history(struct group *group, uint32_t number, struct pb_origin *ends)
+{
+    int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
+    if (rc == 0 && group->members[number].mode == SHARD_MODE_FENCED) ends[number] = group->response.shard_history.own;
+    return rc;
+}
+
+/* Report each fenced shard that was restored to a point before a request that another shard has seen. */
 static int rejoin_describe_histories(struct group *group, struct buffer *to)
 {
     struct pb_origin ends[SHARDS_MAX + 1] = {{0}};
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!shard_map_has(&group->map, number)) continue;
+        int rc = rejoin_read_history(group, number, ends);
+        if (rc != 0) return rc;
+    }
+
+    /* The comparison needs the ends of all shards, so the histories are read a second time. */
     uint64_t seen_ns[SHARDS_MAX + 1] = {0};
-    for (int has_ends = 0; has_ends <= 1; has_ends++)
-        for (uint32_t number = 1; number <= group->map.last; number++) {
-            if (!shard_map_has(&group->map, number)) continue;
-            int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
-            if (rc != 0) return rc;
-            if (group->members[number].mode == SHARD_MODE_FENCED) ends[number] = group->response.shard_history.own;
-            for (struct pb_origin seen; has_ends && pb_next(&group->response.shard_history.seen, &seen);)
-                if (seen.shard <= SHARDS_MAX && ends[seen.shard].shard != 0 &&
-                    rejoin_is_later(&seen, &ends[seen.shard]))
-                    seen_ns[seen.shard] = MAX(seen_ns[seen.shard], seen.time_ns);
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!shard_map_has(&group->map, number)) continue;
+        int rc = rejoin_read_history(group, number, ends);
+        if (rc != 0) return rc;
+
+        for (struct pb_origin seen; pb_next(&group->response.shard_history.seen, &seen);) {
+            const bool is_from_fenced = seen.shard <= SHARDS_MAX && ends[seen.shard].shard != 0;
+            if (is_from_fenced && rejoin_is_later(&seen, &ends[seen.shard]))
+                seen_ns[seen.shard] = MAX(seen_ns[seen.shard], seen.time_ns);
         }
+    }
+
     for (uint32_t number = 1; number <= group->map.last; number++)
         if (seen_ns[number] != 0)
             buffer_print(
@@ -235,43 +278,54 @@ static int rejoin_describe_histories(struct group *group, struct buffer *to)
     return 0;
 }
 
-/* Write the differences as a text with a final zero. */
+/* Describe the differences between the shards as a NUL-terminated string. */
 static int rejoin_compare(struct group *group, struct counts *counts, struct buffer *to)
 {
     buffer_clear(to);
     for (uint32_t number = 1; number <= group->map.last; number++)
         if (group->members[number].is_given_up)
             buffer_print(to, "shard %" PRIu32 " does not answer, and is given up with all its entities\n", number);
+
     int rc = rejoin_survey(group);
     if (rc == 0) rc = rejoin_describe_histories(group, to);
     if (rc == 0) rc = rejoin_read_counts(group, counts);
     if (rc != 0) return rc;
+
     rejoin_describe_counts(group, counts, to);
     rejoin_describe_buckets(group, to);
     return buffer_append(to, "", 1) && !to->incomplete ? 0 : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
 }
 
-/* --- the whole --- */
+/* --- the steps of a rejoin --- */
+
+/* Whether a shard was given new endpoints, although another cluster still serves as that shard at the old ones. */
+static bool rejoin_original_runs(struct group *group, uint32_t number)
+{
+    const struct group_member *member = &group->members[number];
+    if (member->located == NULL || member->error != 0) return false;
+    if (group_read_one(group, group->map.shards[number].endpoints) != 0) return false;
+
+    return group->scratch.self == number && group->scratch.mode != SHARD_MODE_FENCED &&
+           group->answer.cluster_id != member->cluster_id;
+}
 
 /* Copies of running shards, such as those for a test, may only join each other. */
 static int rejoin_check_rivals(struct group *group)
 {
     uint32_t replaced = 0, shared = 0;
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        const struct group_member *member = &group->members[number];
-        if (member->located != NULL && member->error == 0 &&
-            group_read_one(group, group->map.shards[number].endpoints) == 0 && group->scratch.self == number &&
-            group->scratch.mode != SHARD_MODE_FENCED && group->answer.cluster_id != member->cluster_id)
-            replaced = number;
+        if (rejoin_original_runs(group, number)) replaced = number;
         if (shard_map_has(&group->map, number) && group->members[number].located == NULL) shared = number;
     }
+
     if (replaced == 0 || shared == 0) return 0;
     return group_fail(group, LOCKSTEP_EINVAL,
                       "the original of shard %" PRIu32 " still runs; stop it, or name a copy of shard %" PRIu32 " too",
                       replaced, shared);
 }
 
-/* SH17: a shard that was added after the backup has buckets that the restored shards have, too. */
+/* Fails while a shard that was added after the backup still serves. The restored shards own the same buckets, which
+ * would then have two owners (SH17). */
 static int rejoin_check_strangers(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
@@ -279,13 +333,15 @@ static int rejoin_check_strangers(struct group *group)
         if (!shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
         int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
         if (rc != 0) return rc;
+
         snprintf(endpoints, sizeof endpoints, "%.*s", WORD_WHOLE(group->response.shard_history.stranger));
         const struct shard_map *map = &group->scratch;
-        if (endpoints[0] != 0 && group_read_one(group, endpoints) == 0 && map->group == group->map.group &&
-            map->mode != SHARD_MODE_FENCED && map->self > group->map.last)
+        if (endpoints[0] == 0 || group_read_one(group, endpoints) != 0) continue;
+
+        if (map->group == group->map.group && map->mode != SHARD_MODE_FENCED && map->self > group->map.last)
             return group_fail(group, LOCKSTEP_EINVAL,
                               "the backup lacks shard %" PRIu32
-                              ", which still serves at %s; stop its nodes for good, and run this command again",
+                              ", which still serves at %s; stop its nodes permanently, and run this command again",
                               map->self, endpoints);
     }
     return 0;
@@ -296,17 +352,19 @@ static int rejoin_give_up(struct group *group, uint32_t number)
     struct shard *shard = &group->map.shards[number];
     uint32_t others = 0;
     for (uint32_t other = 1; other <= group->map.last; other++)
-        others += other != number && shard_map_has(&group->map, other);
+        if (other != number && shard_map_has(&group->map, other)) others++;
     if (!shard_map_has(&group->map, number) || group->members[number].error == 0 || others == 0)
-        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is no lost shard; see 'lockstep shard list'",
+        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is not a lost shard; see 'lockstep shard list'",
                           number);
+
     group->members[number].is_given_up = true;
     shard->status = SHARD_STATUS_REMOVED;
-    shard->last_position = UINT64_MAX; /* SH15 */
+    shard->last_position = UINT64_MAX; /* unknown, so earlier watches end with a gap (SH15) */
     return 0;
 }
 
-/* From now on no hint is made, no move is decided, and no message is handled or confirmed. */
+/* Put all shards on hold. A held shard creates no ownership hint, decides no move, and neither handles nor confirms
+ * a message, so the comparison stays valid. */
 static int rejoin_hold(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
@@ -316,6 +374,7 @@ static int rejoin_hold(struct group *group)
         if (rc != 0) return rc;
     }
     group_read_members(group);
+
     for (uint32_t number = 1; number <= group->map.last; number++)
         if (group->members[number].error != 0)
             return group_fail(group, group->members[number].error, "shard %" PRIu32 " has stopped answering; try again",
@@ -326,6 +385,7 @@ static int rejoin_hold(struct group *group)
 /* Release the shards that were serving before this run. An interrupted run may have changed the other shards. */
 static void rejoin_undo_hold(struct group *group)
 {
+    /* A failed release must not overwrite the error that is being reported. */
     char why[GROUP_WHY_BYTES];
     strcpy(why, group->why);
     for (uint32_t number = 1; number <= group->map.last; number++)
@@ -335,51 +395,67 @@ static void rejoin_undo_hold(struct group *group)
     strcpy(group->why, why);
 }
 
-/* Ends with all shards held, and with differences that the operator has accepted. */
+/* On success, all shards are held and the operator has accepted exactly the current differences. */
 static int rejoin_agree(struct group *group, struct counts *counts, bool *ret_differ)
 {
     struct buffer accepted, now;
     buffer_open(&accepted, INT32_MAX);
     buffer_open(&now, INT32_MAX);
+
+    /* Serving shards can change while the operator reads the report. Compare again under the hold, and ask again if
+     * the report has changed. */
     int rc = rejoin_compare(group, counts, &now);
     while (rc == 0 && !word_equals(word_of_buffer(&now), word_of_buffer(&accepted))) {
         const struct buffer spare = accepted;
         accepted = now;
         now = spare;
+
+        /* Do not keep the application on hold while waiting for a person. */
         rejoin_undo_hold(group);
         *ret_differ = buffer_count(&accepted) > 1;
         if (*ret_differ && !group->env.accepts(group->env.context, (const char *)buffer_bytes(&accepted)))
             rc = group_fail(
                 group, LOCKSTEP_ECLOSED,
-                "the shards are as they were; restore all of them to one restore point, or accept the differences");
+                "the shards are unchanged; restore all of them to one restore point, or accept the differences");
+
         if (rc == 0) rc = rejoin_hold(group);
         if (rc == 0) rc = rejoin_compare(group, counts, &now);
     }
+
     if (rc != 0) rejoin_undo_hold(group);
     buffer_close(&accepted);
     buffer_close(&now);
     return rc;
 }
 
-/* SH17: the clock orders the generations of two restores of the same backup. A shard that was given up gets an id that it never had. */
+/* Start a new generation of the map, with the current cluster ids and endpoints. */
 static int rejoin_record_clusters(struct group *group)
 {
     uint32_t asked = 1;
     while (!shard_map_has(&group->map, asked) && asked < group->map.last) asked++;
     int rc = GROUP_CALL(group, asked, KIND_READ_CLOCK, &(struct pb_empty){0});
     if (rc != 0) return rc;
+
+    /* Two restores of the same backup start from the same generation. The clock lets the later one win (SH17). */
     const uint64_t generation = MAX(shard_map_generation(&group->map) + 1, group->response.clock.time_ns / 1000000);
+
     for (uint32_t number = 1; number <= group->map.last; number++) {
         const struct group_member *member = &group->members[number];
         struct shard *shard = &group->map.shards[number];
-        const uint64_t cluster_id = member->is_given_up                  ? ~shard->cluster_id
-                                    : shard_map_has(&group->map, number) ? member->cluster_id
-                                                                         : shard->cluster_id;
+
+        /* An abandoned shard gets a false id, so that the other shards reject its requests if it comes back. */
+        uint64_t cluster_id = shard->cluster_id;
+        if (member->is_given_up)
+            cluster_id = ~shard->cluster_id;
+        else if (shard_map_has(&group->map, number))
+            cluster_id = member->cluster_id;
+
         if (cluster_id != shard->cluster_id || member->located != NULL)
             shard->version = generation * SHARD_VERSION_STEP;
         if (member->located != NULL) strcpy(shard->endpoints, member->located);
         shard->cluster_id = cluster_id;
     }
+
     return group_spread_map(group);
 }
 
@@ -387,10 +463,12 @@ int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ)
 {
     struct counts *counts = malloc(sizeof *counts);
     if (counts == NULL) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+
     group_read_members(group); /* at the endpoints of group_locate() */
     int rc = rejoin_check_rivals(group);
     if (rc == 0 && lost != 0) rc = rejoin_give_up(group, lost);
     if (rc == 0) rc = group_check_members(group);
+
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
         if (group->members[number].error != 0 && shard_map_has(&group->map, number))
             rc =
@@ -398,14 +476,19 @@ int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ)
                            "shard %" PRIu32 " does not answer; start or restore it, or name it with --give-up", number);
     if (rc == 0) rc = rejoin_check_strangers(group);
     if (rc == 0) rc = rejoin_agree(group, counts, ret_differ);
+
+    /* The shards are held and the operator has agreed. From here on, a failure leaves the shards held until the
+     * rejoin is repeated. */
     if (rc == 0) rc = rejoin_record_clusters(group);
     if (rc == 0) rc = rejoin_buckets(group);
     if (rc == 0) rc = rejoin_read_counts(group, counts);
     for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_raise(group, number, counts);
+
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
         if (shard_map_has(&group->map, number))
             rc = GROUP_CALL(group, number, KIND_RELEASE,
                             &(struct pb_release_request){group->members[number].cluster_id});
+
     free(counts);
     return rc;
 }

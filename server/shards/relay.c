@@ -32,15 +32,17 @@ struct slot {
     uint64_t cluster_id;
     enum pb_kind kind;
     struct buffer request; /* the next one, or the one that was sent */
-    /* A batch that broke the machine, and its messages that are still to be delivered one by one. */
+    /* A batch that the receiver could not apply, and the messages that remain to be delivered one by one. */
     struct buffer batch;
     struct pb_batch rest;
 };
 
 struct relay {
     bool is_woken;
-    uint32_t slot_count; /* that were ever used */
-    uint64_t poller_ns, gossip_ns, turn, start;
+    uint32_t slot_count;           /* one more than the highest slot ever used */
+    uint64_t poller_ns, gossip_ns; /* when the next poll and the next exchange of maps are due */
+    uint64_t turn;                 /* selects the shard for that exchange */
+    uint64_t start;                /* the pair of buckets at which the outbox is read first */
     struct slot slots[RELAY_SLOTS];
 };
 
@@ -68,6 +70,7 @@ static struct buffer *slot_prepare(struct slot *slot, bool is_at_home, enum pb_k
 {
     if (slot->request.limit_bytes == 0) buffer_open(&slot->request, LOCKSTEP_MESSAGE_BYTES_MAX);
     buffer_clear(&slot->request);
+
     slot->kind = kind;
     slot->is_at_home = is_at_home;
     slot->state = SLOT_READY;
@@ -77,8 +80,11 @@ static struct buffer *slot_prepare(struct slot *slot, bool is_at_home, enum pb_k
 static void slot_end_task(struct relay *relay, struct slot *slot, bool has_progressed, uint64_t now_ns)
 {
     slot->state = SLOT_IDLE;
+
+    /* Back off exponentially while tasks make no progress. */
     slot->pause_ms = has_progressed ? 0 : MIN(2 * slot->pause_ms + 1, (uint32_t)PAUSE_MS_MAX);
     slot->idle_until_ns = now_ns + slot->pause_ms * MS_NS;
+
     buffer_close(&slot->batch);
     slot->rest = (struct pb_batch){0};
     relay->is_woken |= has_progressed;
@@ -94,21 +100,26 @@ static bool slot_deliver_next(struct slot *slot)
     return true;
 }
 
-/* SH5: the other shard cannot apply the slot's command. Returns false if there is no smaller command to try. */
+/* The receiver cannot apply the slot's command, which would block all later traffic. Prepare a smaller command
+ * instead. Returns false if there is none. */
 static bool slot_try_less(struct slot *slot, bool is_too_big)
 {
     union pb_any sent;
     if (!pb_read_as(pb_method_of(slot->kind)->request, word_of_buffer(&slot->request), &sent)) return false;
+
     if (slot->kind == KIND_IMPORT && !sent.offer.broken) {
+        /* Without the chunk, the receiver can still decline the bucket, which ends the move. */
         sent.offer.broken = true;
         sent.offer.chunk = word_of("");
         pb_append(slot_prepare(slot, false, KIND_IMPORT), &sent.offer);
     } else if (slot->kind == KIND_DELIVER && buffer_count(&slot->batch) == 0) {
+        /* Isolate the failing message. `rest` points into the request, so the slot keeps that buffer. */
         slot->batch = slot->request;
         slot->request = (struct buffer){0};
         slot->rest = sent.batch;
         return slot_deliver_next(slot);
     } else if (slot->kind == KIND_DELIVER && !sent.batch.broken && !is_too_big) {
+        /* This single message fails. Protobuf merges concatenated messages, so appending sets the flag. */
         pb_append(&slot->request, &(struct pb_batch){.broken = true});
         slot->state = SLOT_READY;
     } else {
@@ -119,18 +130,22 @@ static bool slot_try_less(struct slot *slot, bool is_too_big)
 
 static void slot_answered(struct relay *relay, struct slot *slot, const struct lockstep_result *result, uint64_t now_ns)
 {
-    bool is_refused = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED;
+    bool is_rejected = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED;
     struct pb_relay_step step;
+
     if (slot->kind == KIND_COMPARE && slot->cluster_id != 0 && result->error != 0) {
-        slot->cluster_id = 0; /* SH17: a restored shard may be at the same endpoints, with another id */
+        /* A restored shard may be at the same endpoints with another id. Retry without the id (SH17). */
+        slot->cluster_id = 0;
         slot->state = SLOT_READY;
-    } else if (is_refused || result->error == LOCKSTEP_ETOOBIG) {
-        if (!slot_try_less(slot, !is_refused)) slot_end_task(relay, slot, false, now_ns);
+    } else if (is_rejected || result->error == LOCKSTEP_ETOOBIG) {
+        if (!slot_try_less(slot, !is_rejected)) slot_end_task(relay, slot, false, now_ns);
     } else if (result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &step)) {
         slot_end_task(relay, slot, false, now_ns);
     } else if (pb_method_of(step.kind) != NULL && pb_method_of(step.kind)->permission == PERMISSION_SHARD) {
-        buffer_append(slot_prepare(slot, slot->is_at_home == step.stays, step.kind), step.request.text,
-                      step.request.bytes);
+        /* The reply contains the next request. The permission check keeps a shard from making the relay call
+         * arbitrary methods. */
+        const bool is_at_home = step.stays ? slot->is_at_home : !slot->is_at_home;
+        buffer_append(slot_prepare(slot, is_at_home, step.kind), step.request.text, step.request.bytes);
     } else if (!slot_deliver_next(slot)) {
         slot_end_task(relay, slot, step.progressed, now_ns);
     }
@@ -138,22 +153,33 @@ static void slot_answered(struct relay *relay, struct slot *slot, const struct l
 
 /* --- the poller --- */
 
+/* The slot for a task, among the slots of the task's shard. */
+static uint32_t poller_slot_offset(const struct pb_relay_task *task)
+{
+    switch (task->kind) {
+    case KIND_READ_OUTBOX: return SLOT_MESSAGES;
+    case KIND_READ_CHUNK: return SLOT_BUCKET + task->chunk.bucket % MOVES_AT_ONCE;
+    default: return SLOT_MAP;
+    }
+}
+
+/* Start a task unless the slot is busy or backing off. A later poll lists an unfinished task again. */
 static void poller_begin_task(struct relay *relay, const struct pb_relay_task *task, uint64_t now_ns)
 {
     const uint32_t shard = task->shard.number;
-    const uint32_t number =
-        shard * SHARD_SLOTS + (task->kind == KIND_READ_OUTBOX  ? SLOT_MESSAGES
-                               : task->kind == KIND_READ_CHUNK ? SLOT_BUCKET + task->chunk.bucket % MOVES_AT_ONCE
-                                                               : SLOT_MAP);
     if (shard == 0 || shard > SHARDS_MAX) return;
+
+    const uint32_t number = shard * SHARD_SLOTS + poller_slot_offset(task);
     struct slot *slot = &relay->slots[number];
     relay->slot_count = MAX(relay->slot_count, number + 1);
     if (slot->state != SLOT_IDLE || now_ns < slot->idle_until_ns) return;
+
     free(slot->endpoints);
     slot->endpoints = strndup(task->shard.endpoints.text, task->shard.endpoints.bytes);
     slot->cluster_id = task->shard.cluster_id;
     relay->start = (relay->start + START_STEP) % (BUCKETS * BUCKETS);
     if (slot->endpoints == NULL) return;
+
     if (task->kind == KIND_READ_OUTBOX)
         pb_append(slot_prepare(slot, true, task->kind),
                   &(struct pb_read_outbox_request){shard, (uint32_t)relay->start, false});
@@ -166,14 +192,22 @@ static void poller_begin_task(struct relay *relay, const struct pb_relay_task *t
 static void poller_answered(struct relay *relay, const struct lockstep_result *result, uint64_t now_ns)
 {
     struct pb_list_tasks_response response;
-    bool is_read = result->error == 0 && result->code == 0 && pb_read(result_reply(result), &response),
-         has_work = false;
+    const bool is_read = result->error == 0 && result->code == 0 && pb_read(result_reply(result), &response);
+
+    bool has_work = false;
     for (struct pb_relay_task task; is_read && pb_next(&response.tasks, &task);) {
         poller_begin_task(relay, &task, now_ns);
         has_work |= task.kind != KIND_GOSSIP;
     }
+
     relay->slots[POLLER].state = SLOT_IDLE;
-    const uint64_t pause_ms = has_work ? POLLER_BUSY_MS : result->error != 0 ? PAUSE_MS_MAX : RELAY_GOSSIP_MS;
+
+    /* An idle relay polls rarely, because new work raises an event. */
+    uint64_t pause_ms = RELAY_GOSSIP_MS;
+    if (has_work)
+        pause_ms = POLLER_BUSY_MS;
+    else if (result->error != 0)
+        pause_ms = PAUSE_MS_MAX;
     relay->poller_ns = now_ns + pause_ms * MS_NS;
 }
 
@@ -181,6 +215,8 @@ static void poller_ask(struct relay *relay, uint64_t now_ns)
 {
     struct buffer *request = slot_prepare(&relay->slots[POLLER], true, KIND_LIST_TASKS);
     relay->is_woken = false;
+
+    /* A request with a turn also asks for an exchange of maps. */
     if (now_ns < relay->gossip_ns) return;
     relay->gossip_ns = now_ns + RELAY_GOSSIP_MS * MS_NS;
     pb_append(request, &(struct pb_list_tasks_request){++relay->turn});
@@ -191,11 +227,13 @@ static void poller_ask(struct relay *relay, uint64_t now_ns)
 bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
 {
     if (relay_due_ns(relay) <= now_ns) poller_ask(relay, now_ns);
+
     for (uint32_t number = 0; number < relay->slot_count; number++) {
         struct slot *slot = &relay->slots[number];
         if (slot->state == SLOT_READY && slot->request.incomplete)
             relay_answered(relay, number, &(struct lockstep_result){.error = LOCKSTEP_ENOMEM}, now_ns);
         if (slot->state != SLOT_READY) continue;
+
         slot->state = SLOT_SENT;
         *ret = (struct relay_request){.slot = number,
                                       .shard = slot->is_at_home ? 0 : number / SHARD_SLOTS,

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* relay.h - the decisions of a relay, which carries messages and buckets from its *home* shard to other shards. No I/O and no
- * clock: the caller sends the requests, and hands in the results. One thread.
+/* relay.h - the logic of a relay, which carries messages and buckets from its *home* shard to other shards. This
+ * module has no I/O and no clock: the caller sends the requests and reports the results. Thread: one.
  *
- * A relay keeps nothing that matters, and every request may be lost, late or repeated. So any number of relays may run for a
- * shard. Queries must be linearizable. Rule, worded in statemachine/runtime/entities/README.md: SH5 relay-has-no-state. */
+ * A relay has no durable state, and every request may be lost, delayed or repeated. Any number of relays may
+ * therefore run for one shard (SH5). The caller must send queries as linearizable reads. */
 #ifndef LOCKSTEP_SERVER_SHARDS_RELAY_H
 #define LOCKSTEP_SERVER_SHARDS_RELAY_H
 
@@ -13,7 +13,8 @@ enum {
     RELAY_SLOTS = (2 + MOVES_AT_ONCE) * (SHARDS_MAX + 1),
     RELAY_DEADLINE_MS = 5000, /* of each request */
     RELAY_GOSSIP_MS = 2000,
-    /* SH17: a relay reaches a restored shard within this time, because the relay first tries the cluster that it expects. */
+    /* The time within which a relay reaches a restored shard. The request to the old cluster id has to fail
+     * first (SH17). */
     RELAY_CALLS_WITHIN_MS = 2 * RELAY_GOSSIP_MS + RELAY_DEADLINE_MS,
 };
 
@@ -34,11 +35,14 @@ void relay_close(struct relay *relay); /* takes NULL */
 
 /* Take a request that is to be sent now. false = there is none. Each request needs exactly one relay_answered(). */
 bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret);
+
 /* Only the error, the code and the reply of the result count. Out of memory counts as a failed request. */
 void relay_answered(struct relay *relay, uint32_t slot, const struct lockstep_result *result, uint64_t now_ns);
+
 /* Call this for the home shard's EVENT_RELAY. */
 void relay_wake(struct relay *relay);
-/* When relay_next() has a request although no result and no event has come; UINT64_MAX = never. */
+
+/* When to call relay_next() if no result or event arrives earlier; UINT64_MAX = never. */
 uint64_t relay_due_ns(const struct relay *relay);
 
 #endif

@@ -390,7 +390,7 @@ class Commands(ShardsCase):
         closed.environment = {"LOCKSTEP_ALLOW_SHARDS": "false"}
         closed.start()
         closed.status_now()
-        self.assertIn("write allow_shards = true", self.shards.run("shard", "add", closed.client_endpoint)[2])
+        self.assertIn("set allow_shards = true", self.shards.run("shard", "add", closed.client_endpoint)[2])
         self.assertEqual(len(self.shards.objects("shard", "list")), 2)
 
 

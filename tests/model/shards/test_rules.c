@@ -593,7 +593,7 @@ TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itse
     OK(PAY(0, 1, WAY_PLAIN));
     backup_restore(0, backup_take(0));
     FAILS(rig_rejoin(), "shard 2: is down");
-    FAILS(group_rejoin(rig_group(), 1, &(bool){false}), "no lost shard");
+    FAILS(group_rejoin(rig_group(), 1, &(bool){false}), "not a lost shard");
     ck_assert_int_eq(group_rejoin(rig_group(), 2, &(bool){false}), LOCKSTEP_ECLOSED);
     HAS(rig.differences, "shard 2 does not answer, and is given up");
     rig.accepts_differences = true;
