@@ -17,20 +17,25 @@ enum { PAST_IS_FOUND = 1 };
 
 int past_point_read(const struct cli *cli, const char *what, const char *text, struct backup_until *ret)
 {
-    ret->kind = text_parse_u64(text, &ret->value)    ? BACKUP_UNTIL_POSITION
-                : text_parse_time(text, &ret->value) ? BACKUP_UNTIL_TIME
-                                                     : BACKUP_UNTIL_END;
+    if (text_parse_u64(text, &ret->value))
+        ret->kind = BACKUP_UNTIL_POSITION;
+    else if (text_parse_time(text, &ret->value))
+        ret->kind = BACKUP_UNTIL_TIME;
+    else
+        ret->kind = BACKUP_UNTIL_END;
+
     if (ret->kind != BACKUP_UNTIL_END || strcmp(text, "end") == 0) return EXIT_OK;
     return cli_fail(cli, EXIT_USAGE, what, "give a position, a time such as 2031-05-17T09:30:00Z, or the word end",
                     "'%.60s' is neither a position nor a time", text);
 }
 
-/* Replace the time in *context by that of the first command which is not earlier, and set the position. */
+/* Stop at the first command at or after the time in *context, and store that command's position and time there. */
 static int past_find_time_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct child_stamp *stamp = context;
     (void)entry;
     if (header->count == 0 || header->time_ns < stamp->time_ns) return 0;
+
     *stamp = (struct child_stamp){.position = header->first_position, .time_ns = header->time_ns};
     return PAST_IS_FOUND;
 }
@@ -39,6 +44,7 @@ static int past_find_time(struct past *past, uint64_t time_ns, struct child_stam
 {
     char why[BACKUP_WHY_BYTES];
     *ret = (struct child_stamp){.position = past->end, .time_ns = time_ns};
+
     backup_plan_begin_before(&past->plan, &past->range, (struct backup_until){BACKUP_UNTIL_TIME, time_ns});
     const struct backup_sink sink = {.context = ret, .entry = past_find_time_on_entry};
     const int rc = backup_plan_read(&past->plan, &sink, why, sizeof why);
@@ -50,17 +56,22 @@ int past_position_of(struct past *past, const char *what, struct backup_until po
     const struct cli *cli = past->prompt.cli;
     struct child_stamp found = {.position = point.kind == BACKUP_UNTIL_END ? past->end : point.value};
     const bool is_time = point.kind == BACKUP_UNTIL_TIME;
+
     if (!is_time && found.position == 0) return cli_fail(cli, EXIT_USAGE, what, "", "positions are counted from 1");
-    if (is_time ? point.value < past->range.from.time_ns : found.position < past->first)
+
+    const bool is_too_early = is_time ? point.value < past->range.from.time_ns : found.position < past->first;
+    if (is_too_early)
         return cli_fail(cli, EXIT_REFUSED, what,
                         past->plan.is_folder
                             ? "'backup verify --list' shows what the folder has; 'backup follow --keep' keeps more"
                             : "a cluster drops the log before its snapshot; to keep the past, run 'lockstep backup "
                               "follow', and replay its folder",
                         "that is before the snapshot; the first command that can be reached is %" PRIu64, past->first);
+
     if (!is_time && found.position > past->end)
         return cli_fail(cli, EXIT_REFUSED, what, "the word end means the state after that command",
                         "the last command is %" PRIu64, past->end - 1);
+
     const int code = is_time ? past_find_time(past, point.value, &found) : EXIT_OK;
     *ret = found.position;
     return code;
@@ -69,9 +80,12 @@ int past_position_of(struct past *past, const char *what, struct backup_until po
 int past_print_range(struct past *past)
 {
     const struct archive_range *range = &past->range;
+
+    /* A log without a snapshot has no start time, so use the time of the first command. */
     struct child_stamp first = {.time_ns = range->from.time_ns};
     const int code = first.time_ns == 0 ? past_find_time(past, 0, &first) : EXIT_OK;
     if (code != EXIT_OK) return code;
+
     if (past->prompt.cli->json)
         output_print(OUTPUT(ReplayedRange, .kind = "range", .first_position = past->first,
                             .last_position = past->end - 1, .first_time_ns = first.time_ns,
@@ -98,13 +112,17 @@ int past_seek(struct past *past, log_position position)
 int past_fail(struct past *past, int error)
 {
     const struct child_process *child = past->replay.child;
+
+    /* ECORRUPT can mean a bad backup or a failed state machine. A version that cannot even restore its own snapshot
+     * counts as a bad backup. */
     const bool has_failed = error == LOCKSTEP_ECORRUPT && child->pid == 0 && child->machine != NULL &&
                             (child->status.started || child->machine == past->replay.substitute);
     if (!has_failed) return offline_fail(past->prompt.cli, error, past->replay.why);
     if (child->status.call.kind != CALL_APPLY)
         return cli_fail(past->prompt.cli, EXIT_FAILED, past->prompt.cli->command->name, "", "%s", past->replay.why);
-    past->guilty = past->replay.position;
-    past_print(past, "fails", past->guilty, NULL, "the machine fails in this command: %s",
+
+    past->culprit = past->replay.position;
+    past_print(past, "fails", past->culprit, NULL, "the machine fails in this command: %s",
                child_process_explain(child));
     return EXIT_FAILED;
 }
@@ -128,31 +146,34 @@ void past_write_result(struct past *past, const struct interaction *interaction,
     size_t bytes;
     FILE *file = open_memstream(&text, &bytes);
     if (file == NULL) kit_out_of_memory();
+
     (void)prompt_print(file, &(struct cli){.json = false}, &past->prompt.runner, interaction, 0, why);
     if (fclose(file) != 0) kit_out_of_memory();
     kit_append(to, (struct word){text, bytes > 0 ? bytes - 1 : 0});
     free(text);
 }
 
-/* The request of a machine's own method becomes JSON. */
+/* Prepare a command for display. A request for the state machine's own service becomes JSON. */
 static struct shown_command past_show_command(const struct machine_under_test *machine, const struct command_view *view)
 {
     struct shown_command shown = show_command(view->header.kind, word_of_bytes(view->payload, view->header.bytes));
-    const struct service_method *method = view->header.kind == COMMAND_CALL
-                                              ? service_table_find(machine->service, lockstep_text(shown.method), false)
-                                              : NULL;
+    if (view->header.kind != COMMAND_CALL) return shown;
+
+    const struct service_method *method = service_table_find(machine->service, lockstep_text(shown.method), false);
     if (method != NULL) shown.payload = call_request_to_json(machine, method, shown.payload);
     return shown;
 }
 
-/* As far as possible, the text is a line of the prompt. */
+/* Print a command in the syntax of the prompt where possible, so that the user can copy the line. */
 static void past_print_command(const struct replay_command *command, struct shown_command shown)
 {
     const struct command_view *view = &command->view;
     const uint32_t kind = view->header.kind;
     struct pb_ask_request ask;
+
     printf("%" PRIu64 "  %s  ", view->position, offline_time(command->entry.time_ns));
     if (view->client[0] != 0) printf("@%s ", view->client);
+
     if (!command_is_for_machine(kind)) {
         printf("(%s)", show_command_kind(kind));
     } else if ((kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR) &&
@@ -177,10 +198,12 @@ void past_print(struct past *past, const char *kind, log_position position, Outp
     va_start(arguments, format);
     vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
+
     struct replay_command command;
     const bool has_command = position != 0 && replay_find(&past->replay, position, &command);
     const struct shown_command shown =
         has_command ? past_show_command(past->replay.child->machine, &command.view) : (struct shown_command){0};
+
     show_replay_progress(NULL, 0, 0);
     if (past->prompt.cli->json) {
         if (finding == NULL) finding = OUTPUT(Replayed, .kind = NULL);

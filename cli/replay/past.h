@@ -15,7 +15,7 @@ struct past {
     struct archive_range range;
     log_position first, end; /* of the first command that can be reached or is wanted, and after the last */
     log_position until;      /* a search ends before this position */
-    log_position guilty;     /* the command that a search has found, or in which the machine has failed; 0 = none */
+    log_position culprit;    /* the command that a search has found, or in which the machine has failed; 0 = none */
     struct replay replay;
 };
 
@@ -30,7 +30,7 @@ int past_print_range(struct past *past);
 
 /* Bring the machine to just before a command, without checks and answers. Returns an error of backup_replay.h. */
 int past_seek(struct past *past, log_position position);
-/* Write an error of past->replay. If the machine has failed in a command, that command becomes past->guilty. */
+/* Write an error of past->replay. If the machine has failed in a command, that command becomes past->culprit. */
 int past_fail(struct past *past, int error);
 
 /* Print a record, or for people its sentence and its command. `finding` may be NULL.
@@ -42,7 +42,7 @@ struct interaction past_interaction(const struct replay_command *command, struct
 /* Add what the prompt would print for an interaction to the text, without the last newline. */
 void past_write_result(struct past *past, const struct interaction *interaction, struct buffer *to);
 
-/* --- search.c; a search that finds a command sets past->guilty, and returns EXIT_FAILED --- */
+/* --- search.c; a search that finds a command sets past->culprit, and returns EXIT_FAILED --- */
 
 /* Find the first command after which the invariant is broken. */
 int search_invariant(struct past *past, bool checks_every_command);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replay.c - `lockstep machine replay`: finds the source, and runs what the flags ask for. Thread: main. */
+/* replay.c - `lockstep machine replay`: opens the source, and starts a search or the prompt. Thread: main. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdlib.h>
@@ -34,35 +34,44 @@ static int source_fetch_into(struct backup_link *link, FILE *file, char why[BACK
     static struct backup_summary summary; /* large */
     struct backup_fetch fetch = {.client = &link->face, .why = why, .why_capacity = BACKUP_WHY_BYTES};
     struct backup_head head;
+
     int rc = backup_fetch_newest(&fetch, false);
-    if (rc == LOCKSTEP_EUNAVAILABLE) { /* a cluster whose machine is halted is the one to debug */
-        cli_complain(link->cli->command->name, why, "the replay has what one member knows to be committed");
+    if (rc == LOCKSTEP_EUNAVAILABLE) {
+        /* A halted cluster is exactly the one to debug, so fall back to a stale read from one member. */
+        cli_complain(link->cli->command->name, why, "replaying the commands that one member knows to be committed");
         rc = backup_fetch_newest(&fetch, true);
     }
+
     if (rc == 0) rc = backup_fetch_head(&fetch, 0, &head);
     if (rc != 0) return rc;
     head.last = MAX(head.last, fetch.newest);
     return backup_fetch_whole(&fetch, &head, &(struct backup_target){NULL, "the temporary file", file}, &summary);
 }
 
-/* The file has no name, and stays open until the program ends. */
+/* Download a backup into an unnamed temporary file, which stays open until the process exits. */
 static int source_fetch(struct cli *cli, struct archive_path *ret)
 {
     static FILE *file;
     struct backup_link link;
     char why[BACKUP_WHY_BYTES];
+
     if (getenv("LOCKSTEP_CERTIFICATE") != NULL && getenv("LOCKSTEP_KEY") == NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "set LOCKSTEP_KEY; here --key names a key of the state",
                         "the certificate has no key");
+
     int code = cli->shard != 0 ? group_client_select_shard(cli) : EXIT_OK;
     if (code != EXIT_OK) return code;
+
     const int fd = backup_temporary_open(ret->text);
-    if (fd < 0 || (file = fdopen(fd, "w")) == NULL)
+    file = fd >= 0 ? fdopen(fd, "w") : NULL;
+    if (file == NULL)
         return cli_fail(cli, EXIT_FAILED, cli->command->name, BACKUP_TEMPORARY_ADVICE,
-                        "no temporary file can be made: %s", strerror(errno));
+                        "cannot create a temporary file: %s", strerror(errno));
+
     backup_link_prepare(&link, cli, isatty(STDERR_FILENO));
     code = cli_connect(cli, &link.client);
     if (code != EXIT_OK) return code;
+
     const int rc = source_fetch_into(&link, file, why);
     backup_link_close(&link);
     return rc == 0 ? EXIT_OK : backup_link_fail(&link, rc, why);
@@ -77,16 +86,21 @@ static int source_find(struct cli *cli, struct archive_path *ret)
     if (source != NULL && cli->to != NULL)
         return cli_fail(cli, EXIT_USAGE, "--from", "omit one of them", "both this flag and SOURCE name a source");
     cli->shard = (uint32_t)shard;
-    if (source != NULL && access(source, F_OK) != 0 && strchr(source, ':') != NULL && strchr(source, '/') == NULL)
-        cli->to = source;
+
+    /* SOURCE may also be HOST:PORT. An existing file of that name takes precedence. */
+    const bool looks_like_address = source != NULL && strchr(source, ':') != NULL && strchr(source, '/') == NULL;
+    if (looks_like_address && access(source, F_OK) != 0) cli->to = source;
     if (source == NULL || cli->to != NULL) return source_fetch(cli, ret);
+
     if (strrchr(source, '.') != NULL && strcmp(strrchr(source, '.'), ".so") == 0)
         return cli_fail(cli, EXIT_USAGE, source, "name a backup or a cluster, and give this file to --machine",
                         "this is a machine");
+
     *ret = points_shard_folder(source, (uint32_t)shard);
     if (shard > 1 && access(ret->text, F_OK) != 0)
         return cli_fail(cli, EXIT_USAGE, source, "'lockstep backup verify --list' shows its shards",
                         "has no shard %" PRIu64, shard);
+
     char points[STORAGE_PATH_BYTES_MAX];
     if (shard == 0 && storage_path(points, source, "points") == 0 && access(points, F_OK) == 0)
         return cli_fail(cli, EXIT_USAGE, source, "each shard has a log of its own; choose one with --shard N",
@@ -94,7 +108,8 @@ static int source_find(struct cli *cli, struct archive_path *ret)
     return EXIT_OK;
 }
 
-/* Choose the stretch that has the point. If a folder has a corrupt file, the stretch ends before that file. */
+/* Choose the contiguous range of the log that contains the point. In a backup directory with a corrupt file, the
+ * range ends before that file. */
 static int source_choose_range(struct past *past, const char *path, struct backup_until point, bool *ret_is_corrupt,
                                char why[BACKUP_WHY_BYTES])
 {
@@ -105,6 +120,8 @@ static int source_choose_range(struct past *past, const char *path, struct backu
         (rc == LOCKSTEP_EGONE || rc == LOCKSTEP_ECORRUPT) && plan->is_folder && plan->summary.base.index != 0;
     if (rc == 0 || *ret_is_corrupt) rc = backup_plan_choose_range(plan, point, &past->range, why, BACKUP_WHY_BYTES);
     if (rc != 0 || !plan->is_folder || (point.kind == BACKUP_UNTIL_END && !*ret_is_corrupt)) return rc;
+
+    /* The chosen range may not have been verified yet. Read the range once, to find where the intact part ends. */
     backup_plan_begin_before(plan, &past->range, point);
     rc = backup_plan_read(plan, &(struct backup_sink){0}, why, BACKUP_WHY_BYTES);
     if (rc != LOCKSTEP_ECORRUPT || plan->summary.base.index <= past->range.from.index) return rc;
@@ -123,21 +140,25 @@ static int source_open(struct past *past, struct cli *cli)
         cli->values[FLAG_UNTIL] != NULL ? past_point_read(cli, "--until", cli->values[FLAG_UNTIL], &point) : EXIT_OK;
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
+
     show_replay_progress("checking", 0, 1);
     bool is_corrupt;
     const int rc = source_choose_range(past, path.text, point, &is_corrupt, why);
     show_replay_progress(NULL, 0, 0);
     if (rc != 0) return offline_fail(cli, rc, why);
+
     const struct machine_under_test *substitute = past->replay.substitute;
     if (substitute != NULL && strcmp(substitute->info.name, past->plan.summary.head.bootstrap.machine) != 0)
         return cli_fail(cli, EXIT_USAGE, "--machine", "", "%s is the machine %s, but the log is that of %s",
                         substitute->path, substitute->info.name, past->plan.summary.head.bootstrap.machine);
+
     past->first = past->range.from.next_position;
     past->end = past->range.to.next_position;
     const struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases);
     const size_t last_base = ARCHIVE_COUNT(struct archive_base, past->plan.archive.bases) - 1;
     const bool has_gap =
         past->range.from.index > bases[0].snapshot.index || past->range.to.index < bases[last_base].snapshot.index;
+
     code = past_print_range(past);
     if (has_gap)
         past_print(
@@ -148,6 +169,7 @@ static int source_open(struct past *past, struct cli *cli)
                    "a file of the folder is corrupt or missing; 'lockstep backup verify' names it");
     if (past->first == past->end)
         past_print(past, "note", 0, NULL, "a snapshot has replaced all commands; 'lockstep backup follow' keeps them");
+
     fflush(stdout); /* a replay takes time */
     return code == EXIT_OK ? past_position_of(past, "--until", point, &past->until) : code;
 }
@@ -158,9 +180,11 @@ static int source_begin_later(struct past *past, const char *since)
     const struct cli *cli = past->prompt.cli;
     struct backup_until point;
     log_position position = 0;
+
     int code = past_point_read(cli, "--since", since, &point);
     if (code == EXIT_OK) code = past_position_of(past, "--since", point, &position);
     if (code != EXIT_OK) return code;
+
     if (position > past->until) return cli_fail(cli, EXIT_USAGE, "--since", "swap the two", "that is after --until");
     past->first = position;
     return EXIT_OK;
@@ -172,6 +196,7 @@ static int replay_check_flags(const struct cli *cli)
 {
     const char *const *given = cli->values;
     const bool watches = given[FLAG_KEY] != NULL || given[FLAG_QUERY] != NULL;
+
     if (given[FLAG_KEY] != NULL && given[FLAG_QUERY] != NULL)
         return cli_fail(cli, EXIT_USAGE, "--key", "omit one of them", "a replay watches either a key or a query");
     if (given[FLAG_EXPECT] != NULL && given[FLAG_QUERY] == NULL)
@@ -190,17 +215,27 @@ static int replay_dispatch(struct past *past)
     const char *const *given = past->prompt.cli->values;
     const bool watches = given[FLAG_KEY] != NULL || given[FLAG_QUERY] != NULL;
     const int compared = given[FLAG_MACHINE] != NULL ? search_difference(past) : EXIT_OK;
-    const log_position different = past->guilty;
+    const log_position different = past->culprit;
+
+    /* A difference between builds does not end the command: the other searches then run with the new build. */
     if (compared != EXIT_OK && different == 0) return compared;
-    past->guilty = 0;
+    past->culprit = 0;
+
     if (given[FLAG_UNTIL] != NULL && !watches)
-        return (given[FLAG_GDB] != NULL ? steps_debug : steps_prompt)(past, past->until);
-    const int code = given[FLAG_KEY] != NULL     ? search_key(past, given[FLAG_KEY])
-                     : given[FLAG_QUERY] != NULL ? search_query(past, given[FLAG_QUERY], given[FLAG_EXPECT])
-                                                 : search_invariant(past, given[FLAG_EVERY_COMMAND] != NULL);
-    const log_position guilty = past->guilty != 0 || watches ? past->guilty : different;
-    if (given[FLAG_GDB] != NULL && guilty != 0)
-        (void)steps_debug(past, guilty); /* the exit code is that of the search */
+        return given[FLAG_GDB] != NULL ? steps_debug(past, past->until) : steps_prompt(past, past->until);
+
+    int code;
+    if (given[FLAG_KEY] != NULL)
+        code = search_key(past, given[FLAG_KEY]);
+    else if (given[FLAG_QUERY] != NULL)
+        code = search_query(past, given[FLAG_QUERY], given[FLAG_EXPECT]);
+    else
+        code = search_invariant(past, given[FLAG_EVERY_COMMAND] != NULL);
+
+    /* If the invariant holds, the first difference between the builds is the finding. */
+    const log_position culprit = past->culprit != 0 || watches ? past->culprit : different;
+    if (given[FLAG_GDB] != NULL && culprit != 0)
+        (void)steps_debug(past, culprit); /* the exit code is that of the search */
     return code != EXIT_OK || watches ? code : compared;
 }
 
@@ -209,6 +244,7 @@ static int replay_run(struct cli *cli)
     static struct past past;
     static struct machine_under_test substitute; /* large */
     struct replay *r = &past.replay;
+
     past.prompt.cli = cli;
     steps_init(&past);
     *r = (struct replay){.plan = &past.plan,
@@ -217,6 +253,7 @@ static int replay_run(struct cli *cli)
                          .describes = true,
                          .shows_output = cli->values[FLAG_UNTIL] != NULL || cli->values[FLAG_GDB] != NULL,
                          .progress = show_replay_progress};
+
     int code = replay_check_flags(cli);
     if (code == EXIT_OK)
         code = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &r->call_timeout_ns);
@@ -226,10 +263,12 @@ static int replay_run(struct cli *cli)
         substitute.shows_output = true;
         r->substitute = &substitute;
     }
+
     if (code == EXIT_OK) code = source_open(&past, cli);
     if (code == EXIT_OK && cli->values[FLAG_SINCE] != NULL) code = source_begin_later(&past, cli->values[FLAG_SINCE]);
     r->substitute_position = past.until;
     if (code == EXIT_OK) code = replay_dispatch(&past);
+
     script_runner_close(&past.prompt.runner);
     replay_close(r);
     machine_under_test_close(&substitute);
@@ -238,8 +277,8 @@ static int replay_run(struct cli *cli)
 }
 
 static const struct cli_flag replay_flags[] = {
-    [FLAG_SINCE] = {"since", "POSITION|TIME", "begin a search with that command"},
-    [FLAG_UNTIL] = {"until", "POSITION|TIME", "stop just before that command, at a prompt; also the word end"},
+    [FLAG_SINCE] = {"since", "POSITION|TIME", "start a search at that command"},
+    [FLAG_UNTIL] = {"until", "POSITION|TIME", "stop just before that command (or at 'end'), and open a prompt"},
     [FLAG_KEY] = {"key", "KEY", "print each command that changed this key, or the entity with this address"},
     [FLAG_QUERY] = {"query", "QUERY", "print each command that changed the answer to this query"},
     [FLAG_EXPECT] = {"expect", "ANSWER",
@@ -247,7 +286,7 @@ static const struct cli_flag replay_flags[] = {
     [FLAG_MACHINE] = {"machine", "FILE.so", "replay with this build, and say where its answers first differ"},
     [FLAG_GDB] = {"gdb", NULL, "stop in the handler of the command of --until, or of the command that is found"},
     [FLAG_EVERY_COMMAND] = {"every-command", NULL, "check the invariant after every command, however long that takes"},
-    [FLAG_SHARD] = {"shard", "N", "of an application with shards: the shard whose log is replayed"},
+    [FLAG_SHARD] = {"shard", "N", "the shard to replay, in a sharded application"},
     [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", "a call that takes longer counts as hanging; default: 30s"},
     {0},
 };
@@ -255,22 +294,19 @@ static const struct cli_flag replay_flags[] = {
 const struct command command_machine_replay = {
     .name = "machine replay",
     .words = "[SOURCE]",
-    .text = "debug a machine with the commands that a cluster has applied",
+    .text = "debug a state machine by replaying a cluster's log",
     .details =
-        "SOURCE is a backup file, the folder of a continuous backup, or the address of a running cluster; the default "
-        "is the cluster of --from. The machine runs on this computer, confined as in a node, and nothing is changed. A "
-        "cluster "
-        "needs the permission \"backup\", and has only the commands since its newest snapshot. The key of a "
-        "certificate comes from LOCKSTEP_KEY.\n"
-        "Without flags, all commands are applied, and the first is named after which the machine's invariant is "
-        "broken.\n"
-        "The prompt of --until reads standard input, and takes the lines of 'lockstep machine run', and "
-        "these:\n" STEPS_HELP "With --key or --query, --until ends the search, and opens no prompt. --machine takes "
-        "the place of the newest version, "
-        "or of the version at --until.\n"
-        "Exit: 1 a guilty command was found, or a difference of --machine alone, or a line of the prompt has failed; 5 "
-        "that "
-        "point cannot be reached; 7 the backup is corrupt.\n"
+        "SOURCE is a backup file, the directory of a continuous backup, or the address of a running cluster; the "
+        "default is the cluster of --from. The state machine runs locally, confined as in a node, and the source is "
+        "not modified. Reading from a cluster needs the permission \"backup\", and yields only the commands since the "
+        "latest snapshot. The private key of a certificate comes from LOCKSTEP_KEY.\n"
+        "Without flags, applies all commands and reports the first one that breaks the invariant.\n"
+        "The prompt of --until reads standard input. It accepts the lines of 'lockstep machine run', and "
+        "these:\n" STEPS_HELP
+        "With --key or --query, --until ends the search instead of opening a prompt. --machine replaces the latest "
+        "version, or the version at --until.\n"
+        "Exit: 1 if an offending command was found, --machine alone found a difference, or a line at the prompt "
+        "failed; 5 if the point cannot be reached; 7 if the backup is corrupt.\n"
         "\n"
         "  lockstep machine replay /backup --key account/ann\n"
         "  lockstep machine replay /backup --query total --expect 0\n"

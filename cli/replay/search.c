@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* search.c - finds commands in the past: by the invariant, by another build's answers, by a key, or by a query.
- * The child process looks at each command, and tells only of changes. Thread: main. */
+/* search.c - searches the log for commands: by the invariant, by another build's answers, by a key, or by a query.
+ * The child process examines each command, and reports only changes. Thread: main. */
 #include <inttypes.h>
 #include <sys/param.h>
 
@@ -31,43 +31,54 @@ static const char *search_count(uint64_t count, const char *noun)
 
 int search_invariant(struct past *past, bool checks_every_command)
 {
-    struct invariant_pass pass = {.held = past->first - 1, .until = past->until, .distance = checks_every_command};
-    int rc = invariant_run_pass(&past->replay, &past->range, &pass), code = rc != 0 ? past_fail(past, rc) : EXIT_OK;
-    if (rc != 0 && (past->guilty == 0 || !past->replay.child->machine->info.has_invariant)) return code;
-    if (rc != 0) { /* the cause of a crash may be an earlier command */
-        pass.until = past->guilty;
+    struct invariant_pass pass = {
+        .held = past->first - 1, .until = past->until, .distance = checks_every_command ? 1 : 0};
+    int rc = invariant_run_pass(&past->replay, &past->range, &pass);
+    const int code = rc != 0 ? past_fail(past, rc) : EXIT_OK;
+    if (rc != 0 && (past->culprit == 0 || !past->replay.child->machine->info.has_invariant)) return code;
+
+    /* The state machine crashed. The cause may be an earlier command, so check the invariant up to the crash. */
+    if (rc != 0) {
+        pass.until = past->culprit;
         rc = invariant_run_pass(&past->replay, &past->range, &pass);
     }
+
+    /* Narrowing overwrites the pass, so save the overall result first. */
     const bool was_broken = pass.broken.position != 0, has_left_out = pass.has_left_out;
     const uint64_t count = pass.until - past->first;
     if (rc == 0) rc = invariant_narrow_down(&past->replay, &past->range, &pass);
     if (rc != 0) return past_fail(past, rc);
+
     if (has_left_out)
         past_print(past, "note", 0, NULL,
                    "the invariant was checked only at intervals, to save time; --every-command also finds a breach "
                    "that heals");
+
     if (!was_broken) {
+        const char *outcome =
+            code == EXIT_OK ? "the invariant holds" : "none before that command has broken the invariant";
+        if (!pass.has_invariant) outcome = "the machine states no invariant";
         past_print(past, "summary", 0, OUTPUT(Replayed, .count = count), "%s replayed; %s",
-                   search_count(count, "command"),
-                   !pass.has_invariant ? "the machine states no invariant"
-                   : code == EXIT_OK   ? "the invariant holds"
-                                       : "none before that command has broken the invariant");
+                   search_count(count, "command"), outcome);
         return code;
     }
+
     if (pass.broken.position == 0)
         return cli_fail(past->prompt.cli, EXIT_FAILED, "the invariant",
                         "the machine is not deterministic; run 'lockstep machine test'",
                         "it was broken in one replay, and has held in the next");
+
     if (pass.broken.position > pass.held) {
-        past->guilty = pass.broken.position;
-        past_print(past, "broken", past->guilty, NULL, "the invariant is broken after this command: %s",
+        past->culprit = pass.broken.position;
+        past_print(past, "broken", past->culprit, NULL, "the invariant is broken after this command: %s",
                    pass.broken.why);
     } else if (pass.broken.position < past->first && past->first > past->range.from.next_position) {
         past_print(past, "broken", 0, NULL, "the invariant is already broken before --since: %s", pass.broken.why);
     } else if (pass.broken.position < past->first) {
-        past_print(past, "broken", 0, NULL,
-                   "the invariant is already broken in the snapshot: %s\nonly an older backup has the guilty command",
-                   pass.broken.why);
+        past_print(
+            past, "broken", 0, NULL,
+            "the invariant is already broken in the snapshot: %s\nonly an older backup has the offending command",
+            pass.broken.why);
     } else {
         past_print(past, "broken", 0, NULL,
                    "the invariant is broken when version %s takes over, after command %" PRIu64 ": %s",
@@ -85,12 +96,14 @@ static void difference_find(struct past *past, const struct replay *ran, log_pos
     struct kit_message result[2];
     struct buffer texts[2] = {0};
     struct replay_command command;
+
     for (;; position++) {
         if (!kit_message_take(&results[0], &result[0]) || !kit_message_take(&results[1], &result[1])) return;
         if (result[0].number != result[1].number || !word_equals(result[0].head, result[1].head) ||
             !word_equals(result[0].body, result[1].body))
             break;
     }
+
     if (!replay_find(&past->replay, position, &command)) return;
     for (int i = 0; i < 2; i++) {
         struct interaction interaction = past_interaction(&command, result[i]);
@@ -98,7 +111,8 @@ static void difference_find(struct past *past, const struct replay *ran, log_pos
         past_write_result(past, &interaction, &texts[i]);
         interaction_close(&interaction);
     }
-    past->guilty = position;
+
+    past->culprit = position;
     past_print(past, "different", position,
                OUTPUT(Replayed, .before = output_word(word_of_buffer(&texts[0])),
                       .after = output_word(word_of_buffer(&texts[1]))),
@@ -109,22 +123,33 @@ static void difference_find(struct past *past, const struct replay *ran, log_pos
     }
 }
 
-/* Let both builds apply the same commands in turn. Returns the error of past->replay, and *ret_error is that of the other. */
+/* Advance the new build and the build that ran over the same commands, and compare their results. Returns the error
+ * of the new build; *ret_error is the error of `ran`. */
 static int difference_compare(struct past *past, struct replay *ran, int *ret_error)
 {
     struct replay *r = &past->replay;
     struct buffer results = {0};
     int rc = 0;
-    r->orders.answers = ran->orders.answers = true;
-    for (r->has_arrived = false; rc == 0 && *ret_error == 0 && past->guilty == 0 && !r->has_arrived;
-         buffer_clear(&results)) {
+    r->orders.answers = true;
+    ran->orders.answers = true;
+
+    r->has_arrived = false;
+    while (rc == 0 && *ret_error == 0 && past->culprit == 0 && !r->has_arrived) {
         const log_position first = r->position;
         rc = replay_advance(r, past->until);
-        for (ran->has_arrived = false; *ret_error == 0 && !ran->has_arrived; kit_append(&results, ran->answer))
+
+        /* The other replay may need several calls to reach the same position. */
+        buffer_clear(&results);
+        ran->has_arrived = false;
+        while (*ret_error == 0 && !ran->has_arrived) {
             *ret_error = replay_advance(ran, r->position);
+            kit_append(&results, ran->answer);
+        }
+
         if (r->answer.bytes > 0 && ran->child->machine != NULL)
             difference_find(past, ran, first, (struct word[]){word_of_buffer(&results), r->answer});
     }
+
     buffer_close(&results);
     return rc;
 }
@@ -134,6 +159,7 @@ int search_difference(struct past *past)
     static struct replay ran; /* large */
     struct replay *r = &past->replay;
     struct child_process child = {0};
+
     int rc = past_seek(past, past->first);
     const log_position first = MIN(MAX(r->substituted.first_position, past->first), past->until);
     if (rc == 0)
@@ -142,22 +168,25 @@ int search_difference(struct past *past)
                    r->substituted.is.text, first);
     if (rc == 0) rc = past_seek(past, first);
     if (rc != 0) return past_fail(past, rc);
+
+    /* The log has no replies, so a second replay computes those of the build that ran. */
     ran = (struct replay){.plan = r->plan, .child = &child, .call_timeout_ns = r->call_timeout_ns, .describes = true};
     int error = replay_start(&ran);
     while (error == 0 && !ran.has_arrived) error = replay_advance(&ran, first);
     rc = difference_compare(past, &ran, &error);
+
     const uint64_t count = MIN(r->position, MAX(ran.position, first)) - first;
     const bool has_same_state = error != 0 || word_equals(BYTES_OF(child.state.hash), BYTES_OF(r->child->state.hash));
-    if (past->guilty == 0 && rc == 0)
+    const char *remark = has_same_state ? "" : ", but their states differ";
+    if (error != 0) remark = "; in the log, ";
+    if (past->culprit == 0 && rc == 0)
         past_print(past, "same", 0, OUTPUT(Replayed, .count = count),
-                   "both builds give the same answers and events for %s%s%s", search_count(count, "command"),
-                   error != 0       ? "; in the log, "
-                   : has_same_state ? ""
-                                    : ", but their states differ",
+                   "both builds give the same answers and events for %s%s%s", search_count(count, "command"), remark,
                    error != 0 ? ran.why : "");
+
     replay_close(&ran);
     ran.child = NULL;
-    return past->guilty != 0 ? EXIT_FAILED : EXIT_OK; /* the next replay reports a failure of the substitute */
+    return past->culprit != 0 ? EXIT_FAILED : EXIT_OK; /* the next replay reports a failure of the substitute */
 }
 
 /* --- a key or a query --- */
@@ -180,6 +209,7 @@ static void watch_write_value(struct watch *watch, struct kit_message value, uin
         if (value.number == 0) kit_append(to, value.head);
         return;
     }
+
     const bool has_responses = query->request == KIND_CALL && value.number == 0;
     if (has_responses) child_step_split(value.head, &responses);
     buffer_clear(&query->result);
@@ -191,9 +221,8 @@ static void watch_write_value(struct watch *watch, struct kit_message value, uin
 
 static bool watch_is_absent(const struct watch *watch, struct kit_message value)
 {
-    return watch->query.kind != INTERACTION_QUERY
-               ? value.number != 0
-               : watch->query.request == KIND_SHOW && value.number == LOCKSTEP_ABSENT;
+    if (watch->query.kind != INTERACTION_QUERY) return value.number != 0;
+    return watch->query.request == KIND_SHOW && value.number == LOCKSTEP_ABSENT;
 }
 
 static void watch_print_value(const struct watch *watch, const char *label, struct kit_message value, struct word text)
@@ -219,6 +248,7 @@ static void watch_print_change(struct watch *watch, struct child_change change, 
     if (past->prompt.cli->json)
         record = OUTPUT(Replayed, .before = output_word(word_of_buffer(&watch->text)), .after = output_word(text),
                         .absent_before = watch_is_absent(watch, old), .absent_after = watch_is_absent(watch, value));
+
     const char *kind = watch->expected != NULL ? "wrong" : "change";
     if (change.is_first)
         past_print(past, kind, 0, record, "version %s takes over after command %" PRIu64,
@@ -226,12 +256,13 @@ static void watch_print_change(struct watch *watch, struct child_change change, 
     else
         past_print(past, kind, change.position, record, "%s",
                    watch->expected != NULL ? "the answer is wrong after this command:" : "");
+
     watch_print_value(watch, "before", old, word_of_buffer(&watch->text));
     watch_print_value(watch, "after", value, text);
     watch->changes++;
 }
 
-/* Take a value that the child process has sent. Returns EXIT_OK if the search goes on. */
+/* Handle a value that the child process has sent. Returns EXIT_OK if the search continues. */
 static int watch_take_value(struct watch *watch, struct kit_message value)
 {
     struct past *past = watch->past;
@@ -240,13 +271,17 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
     struct buffer text = {0};
     char why[WHY_BYTES] = "";
     const struct kit_message old = kit_message_first(word_of_buffer(&watch->result));
-    if (value.body.bytes != sizeof change ||
-        (watch->has_value && old.number == value.number && word_equals(old.head, value.head)))
-        return EXIT_OK;
+    if (value.body.bytes != sizeof change) return EXIT_OK;
+
+    /* After an upgrade, the new process reports the value again even if nothing has changed. */
+    if (watch->has_value && old.number == value.number && word_equals(old.head, value.head)) return EXIT_OK;
+
     memcpy(&change, value.body.text, sizeof change);
     change.position = MIN(change.position, past->replay.position - 1);
-    const bool has_command = replay_find(&past->replay, change.position + (change.is_first != 0), &command);
+    const log_position timed_by = change.is_first ? change.position + 1 : change.position;
+    const bool has_command = replay_find(&past->replay, timed_by, &command);
     watch_write_value(watch, value, has_command ? command.entry.time_ns : past->range.to.time_ns, &text);
+
     const struct machine_under_test *machine = past->prompt.runner.machine;
     const bool is_right =
         watch->expected != NULL && expectation_matches(machine, interaction_method(machine, &watch->query),
@@ -254,13 +289,15 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
     const bool turns_wrong = watch->is_right && !is_right;
     if (turns_wrong || (watch->has_value && watch->expected == NULL))
         watch_print_change(watch, change, value, word_of_buffer(&text));
-    if (turns_wrong && !change.is_first) past->guilty = change.position;
+    if (turns_wrong && !change.is_first) past->culprit = change.position;
+
     buffer_close(&watch->text);
     buffer_clear(&watch->result);
     kit_message_put(&watch->result, value.number, value.head, NO_BYTES);
     watch->text = text;
     watch->has_value = true;
     watch->is_right = is_right;
+
     if (why[0] != 0) return cli_fail(past->prompt.cli, EXIT_USAGE, "--expect", "", "%s", why);
     return turns_wrong ? EXIT_FAILED : EXIT_OK;
 }
@@ -272,6 +309,7 @@ static int watch_print_summary(struct watch *watch)
     const bool is_absent = watch_is_absent(watch, value);
     if (watch->changes == 0 && watch->query.request == KIND_SHOW && value.number != 0 && !is_absent)
         return cli_fail(watch->past->prompt.cli, EXIT_USAGE, "the address", "", "%.*s", WORD_WHOLE(text));
+
     Output__Replayed *record =
         OUTPUT(Replayed, .count = watch->changes, .after = output_word(text), .absent_after = is_absent);
     if (watch->expected != NULL)
@@ -283,11 +321,12 @@ static int watch_print_summary(struct watch *watch)
                    "the key never exists; with --until, the line '? .list' shows what does");
     else
         past_print(watch->past, "summary", 0, record, "%s", search_count(watch->changes, "change"));
+
     if (watch->changes == 0 && !is_absent) watch_print_value(watch, "last", value, text);
     return watch->expected == NULL || watch->is_right ? EXIT_OK : EXIT_FAILED;
 }
 
-/* The machine is at the first position. watched  a key, or the payload of watch->query */
+/* Replay from the current position while watching a key, or the payload of watch->query. */
 static int watch_run(struct watch *watch, struct word watched)
 {
     struct past *past = watch->past;
@@ -296,7 +335,9 @@ static int watch_run(struct watch *watch, struct word watched)
     r->orders.watches = watch->query.kind == INTERACTION_QUERY ? CHILD_WATCHES_QUERY : CHILD_WATCHES_KEY;
     r->orders.query.kind = watch->query.request;
     strcpy(r->orders.query.client, watch->query.client);
-    memcpy(r->orders.watched, watched.text, r->orders.watched_bytes = watched.bytes);
+    r->orders.watched_bytes = watched.bytes;
+    memcpy(r->orders.watched, watched.text, watched.bytes);
+
     for (r->has_arrived = false; rc == 0 && code == EXIT_OK && !r->has_arrived && !ferror(stdout);) {
         rc = replay_advance(r, past->until);
         past->prompt.runner.machine = r->child->machine;
@@ -304,6 +345,7 @@ static int watch_run(struct watch *watch, struct word watched)
         for (struct kit_message value; code == EXIT_OK && kit_message_take(&values, &value);)
             code = watch_take_value(watch, value);
     }
+
     if (code == EXIT_OK) code = rc != 0 ? past_fail(past, rc) : watch_print_summary(watch);
     buffer_close(&watch->result);
     buffer_close(&watch->text);
@@ -347,11 +389,14 @@ int search_key(struct past *past, const char *key)
     struct word watched;
     const int code = search_choose_machine(past, &machine);
     if (code != EXIT_OK) return code;
+
     if (machine->info.type_count == 0 && !machine->info.finds_keys)
         return cli_fail(cli, EXIT_USAGE, "--key", "--query shows each change of a query's answer",
                         "lockstep cannot see the keys of this machine");
     if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.bytes == 0)
         return cli_fail(cli, EXIT_USAGE, "--key", KEY_ADVICE, "'%.60s' is not a key", key);
+
+    /* A key of the managed map is read directly. An entity is watched through a Show query. */
     struct watch watch = {.past = past};
     if (machine->info.type_count == 0) return watch_run(&watch, watched);
     watch.query = (struct interaction){.kind = INTERACTION_QUERY, .request = KIND_SHOW};

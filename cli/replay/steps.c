@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* steps.c - the prompt of `machine replay`, and a single step under gdb. Thread: main.
- * The prompt is that of `machine run`, with a few more lines. A command of the user makes the machine leave the log, so
- * the next move starts from a snapshot again. */
+ * The prompt extends that of `machine run`. Once the user types a command, the state no longer matches the log, so
+ * the next move restores a snapshot. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -12,9 +12,17 @@
 
 enum { STEPS_LISTED_DEFAULT = 10 };
 
+/* The struct past that contains this member, for callbacks that receive only the member. */
 static struct past *steps_past_of(void *member, size_t offset)
 {
     return (struct past *)(void *)((char *)member - offset);
+}
+
+/* Session commands are handled by the runner, and never reach the state machine. */
+static bool steps_reaches_machine(const struct replay_command *command)
+{
+    const uint32_t kind = command->view.header.kind;
+    return command_is_for_machine(kind) || command_is_tick(kind);
 }
 
 static bool steps_have_left_log(const struct past *past)
@@ -31,6 +39,7 @@ static void steps_settle(struct past *past)
     runner->now = (struct child_stamp){.position = past->replay.position - 1, .time_ns = runner->child.base.time_ns};
 }
 
+/* The script runner calls this to rebuild the state after one of the user's commands has crashed. */
 static bool steps_restart(struct script_runner *runner)
 {
     struct past *past = steps_past_of(runner, offsetof(struct past, prompt.runner));
@@ -40,10 +49,11 @@ static bool steps_restart(struct script_runner *runner)
 /* Report a failure, and return to the command in which the machine has failed. */
 static int steps_fail(struct past *past, int error)
 {
-    past->guilty = 0;
+    past->culprit = 0;
     const int code = past_fail(past, error);
+
     past->replay.unskipped = 0;
-    if (past->guilty != 0 && past_seek(past, past->guilty) == 0) steps_settle(past);
+    if (past->culprit != 0 && past_seek(past, past->culprit) == 0) steps_settle(past);
     return code;
 }
 
@@ -51,6 +61,7 @@ static int steps_fail(struct past *past, int error)
 static int steps_go(struct past *past, log_position position)
 {
     if (steps_have_left_log(past)) child_process_stop(past->replay.child);
+
     const int rc = past_seek(past, position);
     if (rc != 0) return steps_fail(past, rc);
     steps_settle(past);
@@ -62,6 +73,7 @@ static int steps_go_and_tell(struct past *past, log_position position)
     const int code = steps_go(past, position);
     const struct skipped_command *skip = replay_skip_at(&past->replay, position);
     if (code != EXIT_OK) return code;
+
     Output__Replayed *record = OUTPUT(Replayed, .position = position);
     if (position == past->end)
         past_print(past, "position", 0, record, "stopped at the end of the log");
@@ -83,13 +95,16 @@ static int steps_apply_next(struct past *past, unsigned line_number)
     struct replay_command command;
     char why[WHY_BYTES];
     fflush(stdout); /* the machine's own output comes after its command */
+
     const bool was_broken = r->child->state.broken.position != 0;
-    r->orders.answers = r->shows_log = r->checks_invariant = true;
+    r->orders.answers = true;
+    r->shows_log = true;
+    r->checks_invariant = true;
     r->orders.check_distance = 1;
     int rc = replay_advance(r, position + 1);
     r->shows_log = false;
-    if (rc == 0 && replay_find(r, position, &command) &&
-        (command_is_for_machine(command.view.header.kind) || command_is_tick(command.view.header.kind))) {
+
+    if (rc == 0 && replay_find(r, position, &command) && steps_reaches_machine(&command)) {
         struct interaction interaction = past_interaction(&command, kit_message_first(r->answer));
         if (r->child->status.repeated > repeated)
             past_print(past, "note", 0, NULL, "not applied: the client has sent this command before");
@@ -100,6 +115,7 @@ static int steps_apply_next(struct past *past, unsigned line_number)
                                &interaction, line_number, why);
         interaction_close(&interaction);
     }
+
     if (rc == 0 && !was_broken && r->child->state.broken.position != 0)
         past_print(past, "broken", 0, NULL, "the invariant does not hold now: %s", r->child->state.broken.why);
     return rc == 0 ? past_seek(past, position + 1) : rc; /* an upgrade may follow */
@@ -111,6 +127,7 @@ static int steps_step(struct past *past, uint64_t count, unsigned line_number)
     int code = steps_go(past, r->position);
     for (; code == EXIT_OK && count > 0 && !ferror(stdout); count--) {
         if (r->position == past->end) return steps_go_and_tell(past, past->end);
+
         past_print(past, "command", r->position, NULL, "%s", "");
         const int rc = steps_apply_next(past, line_number);
         if (rc != 0) return steps_fail(past, rc);
@@ -125,6 +142,8 @@ static int steps_unskip(struct past *past, const char *where, unsigned line_numb
     if (replay_skip_at(r, r->position) == NULL)
         return cli_fail(past->prompt.cli, EXIT_USAGE, where, "use .step", "command %" PRIu64 " was not skipped",
                         r->position);
+
+    /* The skips are fixed when a replay starts, so force a restart. */
     r->unskipped = r->position;
     child_process_stop(r->child);
     return steps_step(past, 1, line_number);
@@ -138,11 +157,13 @@ static int steps_list(struct past *past, uint64_t count)
     return EXIT_OK;
 }
 
+/* Run a command or query that the user typed. */
 static int steps_run_own_line(struct past *past, const char *line, unsigned number)
 {
     const bool had_left = steps_have_left_log(past);
     past->replay.child->hides_log = false;
     const int code = prompt_run_line(&past->prompt, line, number);
+
     if (!had_left && steps_have_left_log(past))
         past_print(past, "note", 0, NULL,
                    "the machine has left the log before command %" PRIu64 "; .step, .back and .goto undo your commands",
@@ -159,6 +180,7 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
     char where[32];
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors come after their line */
+
     if (word_is(verb, ".unskip") && argument[0] == 0) return steps_unskip(past, where, number);
     if (word_is(verb, ".goto")) {
         struct backup_until point;
@@ -167,12 +189,14 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
         if (code == EXIT_OK) code = past_position_of(past, where, point, &target);
         return code == EXIT_OK ? steps_go_and_tell(past, target) : code;
     }
+
     if (!word_is(verb, ".log") && !word_is(verb, ".step") && !word_is(verb, ".back"))
         return steps_run_own_line(past, line, number);
     uint64_t count = word_is(verb, ".log") ? STEPS_LISTED_DEFAULT : 1;
     if (argument[0] != 0 && !text_parse_u64(argument, &count))
         return cli_fail(prompt->cli, EXIT_USAGE, where, "", "after %.*s, write a number of commands, or nothing",
                         WORD_WHOLE(verb));
+
     if (word_is(verb, ".log")) return steps_list(past, count);
     if (word_is(verb, ".step")) return steps_step(past, count, number);
     return steps_go_and_tell(past, position - MIN(count, position - past->first));
@@ -199,15 +223,17 @@ int steps_debug(struct past *past, log_position position)
 {
     struct replay *r = &past->replay;
     struct replay_command command;
+
+    /* Restart with this command unskipped: a command that crashed the cluster is often the one to debug. */
     r->unskipped = position;
     child_process_stop(r->child);
     const int code = steps_go(past, position);
     if (code != EXIT_OK) return code;
-    const bool has_command = replay_find(r, position, &command);
-    if (!has_command ||
-        (!command_is_for_machine(command.view.header.kind) && !command_is_tick(command.view.header.kind)))
+
+    if (!replay_find(r, position, &command) || !steps_reaches_machine(&command))
         return cli_fail(past->prompt.cli, EXIT_USAGE, "--gdb", "without --gdb, the line .log shows the commands",
                         "position %" PRIu64 " has no command for the machine", position);
+
     past_print(past, "position", position, OUTPUT(Replayed, .position = position),
                "gdb stops in each handler that this command calls:");
     if (!debugger_attach_to_handlers(r->child))
@@ -215,6 +241,7 @@ int steps_debug(struct past *past, log_position position)
             past->prompt.cli, EXIT_USAGE, "--gdb",
             "build the same source with 'machine build --native', and give that file to --machine",
             "the handlers have no lines: the machine runs in the sandbox, or is stripped, or binutils is missing");
+
     const int rc = steps_apply_next(past, 0);
     return rc != 0 ? past_fail(past, rc) : EXIT_OK;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* child_main.c - the child's side of child_process.h: loads the machine, and calls the runner at the kit's request.
- * Thread: the only one; it also does the work of the runner's writer. The process ends when the kit kills it. */
+/* child_main.c - the child's side of child_process.h: loads the plugin, and calls the runner at the kit's request.
+ * Thread: one, which also does the work of the runner's snapshot writer. The kit kills the process when done. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +18,7 @@
 #include "statemachine/runner/crash.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
+
 /* In a real log, the invariant is checked after every command until that has taken CHECKS_FREE_NS. Later checks take about
  * CHECK_NS_PER_COMMAND for each command. */
 enum { CHECKS_FREE_NS = 200000000, CHECK_NS_PER_COMMAND = 300 };
@@ -39,8 +40,9 @@ static struct {
 
 static const struct lockstep_machine *const table = &self.plugin.machine;
 
-/* --- poisoning: differences between processes that a correct machine does not notice --- */
+/* --- poisoning: differences between processes that a correct state machine cannot observe --- */
 
+/* Fill the unused stack, so that an uninitialised variable differs between a plain and a poisoned process. */
 __attribute__((noinline)) static void poison_fill_stack(void)
 {
     char below[96 << 10]; /* the runner has a buffer of 64 KiB on the stack when it calls snapshot_write() */
@@ -48,7 +50,7 @@ __attribute__((noinline)) static void poison_fill_stack(void)
     __asm__ volatile("" : : "r"(below) : "memory"); /* the compiler must not drop the filling */
 }
 
-/* Leave holes in the heap, so that the machine's blocks lie in another order. */
+/* Leave holes in the heap, so that the plugin's allocations get their addresses in a different order. */
 static void poison_scatter_heap(void)
 {
     enum { BLOCKS = 512 };
@@ -56,6 +58,7 @@ static void poison_scatter_heap(void)
     struct random random;
     random_seed(&random, self.page->setup.poison_seed);
     srand((unsigned)random_u64(&random));
+
     for (unsigned i = 0; i < 4 * BLOCKS; i++) {
         void **block = &blocks[random_below(&random, BLOCKS)];
         free(*block);
@@ -73,20 +76,22 @@ static int poison_read_clock(clockid_t clock, struct timespec *ret)
     return rc;
 }
 
-/* --- between the runner and the machine --- */
+/* --- wrappers between the runner and the state machine --- */
 
-/* The machine has finished the command at this position. A crash in here is reported under the name of the invariant. */
+/* Check the invariant after the command at this position. Only the first violation is kept. */
 static void wrap_check_invariant(log_position position)
 {
     struct child_page *page = self.page;
     char caller[sizeof page->report.function], why[sizeof page->broken.why] = "";
-    if (table->invariant == NULL || !page->setup.checks_invariant || page->broken.position != 0 ||
-        (self.board->flags & RUNNER_FAILED) != 0)
-        return;
+    if (table->invariant == NULL || !page->setup.checks_invariant) return;
+    if (page->broken.position != 0 || (self.board->flags & RUNNER_FAILED) != 0) return;
+
+    /* The runner believes that apply() is running. Name the invariant, so that a crash is attributed correctly. */
     memcpy(caller, page->report.function, sizeof caller);
     strcpy(page->report.function, "invariant()");
     int result = table->invariant(self.machine, why, sizeof why);
     memcpy(page->report.function, caller, sizeof caller);
+
     if (result == 0) return;
     if (why[0] == 0) snprintf(why, sizeof why, "invariant() returned %d", result);
     memcpy(page->broken.why, why, sizeof why);
@@ -98,11 +103,14 @@ static void wrap_check_sparingly(log_position position)
 {
     struct child_checks *checks = &self.page->checks;
     if (table->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
+
     const uint64_t began_ns = clock_read_ns(CLOCK_MONOTONIC);
     wrap_check_invariant(position);
     checks->last_ns = clock_read_ns(CLOCK_MONOTONIC) - began_ns;
     checks->total_ns += checks->last_ns;
     if (self.page->broken.position == 0) checks->held = position;
+
+    /* An invariant may scan the whole state. Once the free budget is spent, spread each check over enough commands. */
     const uint64_t affordable = checks->total_ns < CHECKS_FREE_NS ? 1 : 1 + checks->last_ns / CHECK_NS_PER_COMMAND;
     self.check_position =
         position + (self.page->orders.check_distance != 0 ? self.page->orders.check_distance : affordable);
@@ -118,17 +126,23 @@ static void wrap_end_command(void)
         self.page->checks.left_out = self.position;
 }
 
-/* The probes divide the same commands into different entries, so the machine gets the position as the index. */
+/* Returns the next command of the batch. */
 static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
 {
     static struct lockstep_command command;
     (void)batch;
+
+    /* Asking for the next command is the only sign that the previous one is complete. */
     if (self.position != 0) wrap_end_command();
     const struct lockstep_command *next = self.batch->next(self.batch);
     self.position = next != NULL ? next->position : 0;
     if (next == NULL || self.page->setup.is_unwrapped) return next;
+
+    /* Probes split the same commands into different entries. Use the position as the index, so that results which
+     * depend on the index stay comparable. */
     command = *next;
     command.index = command.position;
+
     poison_fill_stack();
     return &command;
 }
@@ -145,6 +159,7 @@ static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockst
     self.machine = machine;
     if (runtime_of(table)->shuffle != NULL)
         runtime_of(table)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
+
     if (!self.page->setup.is_unwrapped) poison_fill_stack();
     return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
@@ -161,6 +176,7 @@ static int wrap_serve(void *machine, struct lockstep_call *call)
     return table->serve(machine, call);
 }
 
+/* Short reads expose a restore() that assumes every read fills the buffer. */
 static int wrap_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     size_t most = self.page->setup.read_bytes_max;
@@ -198,6 +214,7 @@ static void child_main_on_wait(void *context, enum runner_thread thread)
     (void)child_main_yield(true);
 }
 
+/* Nobody needs waking: the two processes take turns. */
 static void child_main_on_wake(void *context, enum runner_thread thread)
 {
     (void)context, (void)thread;
@@ -214,6 +231,7 @@ _Noreturn static void child_main_give_up(enum fault_cause cause, int error, cons
     _exit(1);
 }
 
+/* Add a function to the page's list of handlers, without duplicates. */
 static void child_main_note_handler(uintptr_t address)
 {
     const uint32_t offset = (uint32_t)plugin_offset_of(&self.plugin, address);
@@ -222,15 +240,18 @@ static void child_main_note_handler(uintptr_t address)
     if (handler < last) *handler = offset;
 }
 
-/* Each member of a managed machine from `apply` on counts, so that a new kind of handler needs no change here. */
+/* Collect the user's handlers, for gdb's breakpoints. */
 static void child_main_note_handlers(void)
 {
     const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
     const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
     if (entities == NULL && managed == NULL) child_main_note_handler((uintptr_t)table->apply);
+
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
         for (const struct lockstep_rule *rule = entities->behaviours[i]->rules; rule->kind != 0; rule++)
             child_main_note_handler((uintptr_t)rule->handler);
+
+    /* Treat every member from `apply` on as a handler, so that a new kind of handler needs no change here. */
     for (size_t at = offsetof(struct lockstep_managed, apply); managed != NULL && at < managed->size;
          at += sizeof(uintptr_t)) {
         uintptr_t member;
@@ -238,6 +259,7 @@ static void child_main_note_handlers(void)
         if (at != offsetof(struct lockstep_managed, service) && at != offsetof(struct lockstep_managed, invariant))
             child_main_note_handler(member);
     }
+
     for (size_t i = 0; managed != NULL && table->service != NULL && i < table->service->method_count; i++)
         child_main_note_handler((uintptr_t)table->service->methods[i].handler);
 }
@@ -246,18 +268,24 @@ static void child_main_do_load(uint8_t *memory)
 {
     char why[CHANNEL_TEXT_BYTES_MAX];
     const struct version_file file = {.bytes = memory + self.page->file_at, .count = self.page->file_bytes};
+
+    /* Confine the process before loading, because a plugin's constructors already run user code. */
     channel_protect(self.board);
     if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
         child_main_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
     crash_watch(self.board, &self.plugin, self.page->path);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
+
     self.wrapped = *table;
     if (table->invariant != NULL) self.wrapped.apply = wrap_apply;
+
+    /* A real log must be applied exactly as in a node, so nothing is poisoned or guarded. */
     if (self.page->setup.is_unwrapped) {
         child_main_note_handlers();
         return;
     }
+
     if (self.page->setup.has_wrong_clock)
         plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
     self.wrapped.apply = wrap_apply;
@@ -267,7 +295,8 @@ static void child_main_do_load(uint8_t *memory)
     if (runtime_definition(table, RUNTIME_MANAGED) != NULL)
         self.wrapped.definition = guard_open(runtime_definition(table, RUNTIME_MANAGED), &self.page->report,
                                              self.page->setup.poison_seed != 0);
-    /* A machine that allocates without end must not exhaust the author's computer. */
+
+    /* A state machine that allocates without bound must not exhaust the user's computer. */
     rlim_t bytes = process_memory_read(getpid()).data_bytes + CHILD_MEMORY_BYTES;
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
 }
@@ -288,6 +317,7 @@ static void child_main_watch(void)
     const struct child_change change = {self.board->applied_position, buffer_count(&self.watched) == 0};
     struct lockstep_bytes body = {"", 0};
     int32_t code = 0;
+
     if (orders->watches == CHILD_WATCHES_QUERY) {
         const struct reply reply =
             runner_ask(self.runner, &orders->query, (const uint8_t *)orders->watched, orders->watched_bytes);
@@ -297,31 +327,40 @@ static void child_main_watch(void)
                                         &body)) {
         code = CHILD_UNANSWERED;
     }
+
     const struct kit_message before = kit_message_first(word_of_buffer(&self.watched));
     if (!change.is_first && before.number == code && word_equals(before.head, word_of_bytes(body.at, body.count)))
         return;
+
     buffer_clear(&self.watched);
     kit_message_put(&self.watched, code, word_of_bytes(body.at, body.count), BYTES_OF(change));
     child_main_send(&runner_channel(self.runner)->state, buffer_bytes(&self.watched), buffer_count(&self.watched));
 }
 
-/* Apply a real log up to the pause. A query cannot run within a batch, so each command has a batch of its own if something is watched. */
+/* Apply a real log up to the pause position. */
 static void child_main_follow_orders(void)
 {
     const struct child_orders *orders = &self.page->orders;
     const struct channel_board *board = self.board;
     self.machine = runner_machine(self.runner);
     if (self.check_position == 0) wrap_check_sparingly(board->applied_position);
-    for (log_position watched = UINT64_MAX; orders->watches != CHILD_WATCHES_NOTHING &&
-                                            watched != board->applied_position &&
-                                            (board->flags & RUNNER_FAILED) == 0;) {
+
+    /* A query cannot run inside a batch, so a watch advances one command at a time. */
+    log_position watched = UINT64_MAX;
+    while (orders->watches != CHILD_WATCHES_NOTHING) {
+        const bool has_advanced = watched != board->applied_position;
+        if (!has_advanced || (board->flags & RUNNER_FAILED) != 0) break;
+
         watched = board->applied_position;
         child_main_watch();
         runner_pause_at(self.runner, MIN(watched + 2, orders->pause_position), false);
         while (runner_work(self.runner)) continue;
     }
+
     runner_pause_at(self.runner, orders->pause_position, orders->answers);
     while (runner_work(self.runner)) continue;
+
+    /* Always check the final state, even if the check was not due yet. */
     const bool has_arrived =
         board->applied_position + 1 == orders->pause_position || (board->flags & RUNNER_AT_END) != 0;
     if (has_arrived && self.page->checks.left_out > self.page->checks.held)
@@ -337,10 +376,12 @@ static void child_main_do_work(void)
         if (rc != 0) child_main_give_up(CAUSE_PROCESS, rc, "");
         if (self.page->setup.poison_seed != 0) poison_scatter_heap();
     }
+
     if (self.page->setup.is_unwrapped && (self.board->flags & (RUNNER_STARTED | RUNNER_FAILED)) == RUNNER_STARTED) {
         child_main_follow_orders();
         return;
     }
+
     do {
         poison_fill_stack();
         /* The kit needs the figures after the last step. */
@@ -348,6 +389,7 @@ static void child_main_do_work(void)
     } while (runner_work(self.runner));
 }
 
+/* Copy a layout without its pointers, which mean nothing in the kit's process. Nested layouts go to `layouts`. */
 static struct lockstep_layout child_main_describe_layout(const struct lockstep_layout *layout, struct buffer *layouts)
 {
     struct lockstep_layout copy = *layout, nested[LOCKSTEP_NESTED_MAX];
@@ -361,8 +403,10 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
     struct type_info *type = &info->types[info->type_count];
     strcpy(type->name, behaviour->type);
     type->record = child_main_describe_layout(behaviour->record, layouts);
+
     for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
         strcpy(type->phases[type->phase_count++], *phase);
+
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++) {
         struct rule_info flat = {
             .type = info->type_count, .kind = rule->kind, .phase = rule->phase, .access = rule->access};
@@ -390,16 +434,19 @@ static void child_main_do_describe(void)
         .has_only_service = managed != NULL && managed->apply == NULL && managed->query == NULL};
     struct buffer rules = {0}, layouts = {0};
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
+
     strcpy(info.name, table->name);
     strcpy(info.version, table->version);
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
         child_main_describe_type(entities->behaviours[i], &info, &rules, &layouts);
     info.layouts_bytes = buffer_count(&layouts);
     if (table->service != NULL) info.service_bytes = service_table_encode(table->service, service, why, sizeof why);
+
     child_main_send(&state, &info, sizeof info);
     child_main_send(&state, service, info.service_bytes);
     child_main_send(&state, buffer_bytes(&layouts), info.layouts_bytes);
     child_main_send(&state, buffer_bytes(&rules), buffer_count(&rules));
+
     buffer_close(&rules);
     buffer_close(&layouts);
 }
@@ -409,26 +456,39 @@ void child_main(int argc, char **argv)
     struct stat about;
     uint8_t first;
     if (argc != 3 || strcmp(argv[1], CHILD_MAIN_FLAG) != 0) return;
+
     int fd = (int)strtol(argv[2], NULL, 10);
-    uint8_t *memory = fstat(fd, &about) == 0
-                          ? mmap(NULL, (size_t)about.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0)
-                          : MAP_FAILED;
-    if (memory == MAP_FAILED || read(STDIN_FILENO, &first, 1) != 1) _exit(1);
+    if (fstat(fd, &about) != 0) _exit(1);
+    uint8_t *memory = mmap(NULL, (size_t)about.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    if (memory == MAP_FAILED) _exit(1);
+
+    /* The kit fills the shared memory after the fork. The first request says that the contents are ready. */
+    if (read(STDIN_FILENO, &first, 1) != 1) _exit(1);
+
     self.page = (void *)memory;
     self.board = (void *)(memory + CHILD_PAGE_BYTES);
+
+    /* Move the socket away from standard input, where a plugin could consume the kit's requests. */
     self.socket = dup2(STDIN_FILENO, STDERR_FILENO + 1);
     closefrom(self.socket + 1);
     (void)!freopen("/dev/null", "r", stdin);
     (void)setvbuf(stdout, NULL, _IONBF, 0);
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0}); /* shrinking repeats a crash many times */
+
     for (enum child_request request = first;; request = child_main_yield(false)) {
         poison_fill_stack();
-        if (request == CHILD_LOAD) child_main_do_load(memory);
-        if (request == CHILD_DESCRIBE) child_main_do_describe();
-        if (request == CHILD_WRITE) runner_write(self.runner);
-        if (request == CHILD_WRITE || request == CHILD_WORK) child_main_do_work();
-        if (request != CHILD_CLOSE) continue;
-        runner_close(self.runner);
-        self.runner = NULL;
+        switch (request) {
+        case CHILD_LOAD: child_main_do_load(memory); break;
+        case CHILD_DESCRIBE: child_main_do_describe(); break;
+        case CHILD_WORK: child_main_do_work(); break;
+        case CHILD_WRITE:
+            runner_write(self.runner);
+            child_main_do_work();
+            break;
+        case CHILD_CLOSE:
+            runner_close(self.runner);
+            self.runner = NULL;
+            break;
+        }
     }
 }

@@ -22,9 +22,9 @@
 #include "statemachine/runner/elf_file.h"
 #include "statemachine/runner/step.h"
 
-#define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
-#define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */
-enum { CHILD_QUEUE_BYTES = 16 << 20, CHILD_TAIL_BYTES = 2 };
+#define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* a longer call makes a node unready (X9) */
+#define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* added while the state machine starts */
+enum { CHILD_QUEUE_BYTES = 16 << 20, CHILD_TAIL_BYTES = 2, CHILD_POLL_MS = 20 };
 
 /* --- failures --- */
 
@@ -33,6 +33,7 @@ static int child_process_kill(struct child_process *child)
 {
     int status = 0;
     if (child->pid == 0) return 0;
+
     debugger_on_end(child);
     (void)kill(child->pid, SIGKILL);
     while (waitpid(child->pid, &status, 0) < 0 && errno == EINTR) continue;
@@ -45,12 +46,14 @@ void child_process_stop(struct child_process *child)
 {
     struct buffer *buffers[] = {&child->entry,    &child->events,    &child->output,
                                 &child->finished, &child->responses, &child->cursor};
+
     (void)child_process_kill(child);
     if (child->page != NULL) (void)munmap(child->page, child->memory_bytes);
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(buffers[i]);
     *child = (struct child_process){0};
 }
 
+/* Record a failure and kill the child. The first failure wins. Always returns false. */
 static bool child_process_fail(struct child_process *child, const char *text)
 {
     if (child->pid != 0) text_printable(child->failure, sizeof child->failure, text, strlen(text));
@@ -58,13 +61,15 @@ static bool child_process_fail(struct child_process *child, const char *text)
     return false;
 }
 
-/* The runner knows only lockstep's own table. Name the function of a managed machine instead. */
+/* The runner knows only the runtime's entry points, such as apply(). For a managed state machine, rewrite the
+ * failure to name the user's handler. */
 static void child_process_name_function(struct child_process *child, struct machine_fault fault, const char *why)
 {
     char function[sizeof child->page->report.function], text[sizeof child->failure - sizeof function];
     const char *call = machine_call_text(fault.call), *name = child->page->report.function;
     text_printable(function, sizeof function, name, strnlen(name, sizeof function));
     if (function[0] == 0 || fault.call == CALL_SNAPSHOT || strncmp(child->failure, call, strlen(call)) != 0) return;
+
     text_printable(text, sizeof text, child->failure + strlen(call), strlen(child->failure + strlen(call)));
     if (fault.cause == CAUSE_RETURNED)
         snprintf(child->failure, sizeof child->failure, "%s", why);
@@ -74,14 +79,16 @@ static void child_process_name_function(struct child_process *child, struct mach
         snprintf(child->failure, sizeof child->failure, "%s%s", function, text);
 }
 
-/* Let a process that hangs record where. A machine may have blocked the signal. */
+/* Ask a hung child to record its backtrace. The wait is bounded, because the plugin may have blocked the signal. */
 static void child_process_ask_backtrace(const struct child_process *child)
 {
     const uint64_t deadline_ns = clock_read_ns(CLOCK_MONOTONIC) + CALL_TIMEOUT_NS_DEFAULT;
     (void)kill(child->pid, CRASH_SIGNAL_HANG);
-    while (!channel_shows_hang(child->channel.board) && clock_read_ns(CLOCK_MONOTONIC) < deadline_ns &&
-           poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 1) <= 0)
-        continue;
+
+    while (!channel_shows_hang(child->channel.board) && clock_read_ns(CLOCK_MONOTONIC) < deadline_ns) {
+        const bool has_answered_or_died = poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 1) > 0;
+        if (has_answered_or_died) break;
+    }
 }
 
 /* Describe a fault in the same words as a node. */
@@ -90,13 +97,17 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
     const struct channel_board *board = child->channel.board;
     if (is_late) child_process_ask_backtrace(child);
     int status = child_process_kill(child);
+
+    /* Start from the exit status. A fault that the child recorded is more precise, and replaces that guess. */
     struct machine_fault fault = {(uint16_t)child->status.call.kind, CAUSE_SIGNAL, WTERMSIG(status)};
     char why[CHANNEL_TEXT_BYTES_MAX];
     if (request == CHILD_WRITE) fault.call = CALL_SNAPSHOT;
     if (WIFEXITED(status)) fault = (struct machine_fault){fault.call, CAUSE_EXIT, WEXITSTATUS(status)};
     if (child->status.failed) fault = board->fault;
+
     child->backtrace = channel_backtrace(board, &child->machine->file.id, is_late ? CAUSE_CALL_TIMEOUT : fault.cause);
     text_printable(why, sizeof why, board->why, strnlen(board->why, sizeof why));
+
     child->has_hung = is_late;
     if (is_late)
         snprintf(child->failure, sizeof child->failure, "%s hangs", machine_call_text(fault.call));
@@ -106,6 +117,7 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
         snprintf(child->failure, sizeof child->failure, "the snapshot cannot be restored: %s", why);
     else
         snprintf(child->failure, sizeof child->failure, "%s%s%s", fault_text(fault).text, why[0] != 0 ? ": " : "", why);
+
     child_process_name_function(child, fault, why);
     return false;
 }
@@ -133,7 +145,11 @@ static bool child_process_wait(struct child_process *child)
 {
     const struct channel_board *board = child->channel.board;
     uint64_t call_timeout_ns = child->machine->call_timeout_ns + (child->status.started ? 0 : CALL_TIMEOUT_NS_START);
-    for (uint64_t seen = UINT64_MAX, since_ns = 0; poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 20) <= 0;) {
+
+    uint64_t seen = UINT64_MAX;
+    uint64_t since_ns = 0;
+    while (poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, CHILD_POLL_MS) <= 0) {
+        /* The timeout applies to a single command, not to the whole request, and is suspended under a debugger. */
         uint64_t progress = board->call_number + board->call_progress + board->commands;
         if (progress != seen || debugger_holds(child->pid)) since_ns = clock_read_ns(CLOCK_MONOTONIC);
         if (clock_read_ns(CLOCK_MONOTONIC) - since_ns >= call_timeout_ns) return false;
@@ -147,6 +163,7 @@ static void child_process_take_event(struct child_process *child, struct mailbox
     struct event_record head;
     if (record.type != RECORD_EVENT || record.count < sizeof head) return;
     memcpy(&head, record.bytes, sizeof head);
+
     struct word all = {(const char *)record.bytes + sizeof head, record.count - sizeof head};
     if (head.name_bytes <= all.bytes)
         kit_message_put(&child->events, (int32_t)head.position, (struct word){all.text, head.name_bytes},
@@ -156,15 +173,18 @@ static void child_process_take_event(struct child_process *child, struct mailbox
 void child_step_split(struct word responses, struct buffer *to)
 {
     for (struct word rest = responses; rest.bytes >= STEP_PREFIX_BYTES;) {
+        /* The gRPC prefix is a flag byte and a big-endian length. */
         size_t count = 0;
         for (int i = 1; i < STEP_PREFIX_BYTES; i++) count = count << 8 | (uint8_t)rest.text[i];
+
         const struct word response = {rest.text + STEP_PREFIX_BYTES, MIN(count, rest.bytes - STEP_PREFIX_BYTES)};
         kit_message_put(to, CHILD_STEP_RESPONSE, NO_BYTES, response);
         rest = (struct word){response.text + response.bytes, rest.bytes - STEP_PREFIX_BYTES - response.bytes};
     }
 }
 
-/* The cursor is left out: no other replica sees a cursor, so its bytes may differ. */
+/* Collect a chunk of a service query's step, and emit the result after the last chunk. The result omits the cursor:
+ * no other replica sees a cursor, so cursors may differ between runs. */
 static void child_process_take_chunk(struct child_process *child, const struct reply *reply)
 {
     struct step_chunk chunk = {.status = LOCKSTEP_GRPC_INTERNAL, .text = lockstep_text("the step has no result")};
@@ -172,6 +192,8 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     if (reply->error == 0) (void)step_chunk_read(reply->body, reply->body_bytes, &chunk);
     kit_append(&child->responses, (struct word){chunk.responses.at, chunk.responses.count});
     if (reply->is_partial) return;
+
+    /* A response that comes in parts is delivered whole or not at all (SV22). */
     if (chunk.status != 0 && child->rest_bytes > 0) buffer_clear(&child->responses);
     child->rest_bytes = chunk.rest_bytes;
     if (chunk.rest_bytes > 0) {
@@ -179,6 +201,7 @@ static void child_process_take_chunk(struct child_process *child, const struct r
         kit_append(&child->cursor, (struct word){chunk.cursor.at, chunk.cursor.count});
         return;
     }
+
     child_step_split(word_of_buffer(&child->responses), &parts);
     const struct word text = {chunk.text.at, chunk.text.count};
     if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE && chunk.next != STEP_NEXT_WITH_REQUEST)
@@ -186,12 +209,14 @@ static void child_process_take_chunk(struct child_process *child, const struct r
                         NO_BYTES);
     kit_message_put(&child->output, chunk.status == 0 || chunk.is_refusal ? chunk.status : CHILD_UNANSWERED,
                     chunk.status != 0 ? text : NO_BYTES, word_of_buffer(&parts));
+
     buffer_close(&parts);
     buffer_clear(&child->responses);
     child->awaits_step = false;
 }
 
-/* H7: all events of a command come before its answer. */
+/* Emit a command's result. The runner publishes all events of a command before the answer (H7), so those events are
+ * at the front of child->events. */
 static void child_process_take_answer(struct child_process *child, const struct runner_answer *answer)
 {
     struct word events = word_of_buffer(&child->events), later = events;
@@ -199,6 +224,7 @@ static void child_process_take_answer(struct child_process *child, const struct 
            kit_message_take(&later, &(struct kit_message){0}))
         continue;
     events.bytes -= later.bytes;
+
     kit_message_put(&child->output, answer->reply.error != 0 ? CHILD_UNANSWERED : answer->reply.code,
                     (struct word){(const char *)answer->reply.body, answer->reply.body_bytes}, events);
     if (events.bytes > 0) buffer_consume(&child->events, events.bytes);
@@ -223,9 +249,12 @@ static void child_process_empty_mailboxes(struct child_process *child)
     struct mailbox *boxes[] = {&c->lines, &c->events, &c->answers, &c->state};
     struct mailbox_record record;
     struct runner_answer answer;
+
     for (; mailbox_peek(&c->lines, &record); mailbox_pass(&c->lines))
         if (child->machine->shows_output && !child->hides_log)
             fprintf(stderr, "  log: %.*s\n", (int)record.count, (const char *)record.bytes);
+
+    /* Take events before answers, because an answer collects its events. */
     for (; mailbox_peek(&c->events, &record); mailbox_pass(&c->events)) child_process_take_event(child, record);
     for (; channel_peek_answer(c, &answer); mailbox_pass(&c->answers)) {
         if (child->awaits_step && answer.position == 0)
@@ -233,7 +262,10 @@ static void child_process_empty_mailboxes(struct child_process *child)
         else
             child_process_take_answer(child, &answer);
     }
+
     for (; mailbox_peek(&c->state, &record); mailbox_pass(&c->state)) child_process_take_state(child, record);
+
+    /* Releasing space may unblock the child, which then needs another turn. */
     for (size_t i = 0; i < sizeof boxes / sizeof boxes[0]; i++) {
         child->has_more |= mailbox_release(boxes[i]);
         if (boxes[i]->broken)
@@ -246,15 +278,19 @@ static bool child_process_step(struct child_process *child, enum child_request r
 {
     uint8_t byte = (uint8_t)request;
     if (child->pid == 0) return false;
+
     (void)send(child->socket, &byte, 1, MSG_NOSIGNAL);
-    bool is_late = !child_process_wait(child), is_alive = !is_late && recv(child->socket, &byte, 1, 0) == 1;
+    const bool is_late = !child_process_wait(child);
+    const bool is_alive = !is_late && recv(child->socket, &byte, 1, 0) == 1;
+
     child->has_more = byte != 0;
     channel_status_read(&child->channel, &child->status);
     child_process_empty_mailboxes(child);
+
     if (child->pid != 0 && (!is_alive || child->status.failed))
         return child_process_report_fault(child, request, is_late);
-    return child->status.parked ? child_process_fail(child, "a log entry has a type that this build does not know")
-                                : child->pid != 0;
+    if (child->status.parked) return child_process_fail(child, "a log entry has a type that this build does not know");
+    return child->pid != 0;
 }
 
 static bool child_process_run(struct child_process *child, enum child_request request)
@@ -263,23 +299,32 @@ static bool child_process_run(struct child_process *child, enum child_request re
     return child->pid != 0;
 }
 
+/* Run a request to completion, and publish the outcome in child->answer and child->state. */
 static bool child_process_finish(struct child_process *child, enum child_request request)
 {
     static struct application figures;
     if (child->pid != 0) child->channel.board->application_step = APPLICATION_WANTED;
     if (!child_process_run(child, request)) return false;
+
     buffer_close(&child->finished);
     child->finished = child->output;
     child->output = (struct buffer){0};
     child->answer = word_of_buffer(&child->finished);
+
+    /* The plugin can write to the shared page, so copy the reports, and then terminate and bound the copies. */
     struct broken_invariant *broken = &child->page->broken;
     child->state = (struct child_state){
-        child->status.state_hash, child->status.tick_due_ns, "", child->page->report, {broken->position, ""}};
+        .hash = child->status.state_hash,
+        .due_ns = child->status.tick_due_ns,
+        .report = child->page->report,
+        .broken.position = broken->position,
+    };
     text_printable(child->state.broken.why, sizeof broken->why, broken->why, strnlen(broken->why, sizeof broken->why));
     *broken = (struct broken_invariant){0};
     child->state.report.text[sizeof child->state.report.text - 1] = 0;
     child->state.report.puts_bytes = MIN(child->state.report.puts_bytes, sizeof child->state.report.puts);
     child->page->report = (struct guard_report){0};
+
     if (child->channel.board->application_step != APPLICATION_READY) return true;
     channel_application_take(&child->channel, &figures);
     for (size_t i = figures.totals.type_count; i-- > 0;)
@@ -370,15 +415,19 @@ _Noreturn static void child_process_execute(int socket, int memory, const struct
 {
     char number[16];
     snprintf(number, sizeof number, "%d", dup(memory)); /* the copy survives the exec */
+
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)prctl(PR_SET_PTRACER, getppid()); /* Yama then lets a gdb attach that the kit has started */
     (void)setsid();                         /* Ctrl-C is for the kit or for gdb */
+
     (void)dup2(socket, STDIN_FILENO);
     if (!machine->shows_output) (void)dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDERR_FILENO);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
-    /* malloc() and free() fill their blocks, except those that pass through the thread's cache. */
+
+    /* Make malloc() and free() fill their blocks. Blocks in the thread cache are not filled, so disable that cache. */
     if (is_poisoned) (void)setenv("GLIBC_TUNABLES", "glibc.malloc.perturb=165:glibc.malloc.tcache_count=0", 1);
     child_process_preload_sanitizer(&machine->file);
+
     (void)execl("/proc/self/exe", "lockstep", CHILD_MAIN_FLAG, number, (char *)NULL);
     _exit(127);
 }
@@ -386,29 +435,38 @@ _Noreturn static void child_process_execute(int socket, int memory, const struct
 bool child_process_load(struct child_process *child, const struct machine_under_test *machine, struct child_setup setup)
 {
     const struct runner_setup sizes = {.replies_bytes = CHILD_QUEUE_BYTES, .queries_bytes = CHILD_QUEUE_BYTES};
-    size_t file_at = CHILD_PAGE_BYTES + channel_bytes(&sizes), bytes = file_at + machine->file.count;
-    int ends[2] = {-1, -1}, memory = memfd_create("lockstep-kit", MFD_CLOEXEC);
+    const size_t file_at = CHILD_PAGE_BYTES + channel_bytes(&sizes);
+    const size_t bytes = file_at + machine->file.count;
+    int ends[2] = {-1, -1};
+    int memory = memfd_create("lockstep-kit", MFD_CLOEXEC);
     struct child_page *page = MAP_FAILED;
+
     child_process_stop(child);
     setup.checks_invariant &= machine->info.has_invariant;
+
     if (memory >= 0 && ftruncate(memory, (off_t)bytes) == 0)
         page = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, memory, 0);
+
     pid_t pid = -1;
     if (page != MAP_FAILED && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0)
         pid = setup.only_describes ? debugger_fork_unseen() : fork();
     if (pid == 0) child_process_execute(ends[1], memory, machine, setup.poison_seed != 0);
-    if (pid < 0) { /* not the machine's failure, so no caller may report it as such */
-        fprintf(stderr, "lockstep: no process can be started: %s" TEXT_ADVICE_BREAK "raise the limits of this user\n",
+    if (pid < 0) {
+        /* Exit instead of returning false, which callers would report as a fault of the state machine. */
+        fprintf(stderr, "lockstep: cannot start a process: %s" TEXT_ADVICE_BREAK "raise the limits of this user\n",
                 strerror(errno));
         exit(EXIT_FAILURE);
     }
+
     (void)close(ends[1]);
     (void)close(memory);
     *child =
         (struct child_process){.machine = machine, .pid = pid, .socket = ends[0], .page = page, .memory_bytes = bytes};
+
     *page = (struct child_page){.setup = setup, .file_at = file_at, .file_bytes = machine->file.count};
     memcpy(page->path, machine->path, sizeof page->path);
     memcpy((uint8_t *)page + file_at, machine->file.bytes, machine->file.count);
+
     child_process_prepare(child, sizes);
     if (child_process_run(child, CHILD_LOAD)) debugger_on_load(child);
     return child->pid != 0;
@@ -421,7 +479,7 @@ static const struct runner_setup test_setup = {.sessions = {1, 1, SESSIONS_REPLI
                                                .format_level = FORMAT_LEVEL,
                                                .keeps_events = true};
 
-/* A payload has no final 0. The bytes after a call's last payload show a machine that expects one. */
+/* A payload is not NUL-terminated. Different bytes after the payload expose a state machine that reads past the end. */
 static void child_process_mark_end(const struct child_process *child, uint8_t *at)
 {
     memcpy(at, child->page->setup.poison_seed != 0 ? "7" : "\0", CHILD_TAIL_BYTES);
@@ -433,19 +491,26 @@ static bool child_process_seal_entry(struct child_process *child)
     struct entry_header *header = &child->header;
     if (header->count == 0 && header->flags == 0)
         *header = (struct entry_header){.time_ns = child->base.time_ns, .first_position = child->base.next_position};
+
     size_t count = buffer_count(&child->entry);
     uint8_t *place = NULL;
     header->type = ENTRY_COMMANDS;
     header->bytes = (uint32_t)(ENTRY_HEADER_BYTES + ((count + 7) & ~(size_t)7));
     header->index = child->base.index + 1;
     header->term = 1;
-    while (child->pid != 0 && (place = mailbox_claim(&child->channel.inbox, header->bytes + CHILD_TAIL_BYTES)) == NULL)
+
+    for (;;) {
+        if (child->pid == 0) return false;
+        place = mailbox_claim(&child->channel.inbox, header->bytes + CHILD_TAIL_BYTES);
+        if (place != NULL) break;
         child_process_step(child, CHILD_WORK);
-    if (place == NULL) return false;
+    }
+
     if (count > 0) memcpy(place + ENTRY_HEADER_BYTES, buffer_bytes(&child->entry), count);
     child_process_mark_end(child, place + ENTRY_HEADER_BYTES + count);
     entry_seal(place, header);
     mailbox_publish(&child->channel.inbox, RECORD_ENTRY, header->bytes + CHILD_TAIL_BYTES);
+
     child->base = entry_base_after(header);
     header->count = header->flags = 0;
     buffer_clear(&child->entry);
@@ -461,19 +526,29 @@ bool child_process_add_command(struct child_process *child, enum pb_kind kind, c
     size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the command is too long for a log entry");
     if (child->pid == 0) return false;
+
+    /* A generated command ends the replay of a real log. */
     child->page->orders.pause_position = 0;
     child->page->orders.answers = true;
+
+    /* The commands of one entry share a timestamp, and have consecutive positions. */
     struct entry_header *header = &child->header;
     bool fits = stamp.time_ns == header->time_ns && stamp.position == header->first_position + header->count &&
                 buffer_count(&child->entry) + bytes <= ENTRY_BYTES_MAX;
     if (header->count > 0 && !fits && !child_process_seal_entry(child)) return false;
-    if (header->count == 0 && stamp.resumed_ns > child->base.time_ns) { /* an outage has ended since the last entry */
+
+    /* An outage has ended since the last entry. As in a real log, a flagged entry records that. */
+    if (header->count == 0 && stamp.resumed_ns > child->base.time_ns) {
         *header = (struct entry_header){
             .flags = ENTRY_RESUMES, .time_ns = stamp.resumed_ns, .first_position = child->base.next_position};
         if (!child_process_seal_entry(child)) return false;
     }
+
     if (header->count == 0) *header = (struct entry_header){.time_ns = stamp.time_ns, .first_position = stamp.position};
-    kit_append(&child->entry, (struct word){"\0\0\0\0\0\0\0", -buffer_count(&child->entry) % 8});
+
+    /* Pad before a command instead of after, so that the end marker can directly follow the last payload. */
+    const size_t padding_bytes = (8 - buffer_count(&child->entry) % 8) % 8;
+    kit_append(&child->entry, (struct word){"\0\0\0\0\0\0\0", padding_bytes});
     kit_append(&child->entry, BYTES_OF(command));
     kit_append(&child->entry, payload);
     kit_append(&child->entry, (struct word){client, command.client_bytes});
@@ -486,16 +561,17 @@ bool child_process_apply(struct child_process *child)
     return child_process_seal_entry(child) && child_process_work(child);
 }
 
-/* The empty entry after the query makes the runner call hash() again (H3). A real log gets no such entry. */
 static bool child_process_query_once(struct child_process *child, enum pb_kind kind, const char *client,
                                      struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
     if (child->pid == 0) return false;
+
     uint8_t *place = mailbox_claim(&child->channel.queries, bytes + CHILD_TAIL_BYTES);
     if (place == NULL)
         return child_process_fail(child, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
+
     memset(place, 0, sizeof(struct query_record));
     memcpy(place + offsetof(struct query_record, kind), &(uint64_t){kind}, sizeof(uint64_t));
     strcpy((char *)place + offsetof(struct query_record, client), client);
@@ -503,6 +579,9 @@ static bool child_process_query_once(struct child_process *child, enum pb_kind k
     child_process_mark_end(child, place + bytes);
     mailbox_publish(&child->channel.queries, RECORD_QUERY, bytes);
     child->awaits_step = kind == KIND_CALL;
+
+    /* An empty entry makes the runner call hash() again (H3), which exposes a query that changes the state. A real
+     * log must not get additional entries. */
     if (child->page->orders.pause_position != 0) return child_process_work(child);
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
 }
@@ -512,6 +591,8 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
     struct buffer next;
     buffer_open(&next, ENTRY_BYTES_MAX);
     bool is_alive = child_process_query_once(child, kind, client, query);
+
+    /* A large response comes in parts. Ask for each part, as the API server would (SV22). */
     while (is_alive && child->rest_bytes > 0) {
         const struct step step = {.path = {query.text, strnlen(query.text, query.bytes)},
                                   .cursor = {buffer_bytes(&child->cursor), buffer_count(&child->cursor)},
@@ -521,6 +602,7 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
         child->page->report = child->state.report; /* the parts have one report */
         is_alive = child_process_query_once(child, kind, client, word_of_buffer(&next));
     }
+
     buffer_close(&next);
     return is_alive;
 }
@@ -530,6 +612,7 @@ bool child_process_call(struct child_process *child, enum pb_kind kind, const vo
     const struct pb_method *method = pb_method_of(kind);
     struct buffer bytes = {0};
     const bool is_alive = child_process_query(child, kind, "", kit_encode_as(method->request, &bytes, request));
+
     const struct kit_message result = kit_message_first(is_alive ? child->answer : NO_BYTES);
     if (result.number != 0 || !pb_read_as(method->response, result.head, ret))
         (void)pb_read_as(method->response, NO_BYTES, ret);
@@ -560,26 +643,30 @@ bool child_process_restore(struct child_process *child, const struct machine_und
     setup.restores = true;
     setup.converts = writer != child->machine;
     memcpy(setup.written_by, writer->info.version, sizeof setup.written_by);
+
     (void)runner_snapshot_peek((const uint8_t *)snapshot.text, snapshot.bytes, writer->info.name, &child->base, &none);
     return child_process_open(child, setup) && child_process_put_state(child, snapshot.text, snapshot.bytes) &&
            child_process_end_state(child);
 }
 
-/* --- the machine under test --- */
+/* --- the state machine under test --- */
 
 static bool machine_under_test_read(struct machine_under_test *machine, const char *name, char *why,
                                     size_t why_capacity)
 {
     snprintf(machine->path, sizeof machine->path, "%s", name);
-    bool is_shipped = strpbrk(name, "./") == NULL;
-    return (!is_shipped || plugin_find(name, ".", machine->path, sizeof machine->path, why, why_capacity) == 0) &&
-           plugin_read(machine->path, &machine->file, why, why_capacity) == 0;
+
+    const bool is_built_in = strpbrk(name, "./") == NULL;
+    if (is_built_in && plugin_find(name, ".", machine->path, sizeof machine->path, why, why_capacity) != 0)
+        return false;
+    return plugin_read(machine->path, &machine->file, why, why_capacity) == 0;
 }
 
-/* The nested layouts have come in this order. */
+/* Restore the pointers to nested layouts, in the order in which child_main_describe_type() detached them. */
 static void machine_under_test_attach_layouts(struct machine_under_test *machine)
 {
     if (buffer_count(&machine->layouts) == 0) return;
+
     struct lockstep_layout *next = ITEMS(struct lockstep_layout, machine->layouts);
     const struct lockstep_layout *end = next + ITEM_COUNT(struct lockstep_layout, machine->layouts);
     for (uint32_t type = 0, i = 0; type < machine->info.type_count; type++) {
@@ -590,25 +677,30 @@ static void machine_under_test_attach_layouts(struct machine_under_test *machine
     }
 }
 
-/* Take the child's description. The commands of the kit that need no JSON work without the transcoder. */
+/* Parse the answer to CHILD_DESCRIBE. Plugin code has run in the child, so every size is clamped. */
 static bool machine_under_test_learn(struct machine_under_test *machine, struct word description, char *why,
                                      size_t why_capacity)
 {
     if (description.bytes < sizeof machine->info) return false;
     memcpy(&machine->info, description.text, sizeof machine->info);
     machine->info.type_count = MIN(machine->info.type_count, LOCKSTEP_TYPES_MAX);
-    machine->info.name[sizeof machine->info.name - 1] = machine->info.version[sizeof machine->info.version - 1] = 0;
+    machine->info.name[sizeof machine->info.name - 1] = 0;
+    machine->info.version[sizeof machine->info.version - 1] = 0;
     linkage_terminate(&machine->info.linkage);
+
     const char *service = description.text + sizeof machine->info, *end = description.text + description.bytes;
     size_t service_bytes = MIN(machine->info.service_bytes, (size_t)(end - service));
-    const char *layouts = service + service_bytes,
-               *rules = layouts + MIN(machine->info.layouts_bytes, (size_t)(end - layouts));
+    const char *layouts = service + service_bytes;
+    const char *rules = layouts + MIN(machine->info.layouts_bytes, (size_t)(end - layouts));
     kit_append(&machine->layouts, word_between(layouts, rules));
     kit_append(&machine->rules, word_between(rules, end));
+
     machine->info.has_only_service &= service_bytes != 0;
     if (service_bytes == 0) return true;
     if (service_table_read((const uint8_t *)service, service_bytes, &machine->service, why, why_capacity) != 0)
         return false;
+
+    /* A failure here is not fatal: commands that need no JSON work without the transcoder. */
     const struct lockstep_bytes descriptors = machine->service->descriptors;
     (void)json_process_module.open((struct transcode_bytes){descriptors.at, descriptors.count}, &machine->transcoder,
                                    machine->transcoder_failure);
@@ -641,10 +733,12 @@ void machine_under_test_resolve(const struct machine_under_test *machine, const 
 {
     ret->count = 0;
     if (backtrace->offsets[0] == 0) return;
+
     const int file = memfd_create("lockstep-machine", 0), output = memfd_create("lockstep-backtrace", 0);
     const pid_t pid = write(file, machine->file.bytes, machine->file.count) > 0 ? fork() : -1;
     if (pid == 0) backtrace_resolve(backtrace, file, output);
     while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
+
     backtrace_read(backtrace, output, ret);
     (void)close(output);
     (void)close(file);

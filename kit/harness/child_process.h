@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* child_process.h - a machine in a child process, under the runner that nodes use. child_process.c takes the node's end
- * of the channel. The two processes run alternately, so the kit decides where a batch ends and when a snapshot is
- * written. No code of the machine runs in the kit's process, so a crash or an endless loop only fails a call. Each
- * child process is a newly executed program, with addresses and static variables of its own.
+/* child_process.h - runs a state machine in a child process, under the same runner as a node. The kit plays the
+ * node's side of the channel.
+ *
+ * The two processes take turns, so the kit decides where a batch ends and when a snapshot is written. Plugin code
+ * never runs in the kit's process, so a crash or an infinite loop only fails a call. Each child is a freshly
+ * executed binary, with its own addresses and static variables.
  * Thread: main. A child process dies with the kit. */
 #ifndef LOCKSTEP_KIT_HARNESS_CHILD_PROCESS_H
 #define LOCKSTEP_KIT_HARNESS_CHILD_PROCESS_H
@@ -23,9 +25,9 @@
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/service_table.h"
 
-/* --- the machine under test: the file that a command of the kit works on --- */
+/* --- the state machine under test --- */
 
-/* Behaviours, whose only pointers lead to machine_under_test.layouts. Unused bytes are zero. */
+/* A copy of an entity behaviour. The only pointers lead into machine_under_test.layouts. Unused bytes are zero. */
 struct type_info {
     char name[LOCKSTEP_WORD_BYTES], phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
     uint32_t phase_count;
@@ -52,7 +54,7 @@ struct machine_info {
 
 struct machine_under_test {
     char path[PATH_MAX];
-    struct version_file file; /* read once, so a build that runs meanwhile changes nothing */
+    struct version_file file; /* read once, so a concurrent build has no effect */
     struct machine_info info;
     struct buffer rules;           /* of struct rule_info */
     struct buffer layouts;         /* that are nested in the records and the messages */
@@ -68,11 +70,14 @@ struct machine_under_test {
  * name  a path, or a built-in state machine such as "kv"
  * Returns false after writing `why`. Close the state machine in either case. */
 bool machine_under_test_load(struct machine_under_test *machine, const char *name, char *why, size_t why_capacity);
-/* For a machine whose file, path and call timeout are set: learn the rest from a child process. The layouts and the rules
- * must not be used afterwards. false = see `why`. */
+
+/* Load the plugin in a child process to learn its properties. The caller has set file, path and call_timeout_ns. The
+ * layouts and rules are left unlinked, and must not be used. Returns false after writing `why`. */
 bool machine_under_test_describe(struct machine_under_test *machine, char *why, size_t why_capacity);
+
 void machine_under_test_close(struct machine_under_test *machine);
-/* Look the functions of a backtrace of this machine up. That starts a process. */
+
+/* Resolve the offsets of a backtrace to function names and lines. Starts a helper process. */
 void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,
                                 struct frames *ret);
 
@@ -93,13 +98,13 @@ struct child_stamp {
     uint64_t position, time_ns, resumed_ns;
 };
 
-/* The first command or tick after which the machine's invariant did not hold. The machine goes on. */
+/* The first command or tick after which the invariant did not hold. Execution continues regardless. */
 struct broken_invariant {
     uint64_t position; /* 0 = the invariant has held, or was not checked */
     char why[256];     /* the author's reason */
 };
 
-/* The machine after a call. */
+/* The condition of the state machine after a call. */
 struct child_state {
     struct lockstep_hash hash;
     uint64_t due_ns;
@@ -113,13 +118,15 @@ bool child_state_keeps_invariant(const struct child_state *state, char *text, si
 
 enum { CHILD_WATCHED_BYTES_MAX = 32 << 10, CHILD_HANDLERS_MAX = 2048 };
 
-/* What a child process does with a real log. The kit changes these orders in the page, between calls. */
+/* Instructions for replaying a real log. The kit changes them in the shared page between calls. */
 struct child_orders {
     log_position pause_position; /* see runner_pause_at(); 0 = the commands are the kit's own */
     bool answers;
-    /* With setup.checks_invariant: check at once, at the pause, and after each command that is so many positions after the
-     * previous check. 0 = the process chooses the distance by the time that a check takes. */
+
+    /* With setup.checks_invariant: check at the start, at the pause, and every check_distance commands. With 0, the
+     * child derives the distance from the duration of a check. */
     uint64_t check_distance;
+
     /* After each command, look at a key of the map, or run a query. Each new answer is added to the call's answer, as a message
      * of the code, the reply and a struct child_change. An absent key has the code CHILD_UNANSWERED. */
     enum { CHILD_WATCHES_NOTHING, CHILD_WATCHES_KEY, CHILD_WATCHES_QUERY } watches;
@@ -130,7 +137,7 @@ struct child_orders {
 
 struct child_change {
     log_position position; /* of the last command */
-    uint64_t is_first;     /* the process has not looked before */
+    uint64_t is_first;     /* the initial value, not a change */
 };
 
 /* The checks of the invariant in a real log. */
@@ -140,7 +147,7 @@ struct child_checks {
     uint64_t last_ns, total_ns; /* that the checks have taken */
 };
 
-/* The beginning of the shared memory. The channel follows at CHILD_PAGE_BYTES, and then the machine's file. */
+/* The start of the shared memory. The channel follows at CHILD_PAGE_BYTES, and then the plugin. */
 struct child_page {
     struct child_setup setup;
     char path[PATH_MAX];
@@ -149,8 +156,9 @@ struct child_page {
     struct broken_invariant broken;
     struct child_checks checks;
     struct child_orders orders;
-    uint32_t handlers
-        [CHILD_HANDLERS_MAX]; /* for a debugger: the offsets of the author's functions in the file; 0 ends the list */
+
+    /* For gdb: the offsets of the user's handlers in the plugin, terminated by 0. */
+    uint32_t handlers[CHILD_HANDLERS_MAX];
 };
 enum { CHILD_PAGE_BYTES = 64 << 10 };
 static_assert(sizeof(struct child_page) <= CHILD_PAGE_BYTES, "the channel follows the page");
@@ -160,21 +168,25 @@ struct child_process {
     pid_t pid;      /* 0 = no process */
     pid_t debugger; /* see debugger.h; 0 = none */
     int socket;
-    bool hides_log; /* although the machine shows its output */
+    bool hides_log; /* suppress log lines even with shows_output */
     struct child_page *page;
     size_t memory_bytes;
     struct channel channel;
     struct runner_status status;
+
     bool has_more;                   /* the process has stopped in the middle of its work, and waits for the kit */
     struct child_process *successor; /* gets the snapshot being written; NULL = the snapshot becomes the answer */
+
     struct entry_base base;
     struct entry_header header; /* of `entry` */
     struct buffer entry;        /* the open log entry */
     struct buffer events, output, finished;
+
     bool awaits_step;        /* the next answer to a query is a chunk of a step */
     struct buffer responses; /* of that step */
-    uint32_t rest_bytes;     /* SV22: of a response that comes in parts */
+    uint32_t rest_bytes;     /* still missing from a response that comes in parts (SV22) */
     struct buffer cursor;    /* for its next part */
+
     struct child_state state;
     struct word answer;         /* valid until the next call */
     char failure[1024];         /* why a function returned false, such as "apply() returned -1" */
@@ -187,24 +199,32 @@ struct child_process {
 /* The failure, followed by the indented lines of its backtrace. The text is valid until the next call of this function. */
 const char *child_process_explain(const struct child_process *child);
 
-/* Start a process that has loaded the file. The struct is zeroed, or was used before. */
+/* Start a child process and load the plugin. The struct must be zeroed or previously used. */
 bool child_process_load(struct child_process *child, const struct machine_under_test *machine,
                         struct child_setup setup);
-/* Close the previous machine, and prepare the channel for the next. The function chooses the sizes of the queues. */
+
+/* Close the previous state machine instance, and prepare the channel for a new one. Ignores the queue sizes in
+ * `setup`. */
 bool child_process_open(struct child_process *child, struct runner_setup setup);
-/* Give the runner bytes of a snapshot, or a log entry. The runner works only if its inbox is full. */
+
+/* Queue snapshot bytes or a log entry. The child runs only if the inbox is full. */
 bool child_process_put_state(struct child_process *child, const void *bytes, size_t count);
 bool child_process_put_entry(struct child_process *child, const uint8_t *entry, const struct entry_header *header,
                              const struct skipped_command *skips, size_t skip_count);
+
 /* Let the runner do all its work, and set status, state and answer. The answer has a result for each command or query: a
  * message of code, reply and events. An event is a message of a number, name and content. */
 bool child_process_work(struct child_process *child);
+
 /* The snapshot is complete: let the runner restore and check it. */
 bool child_process_end_state(struct child_process *child);
+
 /* Begin a snapshot. Commands may follow before it is written. */
 bool child_process_freeze(struct child_process *child);
+
 /* Write the snapshot into the inbox of `successor`, or into the answer if `successor` is NULL. */
 bool child_process_write(struct child_process *child, struct child_process *successor);
+
 void child_process_stop(struct child_process *child);
 
 /* --- a log that the kit generates --- */
@@ -212,34 +232,42 @@ void child_process_stop(struct child_process *child);
 /* Start a process with an empty machine. */
 bool child_process_start(struct child_process *child, const struct machine_under_test *machine,
                          struct child_setup setup);
+
 /* Replace the machine of a child process by a machine that has restored this snapshot of the version `writer`. */
 bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot);
+
 /* Add a command to the next batch. A process that pauses in a real log leaves that log, and the command follows child->base. */
 bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
                                struct child_stamp stamp, struct word payload);
+
 /* Apply the batch. Like child_process_work(). */
 bool child_process_apply(struct child_process *child);
+
 /* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. client  "" = no name */
 bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query);
 enum { CHILD_UNANSWERED = -1 };
+
 /* Add a message CHILD_STEP_RESPONSE for each of a step's responses, which have the prefixes of gRPC. */
 void child_step_split(struct word responses, struct buffer *to);
+
 /* A step, which is a query of KIND_CALL, has these messages in place of events. Its reply is the text of its status. */
 enum {
     CHILD_STEP_RESPONSE, /* in the body */
     CHILD_STEP_CONTINUES,
     CHILD_STEP_WAITS /* for the prefix in the head */
 };
-/* Call a method that is a query. *ret is its response, and is valid until the next call; after a refusal it is empty. */
+
+/* Call a query method. *ret is the response, valid until the next call, and empty if the query was rejected. */
 bool child_process_call(struct child_process *child, enum pb_kind kind, const void *request, void *ret);
+
 /* All zero after a failure. */
 struct pb_usage child_process_usage(struct child_process *child);
 
 /* --- between child_process.c and child_main.c --- */
 
-/* The kit sends a request as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on
- * at any request. DESCRIBE writes struct machine_info, the service, the nested layouts and each struct rule_info as if they were a
- * snapshot. */
+/* The kit sends each request as one byte. The child answers 0 when done, or 1 when blocked on a mailbox; any request
+ * then resumes the work.
+ * DESCRIBE sends struct machine_info, the service, the nested layouts and the rules through the snapshot mailbox. */
 enum child_request { CHILD_LOAD, CHILD_DESCRIBE, CHILD_WORK, CHILD_WRITE, CHILD_CLOSE };
 
 /* If the arguments are those of a child process, serve the kit's requests and never return. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* debugger.c - see debugger.h. gdb reads the machine's file from the child's copy in memory (M7). */
+/* debugger.c - see debugger.h. gdb reads the plugin from the child's private copy in memory (M7). */
 #include "kit/harness/debugger.h"
 
 #include <inttypes.h>
@@ -23,9 +23,11 @@ bool debugger_holds(pid_t pid)
 {
     char line[256];
     int tracer = 0;
+
     snprintf(line, sizeof line, "/proc/%d/status", (int)pid);
     FILE *status = fopen(line, "re");
     if (status == NULL) return false;
+
     while (fgets(line, sizeof line, status) != NULL && sscanf(line, "TracerPid: %d", &tracer) != 1) continue;
     (void)fclose(status);
     return tracer != 0;
@@ -37,22 +39,25 @@ _Noreturn static void debugger_give_up(const char *problem, const char *advice)
     exit(EXIT_FAILURE);
 }
 
-/* `machine build` records relative paths, so gdb also looks for the sources beside the machine's file. */
+/* `machine build` records relative source paths, so gdb also searches the plugin's directory. */
 static pid_t debugger_spawn(const struct child_process *child, const char *const *commands)
 {
     char pid[16], path[PATH_MAX];
     struct buffer arguments = {0};
     pid_t gdb;
+
     snprintf(pid, sizeof pid, "%d", (int)child->pid);
     strcpy(path, child->machine->path);
-    const char *first[] = {"gdb", "-q", "-iex", "set print symbol-loading off", "-d", dirname(path), "-p", pid},
-               *end = NULL;
+
+    const char *first[] = {"gdb", "-q", "-iex", "set print symbol-loading off", "-d", dirname(path), "-p", pid};
+    const char *end = NULL;
     kit_append(&arguments, BYTES_OF(first));
     for (; *commands != NULL; commands++) {
         const char *pair[] = {"-ex", *commands};
         kit_append(&arguments, BYTES_OF(pair));
     }
     kit_append(&arguments, BYTES_OF(end));
+
     int error = posix_spawnp(&gdb, "gdb", NULL, NULL, ITEMS(char *, arguments), environ);
     buffer_close(&arguments);
     if (error != 0) debugger_give_up(strerror(error), "install the debugger with: sudo apt install gdb");
@@ -63,23 +68,29 @@ void debugger_attach(struct child_process *child, const char *const *commands)
 {
     (void)fflush(stdout);
     child->debugger = debugger_spawn(child, commands);
-    (void)signal(SIGINT, SIG_IGN);
-    for (; !debugger_holds(child->pid); (void)poll(NULL, 0, 5))
+    (void)signal(SIGINT, SIG_IGN); /* Ctrl-C is for gdb */
+
+    while (!debugger_holds(child->pid)) {
         if (waitpid(child->debugger, NULL, WNOHANG) != 0)
             debugger_give_up("ended before the machine ran", "if attaching was refused, allow ptrace for this user");
+        (void)poll(NULL, 0, 5);
+    }
 }
 
-/* A breakpoint at a line, unlike one at an address, stops after the function has stored its arguments. The name of the source
- * is untrusted, so the name must not become a command of gdb. */
+/* Write a gdb command that sets a breakpoint by line. Unlike a breakpoint by address, this stops after the function
+ * has stored its arguments. */
 static bool debugger_write_break(const struct machine_under_test *machine, uint32_t offset, char *to, size_t capacity)
 {
     static const char plain[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.+- ";
     struct frames frames;
     machine_under_test_resolve(machine, &(struct backtrace){.offsets = {offset}}, &frames);
     if (frames.count == 0) return false;
+
     struct frame *outermost = &frames.of[frames.count - 1];
     const char *source = basename(outermost->file);
     snprintf(to, capacity, "break -source '%s' -line %" PRIu32, source, outermost->line);
+
+    /* The file name comes from the plugin, and must not be able to inject a gdb command. */
     return outermost->line != 0 && source[strspn(source, plain)] == 0;
 }
 
@@ -88,10 +99,12 @@ bool debugger_attach_to_handlers(struct child_process *child)
     static char breaks[CHILD_HANDLERS_MAX][sizeof(struct frame)];
     const char *commands[CHILD_HANDLERS_MAX + 2] = {0};
     size_t count = 0;
+
     for (size_t i = 0; i < CHILD_HANDLERS_MAX && child->page->handlers[i] != 0; i++) {
         if (!debugger_write_break(child->machine, child->page->handlers[i], breaks[i], sizeof breaks[i])) continue;
         commands[count++] = breaks[i];
     }
+
     commands[count] = "continue";
     if (count > 0) debugger_attach(child, commands);
     return count > 0;
@@ -122,8 +135,9 @@ void debugger_on_load(struct child_process *child)
 void debugger_on_end(struct child_process *child)
 {
     if (child->debugger == 0) return;
+
     (void)fflush(stdout);
-    (void)shutdown(child->socket, SHUT_WR);
+    (void)shutdown(child->socket, SHUT_WR); /* the child exits at end of file */
     (void)waitpid(child->debugger, NULL, 0);
     (void)signal(SIGINT, SIG_DFL);
     child->debugger = 0;

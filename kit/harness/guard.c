@@ -10,13 +10,13 @@
 #include "statemachine/runtime/managed/managed.h"
 
 enum {
-    LOANS_BYTES_MAX =
-        64 << 20, /* beyond this, a call gets the map's own bytes: an endless loop must not fill the memory */
+    /* Beyond this, a call gets the map's own bytes, so that an infinite loop cannot exhaust memory. */
+    LOANS_BYTES_MAX = 64 << 20,
     LOAN_TAIL_BYTES = 2,
-    STUCK_TICKS_MAX = 500, /* in a row, in each of which a timer is set to fire at once */
+    STUCK_TICKS_MAX = 500, /* consecutive ticks that each set a timer to fire immediately */
 };
 
-/* Scratch memory that the machine may use until the call ends. */
+/* Scratch memory that a handler may use until the call ends. */
 struct loan {
     struct loan *older;
     const void *original; /* in the map; NULL = the machine may write to the bytes */
@@ -32,21 +32,25 @@ static struct {
     struct lockstep_method methods[LOCKSTEP_METHODS_MAX];
     struct guard_report *report;
     bool is_poisoned;
+
     /* The call. */
     const struct lockstep_state_calls *real;
     struct lockstep_state_calls calls;
     bool may_change;
     struct loan *loans;
     size_t loans_bytes;
+
     /* The timers. */
-    uint64_t hurried_ns; /* the time of the last call that has set a timer to fire at once */
+    uint64_t hurried_ns; /* the time of the last call that set a timer to fire immediately */
     unsigned stuck_ticks;
 } guard;
 
+/* Record a mistake. Only the first one is kept. */
 __attribute__((format(printf, 2, 3))) static void guard_complain(enum guard_mistake mistake, const char *format, ...)
 {
     va_list arguments;
     if (guard.report->mistake != MISTAKE_NONE) return;
+
     guard.report->mistake = mistake;
     va_start(arguments, format);
     vsnprintf(guard.report->text, sizeof guard.report->text, format, arguments);
@@ -55,7 +59,8 @@ __attribute__((format(printf, 2, 3))) static void guard_complain(enum guard_mist
 
 /* --- the functions of state.h --- */
 
-/* lockstep's functions leave the same bytes on the stack in every process, which would hide a variable without a value. */
+/* The runtime's functions leave the same bytes on the stack in every process, which would hide an uninitialised
+ * variable in a handler. So fill the stack again after each of them. */
 __attribute__((noinline, no_sanitize_address)) static void guard_fill_stack(void)
 {
     char below[8 << 10];
@@ -63,19 +68,20 @@ __attribute__((noinline, no_sanitize_address)) static void guard_fill_stack(void
     __asm__ volatile("" : : "r"(below) : "memory"); /* the compiler must not drop the filling */
 }
 
-/* The filling is a digit, so that it also changes a number that is read beyond its end. */
+/* Poison with a digit, so that parsing a number past its end changes the result. The final NUL bounds such a read. */
 static void guard_fill(struct loan *loan)
 {
     memset(loan->bytes, guard.is_poisoned ? '7' : 0, loan->count + LOAN_TAIL_BYTES - 1);
     loan->bytes[loan->count + LOAN_TAIL_BYTES - 1] = 0;
 }
 
-/* NULL = use lockstep's own memory. */
+/* Returns NULL if no memory is available for a loan. The caller then falls back to the runtime's own memory. */
 static struct loan *guard_lend(struct lockstep_state *state, size_t count)
 {
     if (guard.loans_bytes >= LOANS_BYTES_MAX || count >= LOANS_BYTES_MAX) return NULL;
     struct loan *loan = guard.real->scratch(state, sizeof *loan + count + LOAN_TAIL_BYTES);
     if (loan == NULL) return NULL;
+
     *loan = (struct loan){.older = guard.loans, .count = count};
     guard.loans = loan;
     guard.loans_bytes += sizeof *loan + count;
@@ -83,18 +89,19 @@ static struct loan *guard_lend(struct lockstep_state *state, size_t count)
     return loan;
 }
 
-/* key  names the pair in a complaint; it must stay valid during the call */
+/* Lend a read-only copy of bytes of the map. `key` names the pair in a report, and must stay valid during the call. */
 static struct lockstep_bytes guard_copy(struct lockstep_state *state, struct lockstep_bytes key,
                                         struct lockstep_bytes bytes)
 {
     struct loan *loan = guard_lend(state, bytes.count);
     if (loan == NULL) return bytes;
+
     loan->original = bytes.at;
     loan->key = key;
     return (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count};
 }
 
-/* An argument has no final 0. The filling after this copy shows a machine that expects one. */
+/* Arguments are not NUL-terminated. The poison after this copy exposes a handler that assumes so. */
 static struct lockstep_bytes guard_lend_copy(struct lockstep_state *state, struct lockstep_bytes bytes)
 {
     struct loan *loan = guard_lend(state, bytes.count);
@@ -117,8 +124,10 @@ static void *guard_scratch(struct lockstep_state *state, size_t bytes)
 
 static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
 {
-    static struct lockstep_range pair; /* the author's key may not last, so find the map's own key */
+    /* The handler's key may not outlive this function, so look up the map's own copy of the key. */
+    static struct lockstep_range pair;
     pair = (struct lockstep_range){.from = key};
+
     bool exists = guard.real->get(state, key, ret_value);
     if (exists && ret_value != NULL && guard.real->next(state, &pair))
         *ret_value = guard_copy(state, pair.key, pair.value);
@@ -150,6 +159,7 @@ static void guard_expect_command(const char *name)
 
 static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
+    /* Log the put, so that a probe can show which write differs between two runs. */
     struct guard_report *report = guard.report;
     const struct lockstep_bytes parts[] = {key, lockstep_text(" = "), value, lockstep_text("\n")};
     for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) {
@@ -157,6 +167,7 @@ static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, s
         if (count > 0) memcpy(report->puts + report->puts_bytes, parts[i].at, count);
         report->puts_bytes += (uint32_t)count;
     }
+
     guard_expect_command("lockstep_put");
     guard.real->put(state, key, value);
     guard_fill_stack();
@@ -175,7 +186,6 @@ static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name,
     guard.real->emit(state, name, parts, count);
 }
 
-/* Work may be left after a timer's call, but the calls must bring the work to an end. */
 static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
                             struct lockstep_bytes bytes)
 {
@@ -183,8 +193,12 @@ static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes 
     guard_expect_command("lockstep_timer_set");
     if (guard.author->on_timer == NULL)
         guard_complain(MISTAKE_TICK, "%s sets a timer, but LOCKSTEP_MANAGED has no .on_timer", guard.report->function);
+
     guard.real->timer_set(state, name, time_ns, bytes);
     guard_fill_stack();
+
+    /* A timer may reschedule immediately to continue long work, but that work must end. Count the consecutive ticks,
+     * which are 1 ns apart, that do so. */
     if (time_ns > now_ns + 1 || now_ns == guard.hurried_ns) return;
     guard.stuck_ticks = now_ns == guard.hurried_ns + 1 ? guard.stuck_ticks + 1 : 0;
     guard.hurried_ns = now_ns;
@@ -207,12 +221,13 @@ static const char *guard_job(struct lockstep_state *state, const char *queue, st
     return id;
 }
 
-/* --- the author's functions --- */
+/* --- wrappers around the user's handlers --- */
 
 static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
 {
     snprintf(guard.report->function, sizeof guard.report->function, "%.60s()", function);
     guard.may_change = may_change;
+
     guard.real = state->calls;
     guard.calls = *guard.real;
     guard.calls.get = guard_get;
@@ -225,11 +240,13 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.calls.timer_set = guard_timer_set;
     guard.calls.timer_cancel = guard_timer_cancel;
     guard.calls.job = guard_job;
+
     state->calls = &guard.calls;
     guard_fill_stack();
 }
 
-/* MS3: the originals are still valid. A pointer that the machine keeps finds only the filling. */
+/* Detect writes to the lent copies; the originals stay valid until the call ends (MS3). Then poison the copies, so
+ * that a handler that keeps a pointer misbehaves visibly. */
 static int guard_end(struct lockstep_state *state, int returned)
 {
     for (struct loan *loan = guard.loans; loan != NULL; loan = loan->older) {
@@ -241,6 +258,7 @@ static int guard_end(struct lockstep_state *state, int returned)
         }
         guard_fill(loan);
     }
+
     guard.loans = NULL;
     guard.loans_bytes = 0;
     state->calls = guard.real;
@@ -252,6 +270,7 @@ static int guard_request(struct lockstep_state *state, const char *function, boo
 {
     guard_begin(state, function, is_command);
     int returned = guard_end(state, handler(state, request));
+
     if (!is_command && !managed_is_result(returned))
         guard_complain(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function, returned);
     return returned;
@@ -327,6 +346,7 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
     guard.author = definition;
     guard.report = report;
     guard.is_poisoned = is_poisoned;
+
     guard.table = (struct lockstep_managed){
         .size = sizeof(struct lockstep_managed),
         .name = definition->name,

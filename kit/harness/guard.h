@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guard.h - sits between lockstep and the functions of a managed machine, and notices mistakes that a node notices only
- * much later, or never. The machine gets copies of the map's bytes, which are compared and overwritten when the call ends.
- * Thread: the only one of a child process. A process has a single guard. */
+/* guard.h - sits between the runtime and the handlers of a managed state machine, and detects mistakes that a node
+ * would notice late or never. Handlers receive copies of the map's bytes. After the call, the guard compares each
+ * copy with the original, and then overwrites the copy.
+ * Thread: the child process's only thread. There is one guard per process. */
 #ifndef LOCKSTEP_KIT_HARNESS_GUARD_H
 #define LOCKSTEP_KIT_HARNESS_GUARD_H
 
@@ -15,7 +16,7 @@ struct guard_report {
     enum guard_mistake mistake; /* the first */
     char text[256];             /* describes the mistake */
     uint32_t puts_bytes;
-    char puts[512]; /* a line "KEY = VALUE" for each put, as far as there is space */
+    char puts[512]; /* a line "KEY = VALUE" for each put; may be truncated */
 };
 
 /* Returns a table with the same functions as `definition`.

@@ -32,7 +32,7 @@ void kit_append(struct buffer *to, struct word bytes)
 
 struct word kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message)
 {
-    kit_append(to, NO_BYTES);
+    kit_append(to, NO_BYTES); /* opens a zeroed buffer */
     if (!pb_append_as(type, to, message)) kit_out_of_memory();
     return word_of_buffer(to);
 }
@@ -44,6 +44,7 @@ void kit_print(struct buffer *to, const char *format, ...)
     va_start(arguments, format);
     if (vasprintf(&text, format, arguments) < 0) kit_out_of_memory();
     va_end(arguments);
+
     kit_append(to, word_of(text));
     free(text);
 }
@@ -61,8 +62,10 @@ bool kit_message_take(struct word *from, struct kit_message *ret)
     struct kit_message_header header;
     if (from->bytes < sizeof header) return false;
     memcpy(&header, from->text, sizeof header);
+
     size_t bytes = sizeof header + header.head_bytes + header.body_bytes;
     if (from->bytes < bytes) return false;
+
     const char *head = from->text + sizeof header;
     *ret =
         (struct kit_message){header.number, {head, header.head_bytes}, {head + header.head_bytes, header.body_bytes}};

@@ -13,12 +13,14 @@
 #define NO_BYTES         ((struct word){"", 0})
 #define BYTES_OF(object) ((struct word){(const char *)&(object), sizeof(object)})
 
-/* Add to a buffer, which may be zeroed instead of opened. The process ends with an error if there is no space. */
+/* Append to a buffer, which may be zeroed instead of opened. The process exits if memory runs out. */
 void kit_append(struct buffer *to, struct word bytes);
 void kit_print(struct buffer *to, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
 /* The same for a message of proto/api/pb.h. Returns all bytes of the buffer. */
 struct word kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message);
 #define KIT_ENCODE(to, ...) kit_encode_as(PB_TYPE_OF((__VA_ARGS__)), to, __VA_ARGS__)
+
 _Noreturn void kit_out_of_memory(void);
 
 /* A buffer as an array. */
@@ -31,8 +33,10 @@ struct kit_message {
 };
 
 void kit_message_put(struct buffer *to, int32_t number, struct word head, struct word body);
+
 /* Remove the first message from untrusted bytes. false = they do not begin with a whole message. */
 bool kit_message_take(struct word *from, struct kit_message *ret);
+
 /* The first message of the bytes, or an empty message. */
 struct kit_message kit_message_first(struct word bytes);
 

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup_replay.c - see backup_replay.h.
- * The backup is read twice: a machine change lies after its command (X6), and the versions' files come last.
- * The machine never gets an entry after the one in which it pauses, so the kit's own commands can follow a pause.
- * Positions come from the log and never from the child process, which is untrusted. */
+ *
+ * The backup is read twice, because a machine-change entry comes after the command that the change affects (X6), and
+ * the plugins come last.
+ * The child never receives an entry beyond the one with the pause, so the kit's own commands can follow a pause.
+ * Positions come from the log, never from the child process, which is untrusted. */
 #include "kit/replay/backup_replay.h"
 
 #include <errno.h>
@@ -28,16 +30,18 @@ static void replay_report_progress(const struct replay *r, const char *stage, ui
 
 #define REPLAY_FAIL(r, error, ...) text_fail(error, (r)->why, sizeof(r)->why, __VA_ARGS__)
 
-/* --- the first reading: versions, skips and files --- */
+/* --- the first pass: versions, skips and plugins --- */
 
-/* A machine change replaces the versions that were to begin at its place or later. */
+/* Add a version to the plan. A change supersedes the versions that were to start at the same point or later. */
 static void replay_plan_version(struct replay *r, struct replay_version added)
 {
     const struct log_point start = {r->base.index + 1, 0};
     size_t count = ITEM_COUNT(struct replay_version, r->versions);
     const struct replay_version *list = ITEMS(struct replay_version, r->versions);
+
     if (log_point_compare(added.from, start) <= 0)
         added = (struct replay_version){start, r->base.next_position, added.is};
+
     while (count > 0 && log_point_compare(list[count - 1].from, added.from) >= 0) count--;
     buffer_truncate(&r->versions, count * sizeof added);
     if (count == 0 || !version_same(&list[count - 1].is.id, &added.is.id)) kit_append(&r->versions, BYTES_OF(added));
@@ -49,12 +53,14 @@ static int replay_plan_head(void *context, const struct backup_head *head)
     const struct configuration *first = &head->bootstrap.configuration;
     const struct machine_record *record =
         head->configuration.index != 0 ? &head->configuration.configuration.machine : &first->machine;
+
     r->setup =
         (struct runner_setup){.sessions = {first->session_window, first->sessions_max, first->session_replies_bytes,
                                            LOCKSTEP_MILLISECONDS(first->session_expiry_ms), first->keys_max},
                               .constants = first->constants,
                               .cluster_id = head->bootstrap.cluster_id,
                               .format_level = first->format_level};
+
     r->writer = record->active;
     r->skipped_count = record->skipped_count;
     r->base = backup_head_base(head);
@@ -69,9 +75,14 @@ static int replay_plan_entry(void *context, const uint8_t *entry, const struct e
     const struct machine_record *record = &configuration.machine;
     if (header->type != ENTRY_CONFIGURATION) return 0;
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
+
+    /* Every configuration entry repeats the newest machine change. Use only the entry that made the change. */
     if (rc != 0 || record->newest.index != header->index) return rc;
+
     if (record->newest.kind != MACHINE_CHANGE_SKIP)
         replay_plan_version(r, (struct replay_version){record->newest.at, record->active_from, record->active});
+
+    /* The record lists the most recent skips. Take those that this change added. */
     for (unsigned i = 0; i < machine_record_skipped(record) && i < record->skipped_count - r->skipped_count; i++)
         kit_append(&r->skips, BYTES_OF(record->skipped[i]));
     r->skipped_count = record->skipped_count;
@@ -90,9 +101,11 @@ static int replay_plan_file(void *context, const struct version_file *file)
 {
     struct replay *r = context;
     if (replay_machine_of(r, &file->id) != NULL) return 0;
+
     struct machine_under_test *machine = calloc(1, sizeof *machine);
     uint8_t *bytes = malloc(file->count);
     if (machine == NULL || bytes == NULL) kit_out_of_memory();
+
     machine->file = (struct version_file){file->id, memcpy(bytes, file->bytes, file->count), file->count};
     machine->call_timeout_ns = r->call_timeout_ns;
     machine->shows_output = r->shows_output;
@@ -116,11 +129,15 @@ static int replay_plan(struct replay *r)
     r->planned.text[0] = 0;
     buffer_clear(&r->versions);
     buffer_clear(&r->skips);
+
     int rc = backup_plan_read(r->plan, &sink, r->why, sizeof r->why);
     if (rc != 0) return rc;
+
     r->planned = r->plan->base;
     r->end = r->plan->summary.base.next_position;
     r->snapshot_bytes = r->plan->summary.head.snapshot.bytes;
+
+    /* Put the user's build in place of the version that ran. */
     if (r->substitute == NULL) return 0;
     struct replay_version *version = replay_version_at(r, r->substitute_position);
     r->substituted = *version;
@@ -137,8 +154,8 @@ const struct skipped_command *replay_skip_at(const struct replay *r, log_positio
     return NULL;
 }
 
-/* --- the second reading ---
- * backup_plan_read() cannot pause. So a copy of this process runs that function, and writes the entries into a pipe. */
+/* --- the second pass: entries ---
+ * backup_plan_read() cannot pause, so a forked process runs that function and writes the entries into a pipe. */
 
 /* In memory that both processes share. */
 struct replay_reader {
@@ -169,16 +186,22 @@ static int replay_reader_open(struct replay *r)
     struct replay_reader *reader =
         mmap(NULL, sizeof *reader, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (reader == MAP_FAILED) kit_out_of_memory();
+
+    /* Preset an error, so that a reader that dies is not mistaken for the end of the log. */
     reader->error =
         text_fail(LOCKSTEP_EIO, reader->why, sizeof reader->why, "the process that reads the backup has ended");
+
     const pid_t pid = pipe2(ends, O_CLOEXEC) == 0 ? fork() : -1;
     if (pid < 0)
-        return REPLAY_FAIL(r, LOCKSTEP_EIO, "no process can be started: %s; raise the limits of this user",
+        return REPLAY_FAIL(r, LOCKSTEP_EIO, "cannot start a process: %s; raise the limits of this user",
                            strerror(errno));
-    FILE *end = fdopen(ends[pid == 0], pid == 0 ? "w" : "r");
+
+    const bool is_reader = pid == 0;
+    FILE *end = is_reader ? fdopen(ends[1], "w") : fdopen(ends[0], "r");
     if (end == NULL) kit_out_of_memory();
-    (void)close(ends[pid != 0]);
-    if (pid == 0) {
+    (void)close(is_reader ? ends[0] : ends[1]);
+
+    if (is_reader) {
         (void)setsid(); /* Ctrl-C may be meant for gdb; this process ends when nobody reads the pipe */
         (void)fcntl(ends[1], F_SETPIPE_SZ, REPLAY_ADVANCE_BYTES);
         const int rc = backup_plan_read(r->plan, &(struct backup_sink){.context = end, .entry = replay_reader_on_entry},
@@ -186,17 +209,19 @@ static int replay_reader_open(struct replay *r)
         if (fflush(end) == 0) reader->error = rc;
         _exit(0);
     }
+
     reader->pid = pid;
     reader->pipe = end;
     r->reader = reader;
     return 0;
 }
 
-/* The entry at this offset of r->entries, where it is added if necessary. NULL = the reader has no more entries. */
+/* The entry at this offset of r->entries, read from the pipe if necessary. Returns NULL after the last entry. */
 static const uint8_t *replay_entry_at(struct replay *r, size_t offset, struct entry_header *ret)
 {
     if (offset == buffer_count(&r->entries)) {
         if (r->reader == NULL || fread(ret, sizeof *ret, 1, r->reader->pipe) != 1) return NULL;
+
         kit_append(&r->entries, NO_BYTES); /* opens the buffer */
         uint8_t *place = buffer_claim(&r->entries, ret->bytes);
         if (place == NULL) kit_out_of_memory();
@@ -205,6 +230,7 @@ static const uint8_t *replay_entry_at(struct replay *r, size_t offset, struct en
             return NULL;
         buffer_commit(&r->entries, ret->bytes);
     }
+
     memcpy(ret, buffer_bytes(&r->entries) + offset, sizeof *ret);
     return buffer_bytes(&r->entries) + offset;
 }
@@ -213,11 +239,17 @@ bool replay_find(struct replay *r, log_position position, struct replay_command 
 {
     struct replay_place *place = &r->found;
     const uint8_t *entry;
+
+    /* Continue from the previous result, so that a sequential scan takes linear time. */
     if (position < place->position) *place = (struct replay_place){0};
-    while ((entry = replay_entry_at(r, place->entry_offset, &ret->entry)) != NULL &&
-           entry_base_after(&ret->entry).next_position <= position)
+    for (;;) {
+        entry = replay_entry_at(r, place->entry_offset, &ret->entry);
+        if (entry == NULL) return false;
+        if (entry_base_after(&ret->entry).next_position > position) break;
         *place = (struct replay_place){place->entry_offset + ret->entry.bytes, 0, position};
-    if (entry == NULL || position < ret->entry.first_position) return false;
+    }
+    if (position < ret->entry.first_position) return false;
+
     struct entry_cursor cursor = entry_cursor(entry, &ret->entry);
     if (place->command_offset != 0)
         cursor = (struct entry_cursor){entry + place->command_offset, cursor.end, place->position};
@@ -226,12 +258,14 @@ bool replay_find(struct replay *r, log_position position, struct replay_command 
     return entry_cursor_next(&cursor, &ret->view);
 }
 
-/* --- the machine runs --- */
+/* --- running the state machine --- */
 
+/* Returns 0 while the child is alive. Otherwise turns the child's failure into the replay's error. */
 static int replay_check(struct replay *r, const struct child_process *child)
 {
     char place[48] = "does not start";
     if (child->pid != 0) return 0;
+
     if (child->status.started)
         snprintf(place, sizeof place, "fails after command %" PRIu64, child->status.applied_position);
     return REPLAY_FAIL(r, child->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT,
@@ -244,10 +278,12 @@ static int replay_machine_for(struct replay *r, const struct machine_version *ve
 {
     struct machine_under_test *own = replay_machine_of(r, &version->id);
     char why[sizeof r->child->failure];
+
     *ret = r->substitute != NULL && version_same(&r->substitute->file.id, &version->id) ? r->substitute : own;
     if (*ret == NULL)
         return REPLAY_FAIL(r, LOCKSTEP_ECORRUPT, "the backup lacks the file of the machine's version %s",
                            version->text);
+
     if (*ret != own) return 0;
     if (r->describes && own->info.name[0] == 0 && !machine_under_test_describe(own, why, sizeof why))
         return REPLAY_FAIL(r, LOCKSTEP_EABI, "version %s of the machine does not start: %s", version->text, why);
@@ -260,7 +296,7 @@ int replay_machine_at(struct replay *r, log_position position, const struct mach
     return replay_machine_for(r, &replay_version_at(r, position)->is, ret);
 }
 
-/* Start the next version. writer  of the snapshot for which the version waits; NULL = the state is empty */
+/* Start the next version. `writer` wrote the snapshot that will be restored; NULL starts with an empty state. */
 static int replay_start_version(struct replay *r, const struct machine_version *writer)
 {
     const struct replay_version *version = &ITEMS(struct replay_version, r->versions)[r->next_version++];
@@ -268,10 +304,12 @@ static int replay_start_version(struct replay *r, const struct machine_version *
     struct runner_setup setup = r->setup;
     int rc = replay_machine_for(r, &version->is, &machine);
     if (rc != 0) return rc;
+
     setup.restores = writer != NULL;
     setup.converts = writer != NULL && !version_same(&writer->id, &version->is.id);
     setup.first_position = version->from.position;
     if (writer != NULL) memcpy(setup.written_by, writer->text, sizeof setup.written_by);
+
     if (child_process_load(r->child, machine, (struct child_setup){.is_unwrapped = true}))
         (void)child_process_open(r->child, setup);
     return replay_check(r, r->child);
@@ -289,6 +327,8 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
     struct replay *r = restoring->replay;
     uint8_t expanded[CHANNEL_STATE_BYTES_MAX];
     struct compress_in in = {bytes, count, 0};
+
+    /* A full output buffer means that the decompressor may have more, even if all input is consumed. */
     for (bool has_ended = false, is_full = true; !has_ended && (is_full || in.done < in.count);) {
         struct compress_out out = {expanded, sizeof expanded, 0};
         int rc = expand_work(restoring->stream, &in, &out, &has_ended);
@@ -296,11 +336,13 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
         if (!child_process_put_state(r->child, expanded, out.done)) break;
         is_full = out.done == out.capacity;
     }
+
     restoring->bytes += count;
     replay_report_progress(r, "snapshot", restoring->bytes, r->snapshot_bytes);
     return replay_check(r, r->child);
 }
 
+/* A positive result stops the reading, because the log comes through the pipe. */
 static int replay_on_snapshot_end(void *context)
 {
     (void)context;
@@ -313,10 +355,12 @@ static int replay_restore(struct replay *r)
     struct replay_restoring restoring = {.replay = r};
     const struct backup_sink sink = {
         .context = &restoring, .chunk = replay_on_chunk, .snapshot_end = replay_on_snapshot_end};
+
     if (expand_open(&restoring.stream) != 0) kit_out_of_memory();
     int rc = backup_read_file(r->plan->archive.disk, r->plan->base.text, &sink, &unused, r->why, sizeof r->why);
     expand_close(restoring.stream);
     if (rc < 0) return rc;
+
     (void)child_process_end_state(r->child);
     return replay_check(r, r->child);
 }
@@ -327,15 +371,21 @@ int replay_start(struct replay *r)
     replay_reader_close(r);
     int rc = strcmp(r->planned.text, r->plan->base.text) != 0 ? replay_plan(r) : 0;
     if (rc != 0) return rc;
+
     buffer_clear(&r->applied_skips);
     for (size_t i = 0; i < ITEM_COUNT(struct skipped_command, r->skips); i++)
         if (ITEMS(struct skipped_command, r->skips)[i].position != r->unskipped)
             kit_append(&r->applied_skips, BYTES_OF(ITEMS(struct skipped_command, r->skips)[i]));
+
     buffer_clear(&r->entries);
-    r->fed_bytes = r->next_version = r->commands = 0;
-    r->has_arrived = r->is_ending = false;
+    r->fed_bytes = 0;
+    r->next_version = 0;
+    r->commands = 0;
+    r->has_arrived = false;
+    r->is_ending = false;
     r->fed = r->base;
     r->position = r->base.next_position;
+
     rc = replay_reader_open(r);
     if (rc == 0) rc = replay_start_version(r, r->base.index != 0 ? &r->writer : NULL);
     if (rc == 0 && r->base.index != 0) rc = replay_restore(r);
@@ -344,14 +394,16 @@ int replay_start(struct replay *r)
     return rc;
 }
 
-/* U3: the old version has reached its end, and its snapshot streams into the next version. */
+/* Upgrade as a node does: the old version has reached its end, and streams a snapshot into the next version (U3). */
 static int replay_upgrade(struct replay *r)
 {
     if (!child_process_freeze(r->child)) return replay_check(r, r->child);
+
     struct child_process old = *r->child;
     *r->child = (struct child_process){0};
     r->commands += old.status.commands;
     r->is_ending = false;
+
     int rc = replay_start_version(r, &ITEMS(struct replay_version, r->versions)[r->next_version - 1].is);
     if (rc == 0 && child_process_write(&old, r->child)) (void)child_process_end_state(r->child);
     if (rc == 0) rc = replay_check(r, &old);
@@ -359,7 +411,7 @@ static int replay_upgrade(struct replay *r)
     return rc == 0 ? replay_check(r, r->child) : rc;
 }
 
-/* Forget the entries that the machine has finished. */
+/* Drop the entries that have been applied completely. */
 static void replay_drop_entries(struct replay *r)
 {
     struct entry_header header;
@@ -371,7 +423,7 @@ static void replay_drop_entries(struct replay *r)
     r->found = (struct replay_place){0};
 }
 
-/* The position at which the present version ends; UINT64_MAX = that is not in an entry which the version has got. */
+/* The position at which the current version ends; UINT64_MAX if that entry has not been sent yet. */
 static log_position replay_version_end(struct replay *r)
 {
     struct entry_header header;
@@ -380,7 +432,7 @@ static log_position replay_version_end(struct replay *r)
     return MIN(MAX(end, header.first_position), r->fed.next_position);
 }
 
-/* Give the machine further entries. Returns false at the end of the log. */
+/* Send more entries to the child. Returns false at the end of the log. */
 static bool replay_feed(struct replay *r, log_position until)
 {
     const struct replay_version *next = &ITEMS(struct replay_version, r->versions)[r->next_version];
@@ -389,16 +441,20 @@ static bool replay_feed(struct replay *r, log_position until)
          bytes += header.bytes) {
         const uint8_t *entry = replay_entry_at(r, r->fed_bytes, &header);
         if (entry == NULL) return false;
+
         r->is_ending =
             r->next_version < ITEM_COUNT(struct replay_version, r->versions) && next->from.index == header.index;
         if (r->is_ending) {
             r->child->channel.board->end_position = next->from.position;
             r->child->channel.board->end_index = next->from.index;
         }
+
         (void)child_process_put_entry(r->child, entry, &header, ITEMS(struct skipped_command, r->applied_skips),
                                       ITEM_COUNT(struct skipped_command, r->applied_skips));
         r->fed = entry_base_after(&header);
-        r->fed_bytes += r->is_ending ? 0 : header.bytes;
+
+        /* An upgrade can fall inside an entry, so the next version needs that entry again. */
+        if (!r->is_ending) r->fed_bytes += header.bytes;
     }
     return true;
 }
@@ -406,17 +462,31 @@ static bool replay_feed(struct replay *r, log_position until)
 static int replay_apply(struct replay *r, log_position until)
 {
     struct child_process *child = r->child;
+
     r->orders.pause_position = until;
     memcpy(&child->page->orders, &r->orders, offsetof(struct child_orders, watched) + r->orders.watched_bytes);
     child->page->setup.checks_invariant = r->checks_invariant;
     child->hides_log = !r->shows_log;
-    const bool has_more = replay_feed(r, until), is_alive = child_process_work(child);
-    const log_position end = replay_version_end(r), reached = MIN(until, MIN(end, r->fed.next_position));
-    r->answer = is_alive ? child->answer : word_of_buffer(&child->output);
-    r->position = is_alive ? reached : MIN(reached, MAX(r->position, child->status.applied_position + 1));
+
+    const bool has_more = replay_feed(r, until);
+    const bool is_alive = child_process_work(child);
+
+    const log_position end = replay_version_end(r);
+    const log_position reached = MIN(until, MIN(end, r->fed.next_position));
+    if (is_alive) {
+        r->answer = child->answer;
+        r->position = reached;
+    } else {
+        /* Only the child knows where the failure was. Clamp that claim to the range that was sent. */
+        r->answer = word_of_buffer(&child->output);
+        r->position = MIN(reached, MAX(r->position, child->status.applied_position + 1));
+    }
     r->has_arrived = end > until && (!has_more || r->fed.next_position > until);
+
+    /* A command that the user types at the prompt continues the log from here. */
     child->base = r->fed;
     child->base.next_position = r->position;
+
     if (is_alive && !has_more && r->reader->error != 0) return REPLAY_FAIL(r, r->reader->error, "%s", r->reader->why);
     return replay_check(r, child);
 }
@@ -427,11 +497,13 @@ int replay_advance(struct replay *r, log_position until)
     replay_drop_entries(r);
     r->answer = NO_BYTES;
     r->has_arrived = false;
+
     if (replay_version_end(r) <= r->position) {
         rc = replay_upgrade(r);
         r->fed.next_position = r->position; /* the new version gets the same entry */
     }
     if (rc == 0) rc = replay_apply(r, until);
+
     const log_position first = r->base.next_position, last = MIN(until, r->end);
     if (rc != 0 || r->has_arrived)
         replay_report_progress(r, NULL, 0, 0);
@@ -446,6 +518,7 @@ void replay_close(struct replay *r)
     replay_report_progress(r, NULL, 0, 0);
     if (r->child != NULL) child_process_stop(r->child);
     replay_reader_close(r);
+
     for (size_t i = 0; i < ITEM_COUNT(struct machine_under_test *, r->machines); i++) {
         machine_under_test_close(ITEMS(struct machine_under_test *, r->machines)[i]);
         free(ITEMS(struct machine_under_test *, r->machines)[i]);
@@ -459,10 +532,12 @@ int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, replay_prog
     static struct replay r; /* large */
     struct child_process child = {0};
     r = (struct replay){.plan = plan, .child = &child, .call_timeout_ns = call_timeout_ns, .progress = progress};
+
     int rc = replay_start(&r);
     const bool compared_hash = rc == 0 && (child.channel.board->flags & RUNNER_HASH_COMPARED) != 0;
     const uint64_t skipped_before = child.status.skipped; /* a machine change may skip several commands */
     while (rc == 0 && !r.has_arrived) rc = replay_advance(&r, UINT64_MAX - 1);
+
     *ret = (struct backup_restored){compared_hash, r.commands + child.status.commands,
                                     child.status.skipped - skipped_before, (unsigned)r.next_version, child.state.hash};
     snprintf(why, why_capacity, "%s", r.why);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_replay.h - does with a backup what a node would do at its start, stores nothing, and can pause before any command.
- * This is the engine of `backup verify --restore` and of `machine replay`. The backup's code runs in confined child processes.
+/* backup_replay.h - restores and applies a backup as a starting node would, but stores nothing, and can pause before
+ * any command. This is the engine of `backup verify --restore` and `machine replay`. The backup's plugins run in
+ * confined child processes.
  * Thread: main. */
 #ifndef LOCKSTEP_KIT_REPLAY_BACKUP_REPLAY_H
 #define LOCKSTEP_KIT_REPLAY_BACKUP_REPLAY_H
@@ -27,18 +28,19 @@ struct replay_command {
     struct entry_header entry;
 };
 
-/* Zero the struct, and set the first members. */
+/* Zero the struct, and set the first group of members. */
 struct replay {
     struct backup_plan *plan;
     struct child_process *child; /* in which the present version runs */
     uint64_t call_timeout_ns;
-    bool describes;               /* the machines get their info and their service */
+    bool describes;               /* fill in each plugin's info and service */
     bool shows_output;            /* of the machine */
     replay_progress_fn *progress; /* may be NULL */
-    const struct machine_under_test
-        *substitute; /* takes the place of the version that has applied substitute_position; NULL = none */
+    /* Replaces the version that applied substitute_position; NULL = none. */
+    const struct machine_under_test *substitute;
     log_position substitute_position;
     log_position unskipped; /* this command is applied although the cluster has skipped it; 0 = none */
+
     /* These may be changed between calls. The replay sets orders.pause_position. */
     bool checks_invariant, shows_log;
     struct child_orders orders;
@@ -61,34 +63,40 @@ struct replay {
     uint64_t skipped_count;
     struct buffer versions, skips; /* of struct replay_version and struct skipped_command */
     struct buffer machines;        /* of pointers to struct machine_under_test, for the files of all bases so far */
+
     /* The run. */
     size_t next_version;
     struct buffer applied_skips; /* without `unskipped` */
     struct replay_reader *reader;
     struct buffer entries; /* from the first entry with a command of the last replay_advance() on */
-    size_t fed_bytes;      /* of these entries, the machine has got so many bytes */
-    bool is_ending;        /* the present version ends in the entry at fed_bytes, which that version has got, too */
-    struct entry_base fed; /* after the last entry that the machine has got */
+    size_t fed_bytes;      /* the prefix of `entries` that the child has received */
+    bool is_ending;        /* the version ends in the entry at fed_bytes, which was sent, too */
+    struct entry_base fed; /* after the last entry sent to the child */
     struct replay_place {
         size_t entry_offset, command_offset;
         log_position position;
-    } found; /* where replay_find() goes on */
+    } found; /* where replay_find() continues */
 };
 
-/* The functions that return int give 0; ECORRUPT: the machine fails, and its process has ended; EABI: a version's file cannot be
- * loaded on this computer; or an error of backup_plan_read(). replay->why then has a sentence for the user. */
+/* Functions return 0; ECORRUPT if the state machine failed and its process is gone; EABI if a plugin cannot be
+ * loaded on this host; or an error of backup_plan_read(). replay->why then has a message for the user. */
 
 /* Restore the snapshot of plan->base in a new process. */
 int replay_start(struct replay *replay);
+
 /* Apply a limited number of the commands before `until`, or let the next version take over. Repeat the call until the replay has
  * arrived; the end of the log counts as `until`. After a failure, replay->position is that of the command which was not finished. */
 int replay_advance(struct replay *replay, log_position until);
+
 /* Find a command of the last replay_advance(), or a later command. Rising positions are found fastest. false = there is none. */
 bool replay_find(struct replay *replay, log_position position, struct replay_command *ret);
+
 /* After replay_start(): the machine that applies this command. */
 int replay_machine_at(struct replay *replay, log_position position, const struct machine_under_test **ret);
+
 /* The skip that begins with this command; NULL = there is none. */
 const struct skipped_command *replay_skip_at(const struct replay *replay, log_position position);
+
 void replay_close(struct replay *replay);
 
 struct backup_restored {

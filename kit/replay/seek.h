@@ -10,9 +10,10 @@
 int replay_seek(struct replay *r, const struct archive_range *range, log_position position);
 
 struct invariant_pass {
-    log_position held; /* after this command; the pass begins with the next */
+    log_position held; /* the invariant held after this command; the pass starts with the next */
     log_position until;
     uint64_t distance; /* see struct child_orders */
+
     /* Results. */
     bool has_invariant, has_left_out;
     struct child_checks checks; /* of the last version */
