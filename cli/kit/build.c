@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* build.c - `machine build`: unpacks the embedded files into a temporary folder, and lets
- * sdk/build.sh call the compilers. The result replaces an older file only if a node could load the result.
+/* build.c - `lockstep machine build`: unpacks the embedded SDK into a temporary directory, and lets sdk/build.sh run
+ * the compilers. An existing plugin is replaced only if a node could load the new one.
  * Thread: main. */
 #include <errno.h>
 #include <limits.h>
@@ -22,7 +22,7 @@
 #include "statemachine/runner/plugin.h"
 
 enum { FLAG_NATIVE, FLAG_OUT, FLAG_FLAGS };
-enum { SOURCES_MAX = 256, PATH_BYTES = PATH_MAX + 64 };
+enum { SOURCES_MAX = 256, PATH_BYTES = PATH_MAX + 64, SCRIPT_ARGUMENTS = 5 };
 
 #define BUILD_FAIL(cli, code, ...) cli_fail(cli, code, "machine build", "", __VA_ARGS__)
 
@@ -40,6 +40,7 @@ static int build_unpack(const struct cli *cli, const char *folder)
     for (const struct embedded_file *file = embedded_build_files; file->name != NULL; file++) {
         snprintf(path, sizeof path, "%s/%s", folder, file->folder);
         (void)mkdir(path, 0700);
+
         snprintf(path, sizeof path, "%s/%s/%s", folder, file->folder, file->name);
         if (!build_write(path, file->text, file->bytes))
             return BUILD_FAIL(cli, EXIT_FAILED, "%s: %s; set TMPDIR to another folder", path, strerror(errno));
@@ -53,7 +54,7 @@ static int build_unpack(const struct cli *cli, const char *folder)
     return EXIT_OK;
 }
 
-/* Report the sentence that a failed build.sh has left. */
+/* Report why build.sh failed. For a usage error, the script leaves a message in the file `why`. */
 static int build_explain(const struct cli *cli, const char *folder, int status)
 {
     char path[PATH_BYTES], why[1024];
@@ -61,6 +62,7 @@ static int build_explain(const struct cli *cli, const char *folder, int status)
     FILE *file = fopen(path, "re");
     bool has_reason = file != NULL && fgets(why, sizeof why, file) != NULL;
     if (file != NULL) (void)fclose(file);
+
     if (has_reason) return BUILD_FAIL(cli, EXIT_USAGE, "%s", why);
     if (WIFSIGNALED(status)) return BUILD_FAIL(cli, EXIT_FAILED, "interrupted");
     return BUILD_FAIL(cli, EXIT_FAILED, "the compiler has failed; see its messages above");
@@ -70,13 +72,18 @@ static int build_compile(const struct cli *cli, const char *folder)
 {
     char script[PATH_BYTES];
     snprintf(script, sizeof script, "%s/sdk/build.sh", folder);
-    const char *argv[5 + SOURCES_MAX + 1] = {"sh", script, folder, cli->values[FLAG_NATIVE] != NULL ? "native" : "auto",
-                                             cli->values[FLAG_FLAGS] != NULL ? cli->values[FLAG_FLAGS] : ""};
-    memcpy(argv + 5, cli->words, (size_t)cli->word_count * sizeof *argv);
+    const char *mode = cli->values[FLAG_NATIVE] != NULL ? "native" : "auto";
+    const char *flags = cli->values[FLAG_FLAGS] != NULL ? cli->values[FLAG_FLAGS] : "";
+    const char *argv[SCRIPT_ARGUMENTS + SOURCES_MAX + 1] = {"sh", script, folder, mode, flags};
+    memcpy(argv + SCRIPT_ARGUMENTS, cli->words, (size_t)cli->word_count * sizeof *argv);
+
     pid_t pid;
-    int status = -1, error = posix_spawn(&pid, "/bin/sh", NULL, NULL, (char *const *)argv, environ);
+    int status = -1;
+    int error = posix_spawn(&pid, "/bin/sh", NULL, NULL, (char *const *)argv, environ);
     if (error != 0) return BUILD_FAIL(cli, EXIT_FAILED, "/bin/sh cannot be started: %s", strerror(error));
-    (void)signal(SIGINT, SIG_IGN); /* Ctrl-C ends the compilers, and this process removes the folder */
+
+    /* Ctrl-C terminates the compilers. This process must survive, to remove the temporary directory. */
+    (void)signal(SIGINT, SIG_IGN);
     while (waitpid(pid, &status, 0) < 0 && errno == EINTR) continue;
     (void)signal(SIGINT, SIG_DFL);
     return status == 0 ? EXIT_OK : build_explain(cli, folder, status);
@@ -142,6 +149,8 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
 
     snprintf(path, sizeof path, "%s/guest.wasm", folder);
     bool is_sandboxed = access(path, F_OK) == 0;
+
+    /* Write and rename, so that a failure never leaves a partial plugin. */
     int code = EXIT_OK;
     snprintf(path, sizeof path, "%s.%d", out, (int)getpid());
     if (build_write(path, plugin.file.bytes, plugin.file.count) && rename(path, out) == 0) {
@@ -151,6 +160,7 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
                           strerror(errno));
         (void)unlink(path);
     }
+
     free((void *)plugin.file.bytes);
     return code;
 }
@@ -164,18 +174,21 @@ static int machine_build_run(struct cli *cli)
     ending = strrchr(out, '.');
     if (ending == NULL || strcmp(ending, ".so") != 0)
         return BUILD_FAIL(cli, EXIT_USAGE, "--out needs a name that ends in .so");
+
     if (cluster_temporary(NULL, "build", folder, sizeof folder, why) != 0)
         return BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be made; set TMPDIR to another folder", folder);
+
     int code = build_unpack(cli, folder);
     if (code == EXIT_OK) code = build_compile(cli, folder);
     if (code == EXIT_OK) code = build_deliver(cli, folder, out);
+
     cluster_remove(folder);
     return code;
 }
 
 static const struct cli_flag build_flags[] = {
     [FLAG_NATIVE] = {"native", NULL, "build entities without the sandbox, as for a debugger"},
-    [FLAG_OUT] = {"out", "FILE.so", "the result (default: the first source's name with .so, in this folder)"},
+    [FLAG_OUT] = {"out", "FILE.so", "the output file (default: the first source's name with .so)"},
     [FLAG_FLAGS] = {"flags", "FLAG...", "more flags for the compiler, such as \"-Iinclude -DLIMIT=5\""},
     {0},
 };
@@ -184,7 +197,7 @@ const struct command command_machine_build = {
     .name = "machine build",
     .words = "SOURCE...",
     .words_max = SOURCES_MAX,
-    .text = "compile a machine or entities to a .so file",
+    .text = "compile a state machine or entities to a .so file",
     .details =
         "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
         "of this program. A managed or plain machine is built natively, and needs only cc or c++.\n"

@@ -8,9 +8,11 @@ enum { FLAG_ALLOW };
 
 static const char *method_kind_text(const struct service_method *method)
 {
-    return method->kind == LOCKSTEP_METHOD_COMMAND ? "command"
-           : method->kind == LOCKSTEP_METHOD_QUERY ? "query"
-                                                   : "node query";
+    switch (method->kind) {
+    case LOCKSTEP_METHOD_COMMAND: return "command";
+    case LOCKSTEP_METHOD_QUERY: return "query";
+    default: return "node query";
+    }
 }
 
 void methods_print(const struct machine_under_test *machine, FILE *to, Output__Checked *output)
@@ -107,7 +109,7 @@ static const struct cli_flag check_flags[] = {
 const struct command command_machine_check = {
     .name = "machine check",
     .words = "FILE.so",
-    .text = "check a machine for nondeterministic library calls",
+    .text = "check a plugin for nondeterministic library calls",
     .details =
         "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads\n"
         "and files are errors (exit 1). Shared libraries, output, libm and static variables are warnings.\n"

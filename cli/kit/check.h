@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* check.h - static checks of a machine's file, which give the machine no command. Thread: main. */
+/* check.h - static checks of a plugin, which give the state machine no command. Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_CHECK_H
 #define LOCKSTEP_CLI_KIT_CHECK_H
 

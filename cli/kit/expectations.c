@@ -21,10 +21,13 @@ static const char *expectation_normalize(struct word text, bool is_pattern, stru
                 kit_print(to, "*");
                 continue;
             }
-            kit_print(to, "%s%c", is_pattern && strchr("*?[\\", *word.text) != NULL ? "\\" : "", *word.text);
+
+            const bool needs_escape = is_pattern && strchr("*?[\\", *word.text) != NULL;
+            kit_print(to, "%s%c", needs_escape ? "\\" : "", *word.text);
             word = (struct word){word.text + 1, word.bytes - 1};
         }
     }
+
     kit_append(to, (struct word){"", 1});
     return word_of_buffer(to).text;
 }
@@ -50,7 +53,7 @@ static bool expectation_names_field(struct word object, struct word wanted)
     return false;
 }
 
-/* Copy the expected object. If the object ends with `, ...}`, the found fields that it does not name take that place. */
+/* Copy the expected object. A trailing `, ...}` is replaced with the found fields that the expectation omits. */
 static void expectation_complete(struct word expected, struct word found, struct buffer *to)
 {
     char why[WHY_BYTES];
@@ -60,6 +63,7 @@ static void expectation_complete(struct word expected, struct word found, struct
         kit_append(to, expected);
         return;
     }
+
     struct scan scan = scan_of(found.text, found.bytes, why);
     kit_append(to, word_between(expected.text, comma));
     for (struct word name, value; scan_any_field(&scan, &name, &value);)
@@ -68,16 +72,18 @@ static void expectation_complete(struct word expected, struct word found, struct
     kit_print(to, "}");
 }
 
-/* Two spellings of a message are equal once the transcoder has written both. `why` is set if the expectation is no response. */
+/* Compare two JSON objects in canonical form. Sets `why` if the expectation is not a valid response. */
 static bool expectation_matches_json(const struct machine_under_test *machine, const struct service_method *method,
                                      struct word expected, struct word found, char why[WHY_BYTES])
 {
     struct buffer json = {0}, spelled[2] = {0};
     if (method == NULL || expected.text[0] != '{' || !word_is_json_object(found)) return false;
+
     expectation_complete(expected, found, &json);
     const bool matches = call_response_respell(machine, method, word_of_buffer(&json), &spelled[0], why) &&
                          call_response_respell(machine, method, found, &spelled[1], why) &&
                          word_equals(word_of_buffer(&spelled[0]), word_of_buffer(&spelled[1]));
+
     buffer_close(&json);
     buffer_close(&spelled[0]);
     buffer_close(&spelled[1]);
@@ -121,6 +127,8 @@ int expectations_check(struct expectations *all, const struct cli *cli, const st
     if (all->output == NULL || expected[0] == 0)
         return cli_fail(cli, EXIT_USAGE, where, "after a command or a query, write = and a line of its output",
                         "the expectation has no %s", expected[0] == 0 ? "text" : "line before it");
+
+    /* Expectations match in order, but may skip lines of the output. */
     const struct word left = {all->output + all->passed_bytes, all->output_bytes - all->passed_bytes};
     struct word rest = left, found = NO_BYTES;
     bool holds = false;
@@ -128,9 +136,13 @@ int expectations_check(struct expectations *all, const struct cli *cli, const st
         found = word_split(&rest, '\n');
         holds = expectation_matches(machine, all->method, expected, found, why);
     }
+
     all->count++;
-    all->held += holds;
-    if (holds) all->passed_bytes = all->output_bytes - rest.bytes;
+    if (holds) {
+        all->held++;
+        all->passed_bytes = all->output_bytes - rest.bytes;
+    }
+
     if (cli->json)
         output_print(OUTPUT(Expectation, .line = line_number, .kind = "expectation", .holds = holds,
                             .expected = output_word(word_of(expected)), .found = output_word(holds ? found : left),

@@ -12,7 +12,7 @@
 #define CALL_TIMEOUT_NS_MAX LOCKSTEP_HOURS(24)
 
 /* name  a file, or a shipped machine such as "kv"
- * ret   EXIT_OK, or EXIT_USAGE after writing the error. Close the machine in both cases. */
+ * ret   EXIT_OK, or EXIT_USAGE after writing the error. Close the state machine in both cases. */
 int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name);
 
 #endif

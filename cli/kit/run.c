@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* run.c - `machine run`: a prompt for a machine, without a cluster.
+/* run.c - `lockstep machine run`: an interactive prompt for a state machine, without a cluster.
+ * Users match this output with `= TEXT` lines in their scripts, so changing the wording of a result breaks their
+ * tests.
  * Thread: main. */
 #include "cli/kit/run.h"
 
@@ -60,13 +62,14 @@ static void prompt_print_list(FILE *to, enum pb_kind kind, union pb_any *respons
     struct pb_list *list = (void *)response;
     if (list->count == 0) fputs(kind == KIND_TAKE ? "no job waits\n" : "none\n", to);
     for (union pb_any item; pb_next_as(type, list, &item);) prompt_print_item(to, type, &item, now_ns);
+
     if (kind == KIND_LIST_KEYS && response->list_keys_response.left > 0)
         fprintf(to, "... and %s more\n", show_count(response->list_keys_response.left));
     if (kind == KIND_LIST && response->list_response.next.bytes > 0)
         fprintf(to, "... and more with page=%.*s\n", WORD_WHOLE(response->list_response.next));
 }
 
-/* Returns false if only the notation has a form for this response. */
+/* Returns false if this response has no special format. The caller then prints the notation. */
 static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply, uint64_t now_ns)
 {
     const struct pb_type *type = pb_method_of(kind)->response;
@@ -74,6 +77,7 @@ static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply
     if (!pb_read_as(type, reply, &response) || type->field_count == 0 || kind == KIND_LIST_TYPES ||
         kind >= KIND_GET_MAP)
         return false;
+
     if (type->fields->is_repeated) {
         prompt_print_list(to, kind, &response, now_ns);
     } else if (type == &pb_ask_response) {
@@ -104,6 +108,7 @@ static void prompt_print_event(FILE *to, struct kit_message event, bool has_enti
     struct pb_dead_letter dead_letter;
     struct word queue = event.head;
     if (has_entities && event_reply_number(event) != 0) return; /* the reply itself follows */
+
     fputs("  * ", to);
     if (has_entities && entity_event_read(event.head, event.body, &entity)) {
         entity_print(to, &entity, now_ns);
@@ -127,15 +132,19 @@ static void prompt_print_interaction(FILE *to, const struct script_runner *runne
     const uint64_t time_ns = interaction->stamp.time_ns;
     struct kit_message result = interaction_result(interaction);
     const bool has_response = result.number == 0 && pb_method_of(interaction->request) != NULL;
+
     if (interaction->kind >= LOCKSTEP_TICK) {
-        fprintf(to, "tick at %s\n",
-                (runner->restart != NULL ? text_write_time(time_ns, 3) : text_write_duration(time_ns - SCRIPT_START_NS))
-                    .text);
+        /* A replay shows the real log time, and a script shows the time since its start. */
+        const bool is_replay = runner->restart != NULL;
+        const struct text_bytes when =
+            is_replay ? text_write_time(time_ns, 3) : text_write_duration(time_ns - SCRIPT_START_NS);
+        fprintf(to, "tick at %s\n", when.text);
     } else if (result.number == CHILD_UNANSWERED) {
         fputs("the machine does not answer this query\n", to);
     } else if (interaction_is_pending(interaction)) {
         fputs("pending: the reply comes later\n", to);
     } else if (has_response && prompt_print_response(to, interaction->request, result.head, time_ns)) {
+        /* The response has been printed in its own format. */
     } else if (result.number == 0 && shown.head.bytes == 0) {
         fputs("ok\n", to);
     } else {
@@ -144,6 +153,7 @@ static void prompt_print_interaction(FILE *to, const struct script_runner *runne
         prompt_print_bytes(to, shown.head);
         fputc('\n', to);
     }
+
     for (struct kit_message event; kit_message_take(&result.body, &event);)
         prompt_print_event(to, event, has_entities, time_ns);
 }
@@ -167,27 +177,34 @@ static void prompt_print_call(FILE *to, const struct machine_under_test *machine
     call_result_write(machine, method, result, &text);
     prompt_print_bytes(to, word_of_buffer(&text));
     buffer_close(&text);
+
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         prompt_print_event(to, event, false, 0);
 }
 
-/* responses  a line of JSON for each response of a call; NULL = the interaction is no call
+/* responses  a line of JSON for each response of a call; NULL = the interaction is not a call
  * deferring  the command whose deferred reply the interaction has, or NULL */
 static void prompt_print_json(const struct interaction *interaction, struct kit_message result,
                               const struct interaction *deferring, uint64_t line_number, const struct buffer *responses)
 {
-    const char *kind = deferring != NULL                        ? "reply"
-                       : interaction->kind == INTERACTION_QUERY ? "query"
-                       : interaction->kind >= LOCKSTEP_TICK     ? "tick"
-                                                                : "command";
+    const char *kind = "command";
+    if (deferring != NULL)
+        kind = "reply";
+    else if (interaction->kind == INTERACTION_QUERY)
+        kind = "query";
+    else if (interaction->kind >= LOCKSTEP_TICK)
+        kind = "tick";
+
     Output__Interaction *output =
         OUTPUT(Interaction, .line = line_number, .kind = kind, .position = interaction->stamp.position,
                .command_position = deferring != NULL ? deferring->stamp.position : 0,
                .time_ns = interaction->stamp.time_ns, .code = result.number);
+
     if (responses == NULL || result.number != 0) output->reply = output_word(result.head);
     if (responses != NULL)
         for (struct word rest = word_of_buffer(responses); rest.bytes > 0;)
             OUTPUT_ADD(output, responses, output_json(word_split(&rest, '\n')));
+
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         OUTPUT_ADD(output, events,
                    OUTPUT(Emitted, .name = output_word(event.head), .content = output_word(event.body)));
@@ -201,26 +218,32 @@ const char *prompt_print(FILE *to, const struct cli *cli, const struct script_ru
     const struct interaction *deferring =
         interaction->deferred_by != 0 ? &HISTORY(*runner)[interaction->deferred_by - 1] : NULL;
     const struct service_method *method = interaction_method(machine, interaction);
+
     struct buffer responses = {0}, text = {0};
     const struct kit_message shown = interaction_show(machine, interaction, interaction_result(interaction), &text);
-    bool is_right =
+    bool is_valid =
         method == NULL || call_responses_write(machine, method, interaction_result(interaction), &responses, why);
+
     if (cli->json) prompt_print_json(interaction, shown, deferring, line_number, method != NULL ? &responses : NULL);
     if (to != NULL && deferring != NULL) prompt_print_deferring(to, deferring);
     if (to != NULL && method != NULL) prompt_print_call(to, machine, method, interaction);
     if (to != NULL && method == NULL) prompt_print_interaction(to, runner, interaction, shown);
+
     buffer_close(&responses);
     buffer_close(&text);
-    return interaction->state.report.mistake != MISTAKE_NONE ? interaction->state.report.text : is_right ? NULL : why;
+    if (interaction->state.report.mistake != MISTAKE_NONE) return interaction->state.report.text;
+    return is_valid ? NULL : why;
 }
 
-/* Whether a command or a tick from this place of the history on has broken the invariant, which held before. Then `why` says so. */
+/* Whether an interaction from `first` on has broken an invariant that held before; `why` then has the reason. Only
+ * the transition counts, or every later line would fail, too. */
 static bool prompt_breaks_invariant(const struct script_runner *runner, size_t first, char why[WHY_BYTES])
 {
     const struct interaction *history = HISTORY(*runner);
     size_t at = first;
     while (at > 0 && history[at - 1].kind == INTERACTION_QUERY) at--;
     bool has_held = at == 0 || history[at - 1].state.broken.position == 0;
+
     for (at = first; at < HISTORY_COUNT(*runner); at++) {
         if (history[at].kind == INTERACTION_QUERY) continue;
         why[0] = 0;
@@ -238,13 +261,17 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
     struct expectations *expectations = &prompt->expectations;
     char where[32], why[WHY_BYTES];
     const size_t first = HISTORY_COUNT(*runner);
+
     snprintf(where, sizeof where, "line %u", number);
-    fflush(stdout); /* errors and the machine's own output come after their line */
+    fflush(stdout); /* errors and the state machine's own output come after their line */
     if (line_is_expectation(line)) return expectations_check(expectations, cli, runner->machine, line, number);
+
     runner->ticks_left = TICKS_PER_LINE;
     const char *mistake = NULL;
-    const bool is_right = line_check(runner->machine, line, why),
-               is_alive = !is_right || script_runner_run_line(runner, line);
+    const bool is_valid = line_check(runner->machine, line, why);
+    const bool is_alive = !is_valid || script_runner_run_line(runner, line);
+
+    /* Capture the text even with -o json, because the following expectations match against the text. */
     FILE *output = expectations_begin_output(expectations);
     for (size_t at = first; at < HISTORY_COUNT(*runner); at++) {
         const char *found = prompt_print(output, cli, runner, &HISTORY(*runner)[at], number, why);
@@ -252,15 +279,19 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
         if (at == first) expectations->method = interaction_method(runner->machine, &HISTORY(*runner)[at]);
     }
     if (fclose(output) != 0) kit_out_of_memory();
-    if (!is_right) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
+
+    if (!is_valid) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     if (!cli->json) fputs(expectations->output, stdout);
     fflush(stdout);
+
     if (is_alive && mistake != NULL)
         return cli_fail(cli, EXIT_FAILED, where, "'lockstep machine test' explains this mistake", "%s", mistake);
     if (is_alive && prompt_breaks_invariant(runner, first, why))
         return cli_fail(cli, EXIT_FAILED, where, "the line has had its effect, so queries show the wrong state", "%s",
                         why);
     if (is_alive) return EXIT_OK;
+
+    /* The state machine has crashed. Rebuild its state without the failed call, as a cluster would. */
     (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
                    runner->has_tick_failed && !runner->machine->info.is_managed ? "in a tick, " : "",
                    child_process_explain(&runner->child));
@@ -276,29 +307,33 @@ int prompt_loop(struct prompt *prompt, FILE *input)
     bool is_typed = isatty(fileno(input)) == 1;
     char *scratch = NULL;
     int rc = EXIT_OK;
+
     if (child->pid != 0 && is_typed) {
+        const char *model_help = machine->info.type_count > 0 ? LINES_HELP_ENTITIES : "";
+        if (machine->info.is_managed) model_help = LINES_HELP_MANAGED;
         fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s%s%s", machine->info.name,
-                machine->info.version, prompt->help, LINES_HELP_COMMON,
-                machine->info.is_managed       ? LINES_HELP_MANAGED
-                : machine->info.type_count > 0 ? LINES_HELP_ENTITIES
-                                               : "");
+                machine->info.version, prompt->help, LINES_HELP_COMMON, model_help);
         if (machine->service != NULL) fputs(LINES_HELP_SERVICE, stderr);
         methods_print(machine, stderr, NULL);
     }
+
     for (unsigned number = 1; child->pid != 0 && !ferror(stdout); number++) {
         (void)fflush(stdout); /* a program that writes the lines may wait for the last answer */
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(input, &scratch);
         if (line == NULL) break;
         if (line[0] == 0) continue;
+
         if (!is_typed && !cli->json) printf("%s%s\n", line_is_expectation(line) ? "" : "> ", line);
         int line_rc = prompt->run_line(prompt, line, number);
-        if (rc == EXIT_OK && !is_typed) rc = line_rc;
+        if (rc == EXIT_OK && !is_typed) rc = line_rc; /* interactive mistakes do not set the exit code */
     }
+
     if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
     if (is_typed) fputc('\n', stderr);
     if (child->pid == 0)
         rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", child_process_explain(child));
+
     expectations_close(&prompt->expectations, cli);
     free(scratch);
     return rc;
@@ -312,17 +347,20 @@ static int prompt_run(struct cli *cli)
     if (cli->values[FLAG_GDB] != NULL && input == stdin)
         return cli_fail(cli, EXIT_USAGE, "--gdb", "put the lines into a file, and name that file",
                         "gdb needs the terminal");
+
     int rc = machine_under_test_open(&machine, cli, cli->words[0]);
     if (cli->values[FLAG_GDB] != NULL) debugger_await_child(debugger_child_count() + 1);
     machine.shows_output = true;
     if (rc == EXIT_OK)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &machine.call_timeout_ns);
+
     if (rc == EXIT_OK) {
         struct prompt prompt = {.cli = cli, .help = "", .run_line = prompt_run_line};
         (void)script_runner_open(&prompt.runner, &machine);
         rc = prompt_loop(&prompt, input);
         script_runner_close(&prompt.runner);
     }
+
     machine_under_test_close(&machine);
     if (input != stdin) fclose(input);
     return rc;
@@ -331,7 +369,7 @@ static int prompt_run(struct cli *cli)
 const struct command command_machine_run = {
     .name = "machine run",
     .words = "FILE.so [LINES]",
-    .text = "give a machine commands at a prompt, without a cluster",
+    .text = "run a state machine at a prompt, without a cluster",
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
                "Prints each reply, and each event after a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
                "with +, so the same lines always give the same output. Nothing is stored.\n"

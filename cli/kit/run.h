@@ -16,10 +16,10 @@ struct prompt {
 
 /* Run the lines of the input with an open script runner. Returns the exit code. */
 int prompt_loop(struct prompt *prompt, FILE *input);
-/* Returns the exit code that the line deserves. */
+/* Returns the exit code for the line. */
 int prompt_run_line(struct prompt *prompt, const char *line, unsigned number);
-/* Write an interaction for people to `to`, unless that is NULL, and print its JSON if that is wanted. Returns the mistake that the
- * machine has made in the interaction, or NULL. */
+/* Write an interaction for display to `to`, unless that is NULL, and print its JSON if that is wanted. Returns the
+ * mistake that the machine has made in the interaction, or NULL. */
 const char *prompt_print(FILE *to, const struct cli *cli, const struct script_runner *runner,
                          const struct interaction *interaction, unsigned line_number, char why[WHY_BYTES]);
 

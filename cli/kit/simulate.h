@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* simulate.h - hands a machine to lockstep-sim, which runs whole clusters with faults (kit/sim/README.md). Thread: main. */
+/* simulate.h - hands a state machine to lockstep-sim, which runs whole clusters with faults (kit/sim/README.md).
+ * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SIMULATE_H
 #define LOCKSTEP_CLI_KIT_SIMULATE_H
 

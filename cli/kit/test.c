@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test.c - `machine test`: makes a script for each round, lets all probes look at it, and reports the first failure.
- * Thread: main. The seed decides every choice of the kit. */
+/* test.c - `lockstep machine test`: builds a script for each round, runs all probes on that script, and reports the
+ * first failure. The seed determines every random choice. Thread: main. */
 #include <errno.h>
 #include <inttypes.h>
 #include <sys/random.h>
@@ -34,6 +34,7 @@ struct machine_test {
     bool skips_symbols;
     struct random random;
     struct buffer patterns, script;
+
     /* Results. */
     struct failure failure;
     struct frames frames; /* of the failure */
@@ -44,7 +45,7 @@ struct machine_test {
     struct buffer first_dead_letter;
     struct buffer dead_letter_examples, delayed_dead_letters; /* see dead_letter_examples_add() */
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX];                 /* a bit for each phase */
-    bool has_answered[LOCKSTEP_METHODS_MAX];                  /* without a refusal */
+    bool has_answered[LOCKSTEP_METHODS_MAX];                  /* without a rejection */
 };
 
 /* --- arguments --- */
@@ -53,19 +54,23 @@ static int test_choose_probes(struct machine_test *test)
 {
     const struct cli *cli = test->cli;
     uint32_t skipped = 0;
+
     for (struct word rest = word_of(cli->values[FLAG_SKIP] != NULL ? cli->values[FLAG_SKIP] : ""); rest.bytes > 0;) {
         struct word name = word_split(&rest, ',');
         uint32_t named = 0;
         /* The first probe cannot be skipped: a crash ends the recording. */
-        for (unsigned i = 1; probes[i].name != NULL; i++) named |= (uint32_t)word_is(name, probes[i].name) << i;
+        for (unsigned i = 1; probes[i].name != NULL; i++)
+            if (word_is(name, probes[i].name)) named |= 1u << i;
         if (named == 0 && !word_is(name, "symbols"))
             return cli_fail(cli, EXIT_USAGE, "--skip", "choose from " SKIP_NAMES, "'%.*s' cannot be skipped",
                             WORD_SHOWN(name));
+
         test->skips_symbols |= named == 0;
         test->machine.has_intended_faults |= word_is(name, "faults");
         test->machine.info.has_invariant &= !word_is(name, "invariant"); /* for all probes */
         skipped |= named;
     }
+
     for (unsigned i = 0; probes[i].name != NULL; i++) {
         bool needs_old = (probes[i].needs & NEEDS_OLD) != 0;
         uint32_t bit = 1u << i & ~skipped;
@@ -81,9 +86,10 @@ static int test_open_old(struct machine_test *test, const char *name)
     int rc = machine_under_test_open(&test->old, test->cli, name);
     test->old.info.has_invariant = false; /* the mistakes of the old version are not under test */
     test->old.call_timeout_ns = test->machine.call_timeout_ns;
-    if (rc != EXIT_OK || (strcmp(old->name, new->name) == 0 && old->is_managed == new->is_managed &&
-                          (old->type_count > 0) == (new->type_count > 0)))
-        return rc;
+    if (rc != EXIT_OK) return rc;
+
+    const bool has_same_model = old->is_managed == new->is_managed && (old->type_count > 0) == (new->type_count > 0);
+    if (has_same_model && strcmp(old->name, new->name) == 0) return EXIT_OK;
     return cli_fail(test->cli, EXIT_USAGE, name, "both files must have the same machine's name and kind",
                     "this is no version of `%s`", new->name);
 }
@@ -109,6 +115,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     uint32_t seed = 1;
     (void)!getrandom(&seed, sizeof seed, 0);
     *test = (struct machine_test){.cli = cli, .seed = seed, .rounds = 20, .length = 200};
+
     int rc = machine_under_test_open(&test->machine, cli, cli->words[0]);
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SEED, 0, UINT32_MAX, &test->seed);
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_ROUNDS, 1, 1000000, &test->rounds);
@@ -117,10 +124,12 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     if (rc == EXIT_OK)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX,
                           &test->machine.call_timeout_ns);
+
     if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = test_open_old(test, cli->values[FLAG_FROM]);
     if (rc == EXIT_OK && test->simulations > 0 && test->machine.info.has_only_service)
         rc = cli_fail(cli, EXIT_USAGE, "--simulate", "leave the flag out", "the simulator does not call a service");
     if (rc == EXIT_OK) rc = test_choose_probes(test);
+
     if (rc == EXIT_OK && cli->word_count > 1) rc = test_read_script(test, cli->words[1]);
     if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)
         rc = cli_fail(cli, EXIT_USAGE, cli->words[0],
@@ -128,6 +137,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
                           ? "also name a file with METHOD {JSON} on each line"
                           : "also name a file with a command on each line, such as 'add {1..9}'",
                       "the machine's commands cannot be guessed");
+
     random_seed(&test->random, test->seed);
     return rc;
 }
@@ -159,7 +169,7 @@ static void test_record(struct machine_test *test, const struct machine_under_te
     recording_open(ret, recorded, &test->script);
 }
 
-/* A generated answer often does not fit its job. That says nothing about the machine. */
+/* A generated answer often does not fit its job. That says nothing about the state machine. */
 static bool test_counts_dead_letter(const struct machine_test *test, struct kit_message event)
 {
     struct pb_dead_letter dead_letter;
@@ -167,24 +177,28 @@ static bool test_counts_dead_letter(const struct machine_test *test, struct kit_
            (SCRIPT_COUNT(test->patterns) > 0 || !word_is(dead_letter.message.kind, "answer"));
 }
 
-/* These numbers tell the author how much a passed test is worth. */
+/* These numbers tell the user how much a passed test is worth. */
 static void test_count(struct machine_test *test, const struct interaction *interaction)
 {
     struct kit_message result = interaction_result(interaction);
     struct pb_entity entity;
     uint32_t type, phase;
-    test->commands += interaction->kind == LOCKSTEP_FROM_CLIENT;
-    test->refusals +=
-        interaction->kind == LOCKSTEP_FROM_CLIENT && result.number != 0 && !interaction_is_pending(interaction);
-    test->ticks += interaction->kind == LOCKSTEP_TICK;
-    test->answers += interaction->request == KIND_FINISH;
-    test->queries += interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0;
+
+    if (interaction->kind == LOCKSTEP_FROM_CLIENT) {
+        test->commands++;
+        if (result.number != 0 && !interaction_is_pending(interaction)) test->refusals++;
+    }
+    if (interaction->kind == LOCKSTEP_TICK) test->ticks++;
+    if (interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0) test->queries++;
+    if (interaction->request == KIND_FINISH) test->answers++;
+
     const struct service_method *method = interaction_method(&test->machine, interaction);
     if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
     if (interaction->kind == INTERACTION_QUERY && interaction->request == KIND_PLAIN) {
         test->own_queries++;
-        test->own_answers += result.number == 0;
+        if (result.number == 0) test->own_answers++;
     }
+
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
         if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
             kit_append(&test->first_dead_letter, event.body);
@@ -200,20 +214,27 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
 {
     struct failure *failure = &test->failure;
     for (uint64_t round = 0; wanted != 0 && failure->probe == NULL && round < test->rounds; round++) {
+        /* Alternate between the file's order, which reaches the intended states, and a random order. */
         struct recording recording;
         test_record(test, recorded, round % 2 == 0, &recording);
         recording.limits_counts = &test->limits;
         recording.delayed_dead_letters = &test->delayed_dead_letters;
+
         /* With entities, the first interaction is the kit's own. */
-        for (size_t i = recorded->info.type_count > 0; i < HISTORY_COUNT(recording.runner); i++)
+        const size_t first = recorded->info.type_count > 0 ? 1 : 0;
+        for (size_t i = first; i < HISTORY_COUNT(recording.runner); i++)
             test_count(test, &HISTORY(recording.runner)[i]);
+
         for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
             if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &test->machine, &failure->violation))
                 failure->probe = &probes[i];
         recording_close(&recording);
         if (failure->probe == NULL) continue;
+
         kit_append(&failure->lines, word_of_buffer(&test->script));
         failure_shrink(failure, recorded, &test->machine, wanted);
+
+        /* In an upgrade test, either version may have crashed. */
         const struct backtrace *backtrace = &failure->violation.backtrace;
         machine_under_test_resolve(version_same(&backtrace->file, &recorded->file.id) ? recorded : &test->machine,
                                    backtrace, &test->frames);
@@ -252,6 +273,7 @@ static void test_print_delayed(const struct machine_test *test)
     struct word rest = word_of_buffer(&test->delayed_dead_letters);
     struct pb_dead_letter dead_letter;
     kit_append(&known, word_of_buffer(&test->dead_letter_examples));
+
     for (struct kit_message example; kit_message_take(&rest, &example);) {
         if (!dead_letter_examples_add(&known, example.body)) continue;
         (void)pb_read(example.body, &dead_letter);
@@ -262,29 +284,37 @@ static void test_print_delayed(const struct machine_test *test)
     buffer_close(&known);
 }
 
+/* Whether and how `machine run` can reproduce the failure, as the end of a sentence. */
+static const char *test_reproduction_hint(const struct failure *f)
+{
+    if (f->violation.upgrade.has_happened) return "makes no upgrade, so it cannot show this";
+    if (strcmp(f->probe->name, "delays") == 0) return "delays no message, so it cannot show this";
+    if (strcmp(f->probe->name, "quota") == 0) return "rolls a line back after `! .limits quota=1`";
+    return "takes these lines";
+}
+
 static void test_print_failure(const struct machine_test *test)
 {
     const struct failure *f = &test->failure;
     const struct upgrade_note *upgrade = &f->violation.upgrade;
     char backtrace[FRAMES_TEXT_BYTES] = "";
     frames_append(&test->frames, FRAMES_INDENTED, backtrace, sizeof backtrace);
+
     printf("FAILED  %s: %s\n\n", f->probe->name, f->probe->condition);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++)
         printf("    %s%s\n", SCRIPT_LINES(f->lines)[i].text,
                i + 1 == upgrade->line_count ? "    <- the upgrade follows this line" : "");
+
     if (f->violation.line_count == 0)
         printf("At the start, %s%s\n", f->violation.text, backtrace);
     else
         printf("\nAt line %zu, %s%s\n", f->violation.line_count, f->violation.text, backtrace);
     if (f->violation.expected[0] != 0)
         printf("    expected  %s\n    found     %s\n", f->violation.expected, f->violation.found);
+
     puts(f->probe->advice);
     if (upgrade->cause != NULL) printf("Likely cause: %s.\n", upgrade->cause);
-    printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n",
-           upgrade->has_happened                   ? "makes no upgrade, so it cannot show this"
-           : strcmp(f->probe->name, "delays") == 0 ? "delays no message, so it cannot show this"
-           : strcmp(f->probe->name, "quota") == 0  ? "rolls a line back after `! .limits quota=1`"
-                                                   : "takes these lines",
+    printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n", test_reproduction_hint(f),
            test->seed);
 }
 
@@ -314,9 +344,12 @@ static void test_print_success(const struct machine_test *test)
         printf("FAILED  simulator: %s\n", test->simulator_failure);
     else if (test->simulations > 0)
         printf("ok  %-10s in %" PRIu64 " clusters with faults\n", "simulator", test->simulations);
+
     printf("%s commands (%s refused), ", show_count(test->commands), show_count(test->refusals));
     printf("%s ticks, %s queries\n", show_count(test->ticks), show_count(test->queries));
     test_print_limits(&test->limits);
+
+    /* A pass means little if the script never reached parts of the state machine, so point out each gap. */
     if (test->refusals == test->commands) puts("warning: the machine accepted no command, so this test shows little");
     if (test->machine.info.type_count == 0 && test->own_queries > 0 && test->own_answers == 0)
         puts("warning: the machine answered no query; check that its table has .query");
@@ -325,18 +358,21 @@ static void test_print_success(const struct machine_test *test)
         puts("warning: no timer fired; the machine sets none, or the + lines are missing or too short");
     if (test->machine.info.has_on_answer && test->answers == 0)
         puts("warning: on_answer() never ran; add a line such as: .work QUEUE ANSWER");
+
     for (size_t i = 0; test->machine.service != NULL && i < test->machine.service->method_count; i++)
         if (!test->has_answered[i])
             printf("warning: no call of %s succeeded; add a line for that method\n",
                    method_short_name(&test->machine.service->methods[i]));
     if (test->machine.info.has_convert && strcmp(test->old.info.version, test->machine.info.version) == 0)
         printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
+
     struct pb_dead_letter dead_letter;
     if (test->dead_letters > 0 && pb_read(word_of_buffer(&test->first_dead_letter), &dead_letter)) {
         printf("warning: %s dead letters, such as ", show_count(test->dead_letters));
         dead_letter_print(stdout, &dead_letter);
         putchar('\n');
     }
+
     test_print_delayed(test);
     test_print_unreached(test, NULL);
 }
@@ -363,10 +399,12 @@ static void test_print_json(const struct machine_test *test, const Output__Check
                                     .ticks = test->ticks, .queries = test->queries, .dead_letters = test->dead_letters,
                                     .simulator_failure = test->simulator_failure, .n_diagnostics = lint->n_diagnostics,
                                     .diagnostics = lint->diagnostics);
+
     if (test->machine.info.type_count > 0)
         output->limits = OUTPUT(TestLimits, .caused = c->caused, .handled = c->settled, .jobs = c->jobs,
                                 .failed_jobs = c->failed_jobs, .dead_letters = c->dead_letters,
                                 .lines_with_waiting = c->lines_with_waiting, .refused = c->refusals);
+
     test_print_unreached(test, output);
     if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure, &test->frames);
     output_print(output);
@@ -375,12 +413,19 @@ static void test_print_json(const struct machine_test *test, const Output__Check
 static int test_report(const struct machine_test *test)
 {
     Output__Checked *lint = test->cli->json ? OUTPUT(Checked, .n_diagnostics = 0) : NULL;
-    if (lint == NULL) (test->failure.probe != NULL ? test_print_failure : test_print_success)(test);
+    if (!test->cli->json) {
+        if (test->failure.probe != NULL)
+            test_print_failure(test);
+        else
+            test_print_success(test);
+    }
+
     unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, test->cli->values[FLAG_ALLOW], lint);
     if (lint != NULL)
         test_print_json(test, lint);
     else if (errors > 0)
         puts("FAILED  symbols: if they reach neither state nor replies, name them with --allow");
+
     return test->failure.probe == NULL && test->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
@@ -413,19 +458,22 @@ static int test_run(struct cli *cli)
             printf("testing %s %s with seed %" PRIu64 "\n", test.machine.info.name, test.machine.info.version,
                    test.seed);
         fflush(stdout);
+
         test_rounds(&test, &test.machine, test.wanted);
         test_rounds(&test, &test.old, test.wanted_old);
         if (test.failure.probe == NULL && test.simulations > 0) test_simulate(&test);
+
         rc = test_report(&test);
         if (test.failure.probe != NULL && cli->values[FLAG_GDB] != NULL) test_debug_failure(&test);
     }
+
     test_close(&test);
     return rc;
 }
 
 static const struct cli_flag test_flags[] = {
     [FLAG_FROM] = {"from", "OLD.so", "also test the upgrade from this version, and compare the answers"},
-    [FLAG_ROUNDS] = {"rounds", "N", "each round begins with an empty machine; default: 20"},
+    [FLAG_ROUNDS] = {"rounds", "N", "each round starts with an empty state; default: 20"},
     [FLAG_LENGTH] = {"length", "N", "the random lines of a round; default: 200"},
     [FLAG_SKIP] = {"skip", "NAME,...", "leave out: " SKIP_NAMES},
     [FLAG_ALLOW] = {"allow", "SYMBOL,...", LINT_ALLOW_HELP},
@@ -439,7 +487,7 @@ static const struct cli_flag test_flags[] = {
 const struct command command_machine_test = {
     .name = "machine test",
     .words = "FILE.so [LINES]",
-    .text = "find commands that crash a machine or make replicas differ",
+    .text = "test a state machine for crashes and nondeterminism",
     .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
                "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
                "Entities need no file LINES: their messages are generated from the rules. The lines of a file are run\n"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* past.h - the history that `machine replay` works on: moves the machine to any position, and shows commands.
+/* past.h - the history that `machine replay` works on: moves the state machine to any position, and shows commands.
  * Thread: main. Functions that return int give an exit code, after writing the error. */
 #ifndef LOCKSTEP_CLI_REPLAY_PAST_H
 #define LOCKSTEP_CLI_REPLAY_PAST_H
@@ -15,7 +15,7 @@ struct past {
     struct archive_range range;
     log_position first, end; /* of the first command that can be reached or is wanted, and after the last */
     log_position until;      /* a search ends before this position */
-    log_position culprit;    /* the command that a search has found, or in which the machine has failed; 0 = none */
+    log_position culprit; /* the command that a search has found, or in which the state machine has failed; 0 = none */
     struct replay replay;
 };
 
@@ -28,12 +28,12 @@ int past_position_of(struct past *past, const char *what, struct backup_until po
 /* Print the positions and the times that can be reached. */
 int past_print_range(struct past *past);
 
-/* Bring the machine to just before a command, without checks and answers. Returns an error of backup_replay.h. */
+/* Bring the state machine to just before a command, without checks and answers. Returns an error of backup_replay.h. */
 int past_seek(struct past *past, log_position position);
-/* Write an error of past->replay. If the machine has failed in a command, that command becomes past->culprit. */
+/* Write an error of past->replay. If the state machine has failed in a command, that command becomes past->culprit. */
 int past_fail(struct past *past, int error);
 
-/* Print a record, or for people its sentence and its command. `finding` may be NULL.
+/* Print a record, or for display its sentence and its command. `finding` may be NULL.
  * position  of the command, which past->replay can find; 0 = the record has no command */
 void past_print(struct past *past, const char *kind, log_position position, Output__Replayed *finding,
                 const char *format, ...) __attribute__((format(printf, 5, 6)));
@@ -50,7 +50,8 @@ int search_invariant(struct past *past, bool checks_every_command);
 int search_difference(struct past *past);
 /* Print each command that changes a key or an entity. */
 int search_key(struct past *past, const char *key);
-/* Print each command that changes the answer to a query; or, with `expected`, find the first that makes the right answer wrong. */
+/* Print each command that changes the answer to a query; or, with `expected`, find the first that makes the right
+ * answer wrong. */
 int search_query(struct past *past, const char *query, const char *expected);
 
 /* --- steps.c --- */

@@ -197,7 +197,7 @@ struct watch {
     const char *expected;     /* NULL = every change is printed */
     bool has_value, is_right;
     uint64_t changes;
-    struct buffer result, text; /* the present value: as the child has sent it, and for people */
+    struct buffer result, text; /* the present value: as the child has sent it, and for display */
 };
 
 /* The value of a key is shown as `state list` does, but whole. */

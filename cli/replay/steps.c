@@ -30,7 +30,7 @@ static bool steps_have_left_log(const struct past *past)
     return past->replay.child->pid != 0 && past->replay.child->page->orders.pause_position == 0;
 }
 
-/* Prepare the script runner for the position at which the machine has arrived. */
+/* Prepare the script runner for the position at which the state machine has arrived. */
 static void steps_settle(struct past *past)
 {
     struct script_runner *runner = &past->prompt.runner;
@@ -46,7 +46,7 @@ static bool steps_restart(struct script_runner *runner)
     return past_seek(past, past->replay.position) == 0;
 }
 
-/* Report a failure, and return to the command in which the machine has failed. */
+/* Report a failure, and return to the command in which the state machine has failed. */
 static int steps_fail(struct past *past, int error)
 {
     past->culprit = 0;
@@ -94,7 +94,7 @@ static int steps_apply_next(struct past *past, unsigned line_number)
     const uint64_t repeated = r->child->status.repeated;
     struct replay_command command;
     char why[WHY_BYTES];
-    fflush(stdout); /* the machine's own output comes after its command */
+    fflush(stdout); /* the state machine's own output comes after its command */
 
     const bool was_broken = r->child->state.broken.position != 0;
     r->orders.answers = true;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shard_relay.c - `lockstep shard relay`: the connections and the clock for server/shards/relay.h.
- * Thread: main. Owns: a client for the home shard, and two for each other shard, of which only the first names a cluster id. */
+ * Thread: main. Owns: a client for the home shard, and two for each other shard, of which only the first names a
+ * cluster id. */
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>

@@ -19,8 +19,8 @@
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 
-/* In a real log, the invariant is checked after every command until that has taken CHECKS_FREE_NS. Later checks take about
- * CHECK_NS_PER_COMMAND for each command. */
+/* In a real log, the invariant is checked after every command until that has taken CHECKS_FREE_NS. Later checks take
+ * about CHECK_NS_PER_COMMAND for each command. */
 enum { CHECKS_FREE_NS = 200000000, CHECK_NS_PER_COMMAND = 300 };
 
 static struct {
@@ -33,7 +33,7 @@ static struct {
     struct lockstep_batch *batch; /* the runner's, during a call */
     struct lockstep_reader *reader;
     void *machine;
-    uint64_t position;           /* of the command that the machine has taken; 0 = none */
+    uint64_t position;           /* of the command that the state machine has taken; 0 = none */
     log_position check_position; /* in a real log: where the next check of the invariant is due; 0 = none was made */
     struct buffer watched;       /* in a real log: the code and the reply that were sent last */
 } self;

@@ -45,10 +45,10 @@ struct machine_info {
     bool has_query, has_invariant;
     bool finds_keys; /* CHILD_WATCHES_KEY is possible */
     bool is_managed, has_convert, has_on_timer, has_on_answer;
-    bool has_only_service; /* a managed machine without apply() and query() */
+    bool has_only_service; /* a managed state machine without apply() and query() */
     size_t service_bytes;  /* of the encoded table; 0 = no service */
     size_t layouts_bytes;  /* of the nested layouts, from layout_detach() */
-    uint32_t type_count;   /* 0 = a managed or a plain machine */
+    uint32_t type_count;   /* 0 = a managed or a plain state machine */
     struct type_info types[LOCKSTEP_TYPES_MAX];
 };
 
@@ -59,8 +59,8 @@ struct machine_under_test {
     struct buffer rules;           /* of struct rule_info */
     struct buffer layouts;         /* that are nested in the records and the messages */
     uint64_t call_timeout_ns;      /* a call that takes longer counts as hanging */
-    bool shows_output;             /* the machine's output and log lines go to standard error */
-    bool has_intended_faults;      /* the author has skipped the probe `faults` */
+    bool shows_output;             /* the state machine's output and log lines go to standard error */
+    bool has_intended_faults;      /* the user has skipped the probe `faults` */
     struct service_table *service; /* NULL = none; then the members below are zero */
     struct transcoder *transcoder; /* NULL = see the failure */
     char transcoder_failure[TRANSCODE_WHY_BYTES];
@@ -88,7 +88,7 @@ struct child_setup {
     uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
     uint64_t mix_seed;       /* see `shuffle` of the runtime; may be changed in the page between calls */
     bool delays_messages;    /* the same; may be set in the page between calls */
-    bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
+    bool has_wrong_clock;    /* the state machine's clock_gettime() is far ahead, and runs fast */
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
     bool only_describes;     /* no handler will run, so a debugger has nothing to see there */
     bool checks_invariant;   /* after each command and tick; may be changed in the page between calls */
@@ -101,7 +101,7 @@ struct child_stamp {
 /* The first command or tick after which the invariant did not hold. Execution continues regardless. */
 struct broken_invariant {
     uint64_t position; /* 0 = the invariant has held, or was not checked */
-    char why[256];     /* the author's reason */
+    char why[256];     /* the user's reason */
 };
 
 /* The condition of the state machine after a call. */
@@ -109,11 +109,11 @@ struct child_state {
     struct lockstep_hash hash;
     uint64_t due_ns;
     char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
-    struct guard_report report;            /* about a managed machine's calls since the previous state */
+    struct guard_report report;            /* about a managed state machine's calls since the previous state */
     struct broken_invariant broken;        /* since the previous state */
 };
 
-/* If the invariant was broken, add a sentence with the author's reason to the text, and return false. */
+/* If the invariant was broken, add a sentence with the user's reason to the text, and return false. */
 bool child_state_keeps_invariant(const struct child_state *state, char *text, size_t capacity);
 
 enum { CHILD_WATCHED_BYTES_MAX = 32 << 10, CHILD_HANDLERS_MAX = 2048 };
@@ -127,8 +127,8 @@ struct child_orders {
      * child derives the distance from the duration of a check. */
     uint64_t check_distance;
 
-    /* After each command, look at a key of the map, or run a query. Each new answer is added to the call's answer, as a message
-     * of the code, the reply and a struct child_change. An absent key has the code CHILD_UNANSWERED. */
+    /* After each command, look at a key of the map, or run a query. Each new answer is added to the call's answer,
+     * as a message of the code, the reply and a struct child_change. An absent key has the code CHILD_UNANSWERED. */
     enum { CHILD_WATCHES_NOTHING, CHILD_WATCHES_KEY, CHILD_WATCHES_QUERY } watches;
     struct query_record query;
     size_t watched_bytes;
@@ -196,7 +196,8 @@ struct child_process {
 
 /* After a failure the process is gone, and all further calls return false. */
 
-/* The failure, followed by the indented lines of its backtrace. The text is valid until the next call of this function. */
+/* The failure, followed by the indented lines of its backtrace. The text is valid until the next call of this
+ * function. */
 const char *child_process_explain(const struct child_process *child);
 
 /* Start a child process and load the plugin. The struct must be zeroed or previously used. */
@@ -212,8 +213,8 @@ bool child_process_put_state(struct child_process *child, const void *bytes, siz
 bool child_process_put_entry(struct child_process *child, const uint8_t *entry, const struct entry_header *header,
                              const struct skipped_command *skips, size_t skip_count);
 
-/* Let the runner do all its work, and set status, state and answer. The answer has a result for each command or query: a
- * message of code, reply and events. An event is a message of a number, name and content. */
+/* Let the runner do all its work, and set status, state and answer. The answer has a result for each command or
+ * query: a message of code, reply and events. An event is a message of a number, name and content. */
 bool child_process_work(struct child_process *child);
 
 /* The snapshot is complete: let the runner restore and check it. */
@@ -229,21 +230,24 @@ void child_process_stop(struct child_process *child);
 
 /* --- a log that the kit generates --- */
 
-/* Start a process with an empty machine. */
+/* Start a process with an empty state machine. */
 bool child_process_start(struct child_process *child, const struct machine_under_test *machine,
                          struct child_setup setup);
 
-/* Replace the machine of a child process by a machine that has restored this snapshot of the version `writer`. */
+/* Replace the state machine of a child process by a state machine that has restored this snapshot of the version
+ * `writer`. */
 bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot);
 
-/* Add a command to the next batch. A process that pauses in a real log leaves that log, and the command follows child->base. */
+/* Add a command to the next batch. A process that pauses in a real log leaves that log, and the command follows
+ * child->base. */
 bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
                                struct child_stamp stamp, struct word payload);
 
 /* Apply the batch. Like child_process_work(). */
 bool child_process_apply(struct child_process *child);
 
-/* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. client  "" = no name */
+/* Like child_process_work(). A query that the state machine does not answer has the code CHILD_UNANSWERED. client
+ * "" = no name */
 bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query);
 enum { CHILD_UNANSWERED = -1 };
 

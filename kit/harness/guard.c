@@ -19,7 +19,7 @@ enum {
 /* Scratch memory that a handler may use until the call ends. */
 struct loan {
     struct loan *older;
-    const void *original; /* in the map; NULL = the machine may write to the bytes */
+    const void *original; /* in the map; NULL = the state machine may write to the bytes */
     struct lockstep_bytes key;
     size_t count;
     _Alignas(max_align_t) uint8_t bytes[];

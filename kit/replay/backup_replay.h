@@ -34,7 +34,7 @@ struct replay {
     struct child_process *child; /* in which the present version runs */
     uint64_t call_timeout_ns;
     bool describes;               /* fill in each plugin's info and service */
-    bool shows_output;            /* of the machine */
+    bool shows_output;            /* of the state machine */
     replay_progress_fn *progress; /* may be NULL */
     /* Replaces the version that applied substitute_position; NULL = none. */
     const struct machine_under_test *substitute;
@@ -47,8 +47,8 @@ struct replay {
 
     /* Results. */
     log_position position; /* of the next command */
-    bool has_arrived;      /* at the position that replay_advance() was given last; the machine then answers queries */
-    struct word answer;    /* of the child process in the last replay_advance(), also after a failure */
+    bool has_arrived; /* at the position that replay_advance() was given last; the state machine then answers queries */
+    struct word answer; /* of the child process in the last replay_advance(), also after a failure */
     struct replay_version substituted;
     uint64_t commands; /* that earlier versions have applied */
     char why[REPLAY_WHY_BYTES];
@@ -84,14 +84,16 @@ struct replay {
 /* Restore the snapshot of plan->base in a new process. */
 int replay_start(struct replay *replay);
 
-/* Apply a limited number of the commands before `until`, or let the next version take over. Repeat the call until the replay has
- * arrived; the end of the log counts as `until`. After a failure, replay->position is that of the command which was not finished. */
+/* Apply a limited number of the commands before `until`, or let the next version take over. Repeat the call until
+ * the replay has arrived; the end of the log counts as `until`. After a failure, replay->position is that of the
+ * command which was not finished. */
 int replay_advance(struct replay *replay, log_position until);
 
-/* Find a command of the last replay_advance(), or a later command. Rising positions are found fastest. false = there is none. */
+/* Find a command of the last replay_advance(), or a later command. Rising positions are found fastest. false = there
+ * is none. */
 bool replay_find(struct replay *replay, log_position position, struct replay_command *ret);
 
-/* After replay_start(): the machine that applies this command. */
+/* After replay_start(): the state machine that applies this command. */
 int replay_machine_at(struct replay *replay, log_position position, const struct machine_under_test **ret);
 
 /* The skip that begins with this command; NULL = there is none. */
@@ -103,7 +105,7 @@ struct backup_restored {
     bool compared_hash;         /* the restored state has the hash() that the snapshot names */
     uint64_t commands, skipped; /* of the log after the snapshot; `commands` includes the skipped commands */
     unsigned versions;          /* that have run, one after the other */
-    struct lockstep_hash hash;  /* of the final state; zero = the machine has none */
+    struct lockstep_hash hash;  /* of the final state; zero = the state machine has none */
 };
 
 /* Restore the snapshot of a backup, and apply the whole log. */

@@ -6,7 +6,7 @@
 #include "statemachine/runtime/managed/managed.h"
 #include "statemachine/runner/step.h"
 
-enum { CALL_JSON_BYTES_MAX = 64 << 20 };
+enum { CALL_JSON_BYTES_MAX = 64 << 20, CALL_HEX_BYTES_MAX = 256 };
 
 #define TYPE_WHOLE(type) (int)(type).count, (const char *)(type).at /* for "%.*s" */
 
@@ -24,7 +24,7 @@ static struct word call_line_name(const char *text)
     return (struct word){text, strcspn(text, " {")};
 }
 
-/* The name is an end of the path: Deposit, Bank/Deposit or /bank.v1.Bank/Deposit. */
+/* A name is a suffix of the path: Deposit, Bank/Deposit or /bank.v1.Bank/Deposit. */
 static bool method_has_name(const struct service_method *method, struct word name)
 {
     if (name.bytes < strlen(method_short_name(method)) || name.bytes > method->path_bytes) return false;
@@ -45,6 +45,7 @@ const struct service_method *call_line_take_method(const struct machine_under_te
     const struct service_table *service = machine->service;
     const struct service_method *found = NULL;
     struct word name = call_line_name(*text);
+
     for (size_t i = 0; i < service->method_count; i++) {
         if (!method_has_name(&service->methods[i], name)) continue;
         if (found != NULL) {
@@ -53,12 +54,14 @@ const struct service_method *call_line_take_method(const struct machine_under_te
         }
         found = &service->methods[i];
     }
+
     if (found == NULL)
         (void)why_say(
             why,
             "there is no method '%.*s'; write METHOD {JSON}, with a method that 'lockstep machine check' lists, "
             "such as %s",
             WORD_SHOWN(name), method_short_name(service->methods));
+
     *text += name.bytes + strspn(*text + name.bytes, " ");
     return found;
 }
@@ -69,10 +72,12 @@ static bool call_message_from_json(const struct machine_under_test *machine, str
     char cause[TRANSCODE_WHY_BYTES];
     struct transcode_bytes message;
     if (machine->transcoder == NULL) return why_say(why, "JSON cannot be used: %s", machine->transcoder_failure);
+
     if (json_process_module.to_protobuf(machine->transcoder, (struct transcode_bytes){type.at, type.count},
                                         (struct transcode_bytes){(const uint8_t *)json.text, json.bytes}, &message,
                                         cause) != 0)
         return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(type), cause);
+
     kit_append(to, (struct word){(const char *)message.at, message.count});
     return true;
 }
@@ -88,24 +93,26 @@ struct word call_request_to_json(const struct machine_under_test *machine, const
 {
     char cause[TRANSCODE_WHY_BYTES];
     struct transcode_bytes json;
-    if (machine->transcoder == NULL ||
-        json_process_module.to_json(machine->transcoder,
-                                    (struct transcode_bytes){method->request_type.at, method->request_type.count},
-                                    (struct transcode_bytes){(const uint8_t *)request.text, request.bytes},
-                                    CALL_JSON_BYTES_MAX, &json, cause) != 0)
-        return request;
-    return word_of_bytes(json.at, json.count);
+    if (machine->transcoder == NULL) return request;
+
+    const struct transcode_bytes type = {method->request_type.at, method->request_type.count};
+    const struct transcode_bytes message = {(const uint8_t *)request.text, request.bytes};
+    int rc = json_process_module.to_json(machine->transcoder, type, message, CALL_JSON_BYTES_MAX, &json, cause);
+    return rc == 0 ? word_of_bytes(json.at, json.count) : request;
 }
 
 void call_payload_write(const struct service_method *method, struct word request, struct buffer *to)
 {
     kit_append(to, NO_BYTES); /* opens the buffer */
+
     if (method->kind != LOCKSTEP_METHOD_COMMAND) {
         const struct step step = {
             .path = lockstep_text(method->path), .request = {request.text, request.bytes}, .has_request = true};
         if (!step_write(&step, to)) kit_out_of_memory();
         return;
     }
+
+    /* A command is the path, a NUL, and the request (SV2). */
     kit_append(to, (struct word){method->path, method->path_bytes + 1});
     kit_append(to, request);
 }
@@ -143,13 +150,18 @@ static bool call_response_write(const struct machine_under_test *machine, const 
             machine->transcoder, (struct transcode_bytes){method->response_type.at, method->response_type.count},
             (struct transcode_bytes){(const uint8_t *)response.text, response.bytes}, CALL_JSON_BYTES_MAX, &json,
             cause);
+
     if (rc == 0) {
         kit_print(to, "%.*s\n", (int)json.count, (const char *)json.at);
         return true;
     }
+
     kit_print(to, "\"%%");
-    for (size_t i = 0; i < response.bytes && i < 256; i++) kit_print(to, " %02x", (uint8_t)response.text[i]);
-    kit_print(to, "%s\"\n", response.bytes > 256 ? " ..." : "");
+    for (size_t i = 0; i < response.bytes && i < CALL_HEX_BYTES_MAX; i++)
+        kit_print(to, " %02x", (uint8_t)response.text[i]);
+    kit_print(to, "%s\"\n", response.bytes > CALL_HEX_BYTES_MAX ? " ..." : "");
+
+    /* Only a malformed response is the state machine's mistake. A missing transcoder is not. */
     return rc != LOCKSTEP_EINVAL || why_say(why, "the response of %s is wrong: %s", method_short_name(method), cause);
 }
 
@@ -157,25 +169,28 @@ bool call_response_respell(const struct machine_under_test *machine, const struc
                            struct word json, struct buffer *to, char why[WHY_BYTES])
 {
     struct buffer response = {0};
-    const bool is_right = call_message_from_json(machine, method->response_type, json, &response, why) &&
+    const bool is_valid = call_message_from_json(machine, method->response_type, json, &response, why) &&
                           call_response_write(machine, method, word_of_buffer(&response), to, why);
     buffer_close(&response);
-    return is_right;
+    return is_valid;
 }
 
 bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
                           struct kit_message result, struct buffer *to, char why[WHY_BYTES])
 {
-    bool is_command = method->kind == LOCKSTEP_METHOD_COMMAND, is_right = true;
+    const bool is_command = method->kind == LOCKSTEP_METHOD_COMMAND;
     if (is_command && result.number == 0) return call_response_write(machine, method, result.head, to, why);
+
+    bool is_valid = true;
     for (struct kit_message part; !is_command && kit_message_take(&result.body, &part);)
-        if (part.number == CHILD_STEP_RESPONSE) is_right &= call_response_write(machine, method, part.body, to, why);
+        if (part.number == CHILD_STEP_RESPONSE) is_valid &= call_response_write(machine, method, part.body, to, why);
+
     if (result.number == CHILD_UNANSWERED)
         return why_say(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
     if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
         return why_say(why, "%s refuses with the code %d, which is no status of gRPC", method_short_name(method),
                        result.number);
-    return is_right;
+    return is_valid;
 }
 
 void call_result_write(const struct machine_under_test *machine, const struct service_method *method,
@@ -187,6 +202,7 @@ void call_result_write(const struct machine_under_test *machine, const struct se
         kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), WORD_WHOLE(result.head));
     else if (result.number > 0)
         kit_print(to, "refused (code %d): %.*s\n", result.number, WORD_WHOLE(result.head));
+
     for (struct kit_message part; method->kind != LOCKSTEP_METHOD_COMMAND && kit_message_take(&result.body, &part);) {
         if (part.number == CHILD_STEP_CONTINUES) kit_print(to, "the stream would go on at once\n");
         if (part.number != CHILD_STEP_WAITS) continue;

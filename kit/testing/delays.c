@@ -1,14 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* delays.c - runs a script of entities as if each bucket were on a shard of its own (SH4): a message to another bucket arrives at
- * a random later time. The probe fails if the machine fails, a handler has a fault, or an invariant is broken. Thread: main.
- * The machine becomes the only shard of an application, and puts each message between buckets into its outbox. This file is the
- * relay. So the real outbox keeps the order of a pair (Y7), and carries returns (Y8). */
+/* delays.c - runs a script of entities as if each bucket were on its own shard, so that a message to another bucket
+ * arrives at a random later time. The probe fails on a crash, a handler fault, or a broken invariant.
+ *
+ * The state machine becomes the only shard of an application, and puts every message between buckets into its outbox
+ * instead of delivering locally (SH4). This file plays the relay. The real outbox therefore preserves the order
+ * within a pair (Y7), and carries returned messages (Y8).
+ * Thread: main. */
 #include "base/bucket.h"
 #include "base/text.h"
 #include "kit/testing/probes.h"
 
-/* Entities may answer each other for a long time, so a script can end with messages in the outbox. An invariant needs a quiet
- * moment at the end, and gets more deliveries. */
+/* Entities may answer each other for a long time, so a script can end with messages in the outbox. An invariant
+ * needs a quiet moment at the end, and gets more deliveries. */
 enum { DELIVERIES_MANY = 32, DELIVERIES_AT_END = 256, DELIVERIES_FOR_INVARIANT = 10000 };
 
 struct delays_run {
@@ -23,16 +26,19 @@ bool dead_letter_examples_add(struct buffer *examples, struct word encoded)
     struct pb_dead_letter dead_letter;
     char sort[4 * LOCKSTEP_WORD_BYTES];
     if (!pb_read(encoded, &dead_letter) || dead_letter.message.from.bytes == 0) return false;
+
     snprintf(sort, sizeof sort, "%.*s %.*s %.*s", WORD_SHOWN(dead_letter.message.kind),
              WORD_SHOWN(word_before(dead_letter.message.to, '/')), WORD_SHOWN(dead_letter.message.message));
     struct word rest = word_of_buffer(examples);
     for (struct kit_message example; kit_message_take(&rest, &example);)
         if (word_is(example.head, sort)) return false;
+
     kit_message_put(examples, 0, word_of(sort), encoded);
     return true;
 }
 
-static bool delays_go_on(const struct delays_run *run)
+/* Whether the run has found no failure so far. */
+static bool delays_are_passing(const struct delays_run *run)
 {
     const struct child_process *child = &run->runner.child;
     return child->pid != 0 && run->runner.broken[0] == 0 &&
@@ -47,25 +53,28 @@ static bool delays_choose(struct delays_run *run)
     struct pb_batch batch;
     struct pb_carried_message first;
     if (!child_process_call(&run->runner.child, KIND_READ_OUTBOX, &request, &step)) return false;
+
     buffer_clear(&run->delivery);
     if (!pb_read(step.request, &batch) || !pb_next(&batch.messages, &first)) return false;
     KIT_ENCODE(&run->delivery, &(struct pb_batch){.origin = batch.origin, .messages = PB_ITEMS(&first, 1)});
     return true;
 }
 
-/* Afterwards run->delivery has one of the messages that are left. */
+/* Deliver up to `count` messages. Afterwards run->delivery holds a remaining message, for the report. */
 static void delays_deliver(struct delays_run *run, unsigned count)
 {
     struct script_runner *runner = &run->runner;
-    while (delays_go_on(run) && delays_choose(run) && count-- > 0) {
+    while (delays_are_passing(run) && delays_choose(run) && count-- > 0) {
         size_t at = HISTORY_COUNT(*runner);
         run->is_delivering = true;
-        if (!script_runner_operate(runner, KIND_DELIVER, word_of_buffer(&run->delivery)) || !delays_go_on(run)) return;
+        if (!script_runner_operate(runner, KIND_DELIVER, word_of_buffer(&run->delivery)) || !delays_are_passing(run))
+            return;
+
         const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
         struct pb_relay_step step;
         if (result.number == 0 && pb_read(result.head, &step))
             (void)script_runner_operate(runner, KIND_CONFIRM, step.request);
-        run->is_delivering = !delays_go_on(run); /* only the confirmation ends the message's way */
+        run->is_delivering = !delays_are_passing(run); /* a message is in transit until confirmed */
     }
 }
 
@@ -87,11 +96,14 @@ static void delays_explain(struct delays_run *run, struct violation *ret)
 {
     const struct child_process *child = &run->runner.child;
     const char *failure = child->pid == 0 ? child->failure : run->runner.broken;
+
     /* A message may break an invariant just by being under way, in the line that has sent the message. */
     if (run->runner.broken[0] != 0 && buffer_count(&run->delivery) == 0) (void)delays_choose(run);
     delays_name_message(run, ret);
     text_append(ret->text, sizeof ret->text, "%s", failure);
     if (failure[0] != 0) return;
+
+    /* The fault count never falls, so go back to the first interaction that shows the fault. */
     const struct interaction *faulty = &HISTORY(run->runner)[HISTORY_COUNT(run->runner) - 1];
     while (faulty[-1].state.faulty_type[0] != 0) faulty--;
     interaction_explain_fault(faulty, faulty->state.faulty_type, ret->text, sizeof ret->text);
@@ -113,6 +125,7 @@ static bool delays_make_shard(struct script_runner *runner)
     const struct pb_owned_range range = {.count = BUCKETS, .shard = 1};
     const struct pb_join_request join = {
         .map = {.self = 1, .application = 1, .shards = PB_ITEMS(&shard, 1), .ranges = PB_ITEMS(&range, 1)}};
+
     struct buffer request = {0};
     const bool is_alive = script_runner_operate(runner, KIND_JOIN, KIT_ENCODE(&request, &join));
     buffer_close(&request);
@@ -124,23 +137,28 @@ bool delays_are_tolerated(const struct recording *recording, struct violation *r
     static const unsigned deliveries[] = {0, 0, 1, 2, DELIVERIES_MANY};
     struct delays_run run = {0};
     size_t line_count = 0;
+
     if (script_runner_open_test(&run.runner, recording->runner.machine, true) && delays_make_shard(&run.runner))
         run.runner.child.page->setup.delays_messages = true;
-    while (delays_go_on(&run) && line_count < recording->line_count) {
+
+    while (delays_are_passing(&run) && line_count < recording->line_count) {
         const struct script_line *line = &SCRIPT_LINES(*recording->script)[line_count++];
         random_seed(&run.random, line->seed); /* a line keeps its choices when other lines are removed */
         (void)script_runner_run_line(&run.runner, line->text);
         delays_deliver(&run, deliveries[random_u64(&run.random) % (sizeof deliveries / sizeof *deliveries)]);
     }
     delays_deliver(&run, run.runner.machine->info.has_invariant ? DELIVERIES_FOR_INVARIANT : DELIVERIES_AT_END);
-    bool are_tolerated = delays_go_on(&run);
+
+    bool are_tolerated = delays_are_passing(&run);
     if (!are_tolerated) {
         *ret = (struct violation){
             .line_count = line_count, .is_hang = run.runner.child.has_hung, .backtrace = run.runner.child.backtrace};
         delays_explain(&run, ret);
     }
+
     if (recording->delayed_dead_letters != NULL)
         delays_collect_dead_letters(&run.runner, recording->delayed_dead_letters);
+
     buffer_close(&run.delivery);
     script_runner_close(&run.runner);
     return are_tolerated;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.c - runs a script of entities with tiny limits, and checks through the machine's lists that no work is lost (Y27).
- * A command or a tick has a single turn, so messages wait while later lines are run. After some lines the quota changes, a job of
- * each queue loses its only attempt, and the lists are counted. Thread: main. */
+/* limits.c - runs a script of entities with tiny limits, and checks through the runtime's lists that no work is lost
+ * (Y27).
+ * Each command or tick gets a single turn, so messages wait while later lines run. Every few lines the quota
+ * changes, a job of each queue loses its only attempt, and the lists are counted. Thread: main. */
 #include <inttypes.h>
 #include <stdarg.h>
 
@@ -67,41 +68,54 @@ static void limits_visit_queues(struct limits_run *run, void (*visit)(struct lim
         for (struct pb_queue queue; pb_next(&page.queues, &queue);)
             kit_print(&names, "%.*s ", WORD_WHOLE(queue.settings.queue));
     } while (page.next != 0);
+
+    /* Visit only now, because each call to the child invalidates the previous response. */
     for (struct word rest = word_of_buffer(&names); rest.bytes > 0;) visit(run, word_split(&rest, ' '));
     buffer_close(&names);
 }
 
+static uint64_t limits_count_queue(struct child_process *child, struct word queue, bool failed)
+{
+    struct pb_list_jobs_response page = {0};
+    uint64_t count = 0;
+    do {
+        (void)child_process_call(child, KIND_LIST_JOBS, &(struct pb_list_jobs_request){queue, failed, page.next},
+                                 &page);
+        count += page.jobs.count;
+    } while (page.next != 0);
+    return count;
+}
+
 static void limits_count_jobs(struct limits_run *run, struct word queue)
 {
-    for (int failed = 0; failed <= 1; failed++) {
-        struct pb_list_jobs_response page = {0};
-        do {
-            (void)child_process_call(&run->runner.child, KIND_LIST_JOBS,
-                                     &(struct pb_list_jobs_request){queue, failed, page.next}, &page);
-            *(failed ? &run->listed.failed_jobs : &run->listed.jobs) += page.jobs.count;
-        } while (page.next != 0);
-    }
+    run->listed.jobs += limits_count_queue(&run->runner.child, queue, false);
+    run->listed.failed_jobs += limits_count_queue(&run->runner.child, queue, true);
 }
 
 /* A worker takes a job and dies. */
 static void limits_lose_job(struct limits_run *run, struct word queue)
 {
-    (void)(limits_send(run, "! .configure %.*s attempts=1", WORD_WHOLE(queue)) &&
-           limits_send(run, ".take %.*s lease_ms=1", WORD_WHOLE(queue)) && limits_send(run, "+ 1ms"));
+    if (!limits_send(run, "! .configure %.*s attempts=1", WORD_WHOLE(queue))) return;
+    if (!limits_send(run, ".take %.*s lease_ms=1", WORD_WHOLE(queue))) return;
+    (void)limits_send(run, "+ 1ms");
 }
 
 static bool limits_check_lists(struct limits_run *run)
 {
     struct child_process *child = &run->runner.child;
     struct limits_counts *listed = &run->listed;
+
     uint64_t waiting = limits_count_waiting(child);
     *listed = (struct limits_counts){.caused = child_process_usage(child).caused,
                                      .settled = child_process_usage(child).settled,
                                      .dead_letters = limits_count_dead_letters(child)};
     limits_visit_queues(run, limits_count_jobs);
     if (child->pid == 0) return false;
+
+    /* Every message or job that was ever created is either settled or on exactly one list. */
     if (listed->caused == listed->settled + waiting + listed->jobs + listed->failed_jobs + listed->dead_letters)
         return true;
+
     snprintf(run->failure.text, sizeof run->failure.text,
              "lockstep's sums are wrong: of %" PRIu64 " messages and jobs, %" PRIu64 " are handled, %" PRIu64
              " wait, %" PRIu64 " are open jobs, %" PRIu64 " failed jobs, and %" PRIu64 " dead letters",
@@ -109,7 +123,8 @@ static bool limits_check_lists(struct limits_run *run)
     return false;
 }
 
-/* Y26: the state comes below its quota, just above, or above twice the quota. */
+/* Choose a quota that is ample, barely sufficient, or exceeded more than twice, because the runtime behaves
+ * differently in each case (Y26). */
 static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 {
     uint64_t bytes = child_process_usage(&run->runner.child).bytes;
@@ -137,6 +152,8 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
     struct script_runner *runner = &run->runner;
     size_t at = HISTORY_COUNT(*runner);
     if (!script_runner_run_line(runner, line->text)) return false;
+
+    /* A command that the quota rejects must have no events and no effect on the state. */
     for (const struct interaction *interactions = HISTORY(*runner); at < HISTORY_COUNT(*runner); at++) {
         if (interaction_result(&interactions[at]).number != LOCKSTEP_OVER_QUOTA) continue;
         counts->refusals++;
@@ -145,9 +162,12 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
             return limits_fail(run,
                                "lockstep has refused the command for the quota, and the command has had an effect");
     }
-    counts->lines_with_waiting += script_runner_has_waiting(runner);
+    if (script_runner_has_waiting(runner)) counts->lines_with_waiting++;
+
+    /* Some invariants hold only when no message is waiting, so create such a moment now and then. */
     if (runner->machine->info.has_invariant && line->seed % LINES_PER_QUIET_MOMENT == 1)
         return limits_lift(run) && limits_impose(run);
+
     if (line->seed % LINES_PER_CHECK != 0) return runner->child.pid != 0;
     limits_visit_queues(run, limits_lose_job);
     return limits_check_lists(run) && limits_change_quota(run, line->seed / LINES_PER_CHECK);
@@ -156,21 +176,25 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
 bool limits_hold(const struct recording *recording, struct violation *ret)
 {
     struct limits_run run = {0};
-    struct limits_counts ignored = {0},
-                         *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
+    struct limits_counts ignored = {0};
+    struct limits_counts *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
+
     bool holds = script_runner_open_test(&run.runner, recording->runner.machine, true) && limits_impose(&run);
     while (holds && run.runner.broken[0] == 0 && run.failure.line_count < recording->line_count)
         holds = limits_run_line(&run, &SCRIPT_LINES(*recording->script)[run.failure.line_count++], counts);
     holds = holds && limits_lift(&run) && limits_check_lists(&run);
+
     if (run.runner.broken[0] != 0) holds = limits_fail(&run, run.runner.broken);
     if (run.runner.child.pid == 0) holds = limits_fail(&run, run.runner.child.failure);
     run.failure.is_hang = run.runner.child.has_hung;
     if (!holds) *ret = run.failure;
+
     counts->caused += run.listed.caused;
     counts->settled += run.listed.settled;
     counts->jobs += run.listed.jobs;
     counts->failed_jobs += run.listed.failed_jobs;
     counts->dead_letters += run.listed.dead_letters;
+
     script_runner_close(&run.runner);
     return holds;
 }

@@ -68,7 +68,8 @@ static const struct {
 };
 static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
-/* A language's runtime has suspicious symbols of its own. They say nothing about the machine, so they are left out. */
+/* A language's runtime has suspicious symbols of its own. They say nothing about the state machine, so they are left
+ * out. */
 static const struct {
     const char *name;
     const char *mark;                  /* a text that each file with the runtime contains, even if it is stripped */
@@ -136,8 +137,8 @@ static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *s
     if (lint->allowed == NULL || !symbol_is_among(symbol, lint->allowed)) lint_add(lint, hazard, symbol);
 }
 
-/* SV15: a shared library can change while the plugin's SHA-256 stays the same. Language runtimes are not reported, nor is
- * the runtime of a sanitizer, which cannot be linked statically into a plugin. */
+/* A shared library can change while the plugin's SHA-256 stays the same (SV15). Language runtimes are not reported,
+ * nor is the runtime of a sanitizer, which cannot be linked statically into a plugin. */
 static void lint_add_libraries(struct lint *lint, const struct version_file *file)
 {
     static const char other_runtimes[] = "libprotobuf-c.so.1 lib[alt]san.so* libubsan.so* libclang_rt.*";
@@ -164,7 +165,7 @@ static void lint_add_linkage(struct lint *lint, const struct linkage *linkage)
     }
 }
 
-/* --- the file; all that lies outside of it reads as zero --- */
+/* --- reading the ELF file; bytes beyond the end read as zero --- */
 
 static Elf64_Ehdr elf_head(const struct version_file *file)
 {
@@ -199,11 +200,15 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
         lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
-        if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
-            !symbol_is_among(name.text, COMPILER_VARIABLES) && !symbol_is_of_runtime(lint, name.text, true))
+
+        /* Static variables appear only in the full symbol table. */
+        const bool is_variable = table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol);
+        if (is_variable && !symbol_is_among(name.text, COMPILER_VARIABLES) &&
+            !symbol_is_of_runtime(lint, name.text, true))
             lint_add_symbol(lint, HAZARD_STATICS, name.text);
-        if (table.sh_type != SHT_DYNSYM || symbol.st_shndx != SHN_UNDEF || symbol_is_of_runtime(lint, name.text, false))
-            continue;
+
+        const bool is_imported = table.sh_type == SHT_DYNSYM && symbol.st_shndx == SHN_UNDEF;
+        if (!is_imported || symbol_is_of_runtime(lint, name.text, false)) continue;
         for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
             if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add_symbol(lint, hazard, name.text);
     }
@@ -216,10 +221,13 @@ static struct lint lint_file(const struct version_file *file, const struct linka
     struct lint lint = {.allowed = allowed};
     for (size_t i = 0; i < RUNTIMES; i++)
         lint.has_runtime[i] = memmem(file->bytes, file->count, runtimes[i].mark, strlen(runtimes[i].mark)) != NULL;
+
     for (uint32_t i = 0; i < elf_head(file).e_shnum; i++) {
         Elf64_Shdr section = elf_section(file, i);
         if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM) lint_read_symbols(&lint, file, section);
     }
+
+    /* Sandboxed code cannot call the C library, so the symbols found so far belong to lockstep. */
     if (lint.is_sandboxed) lint = (struct lint){.allowed = allowed, .is_sandboxed = true};
     lint_add_linkage(&lint, linkage);
     lint_add_libraries(&lint, file);

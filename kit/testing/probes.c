@@ -8,13 +8,16 @@
 #include "base/text.h"
 #include "kit/testing/calls.h"
 
+enum { QUERY_KEPT_ONE_IN = 4, BATCH_ENDS_ONE_IN = 32 };
 enum { SAMPLES_MAX = 8, FROZEN_INTERACTIONS = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
+/* The script line that caused an interaction, and a random number derived from that line's seed. */
 struct interaction_origin {
     size_t line_count;
     uint64_t draw;
 };
 
+/* One run of a probe. */
 struct rerun {
     const struct probe *probe;
     const struct recording *recording;
@@ -47,6 +50,7 @@ void recording_open(struct recording *recording, const struct machine_under_test
     *recording = (struct recording){.script = script};
     bool is_alive = script_runner_open_test(&recording->runner, machine, false);
     recording_mark(recording, 0);
+
     while (is_alive && !recording->runner.has_cycle && recording->line_count < SCRIPT_COUNT(*script)) {
         const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];
         is_alive = script_runner_run_line(&recording->runner, line->text);
@@ -71,11 +75,13 @@ static void rerun_use_recording(struct rerun *r, const struct recording *recordi
 
 /* --- violations --- */
 
+/* Fill in the violation. Always returns false. */
 static bool rerun_report(struct rerun *r, size_t at, const char *text)
 {
     *r->violation =
         (struct violation){.line_count = at < r->count ? r->origins[at].line_count : r->recording->line_count};
     snprintf(r->violation->text, sizeof r->violation->text, "%s", text);
+
     r->violation->is_hang = r->child.has_hung || r->recording->runner.child.has_hung;
     r->violation->backtrace = r->child.machine != NULL ? r->child.backtrace : r->recording->runner.child.backtrace;
     r->violation->upgrade = r->upgrade;
@@ -94,10 +100,12 @@ static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t d
     size_t at = difference;
     for (size_t columns = 0; at > 0 && bytes.text[at - 1] != '\n' && columns < EXCERPT_COLUMNS_BEFORE; at--)
         columns += excerpt_is_plain(bytes.text[at - 1]) ? 1 : strlen("\\x00");
-    text_append(to, capacity, "%s",
-                at == bytes.bytes                      ? "(nothing)"
-                : at > 0 && bytes.text[at - 1] != '\n' ? "..."
-                                                       : "");
+
+    if (at == bytes.bytes)
+        text_append(to, capacity, "(nothing)");
+    else if (at > 0 && bytes.text[at - 1] != '\n')
+        text_append(to, capacity, "...");
+
     for (; at < bytes.bytes && strlen(to) + 1 < capacity && (at <= difference || bytes.text[at] != '\n'); at++) {
         text_append(to, capacity, excerpt_is_plain(bytes.text[at]) ? "%c" : "\\x%02x", (uint8_t)bytes.text[at]);
     }
@@ -107,6 +115,7 @@ static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct wo
 {
     size_t same = 0;
     if (word_equals(expected, found)) return true;
+
     while (same < expected.bytes && same < found.bytes && expected.text[same] == found.text[same]) same++;
     rerun_report(r, at, text);
     excerpt_write(r->violation->expected, sizeof r->violation->expected, expected, same);
@@ -115,6 +124,11 @@ static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct wo
 }
 
 /* --- comparing --- */
+
+static bool results_are_equal(struct kit_message a, struct kit_message b)
+{
+    return a.number == b.number && word_equals(a.head, b.head) && word_equals(a.body, b.body);
+}
 
 static struct word result_format(struct buffer *to, struct kit_message result)
 {
@@ -136,15 +150,16 @@ static bool versions_share_records(const struct machine_info *old, const struct 
     return true;
 }
 
-/* Leave out the differences that an added field or rule makes by itself: records as text, and lockstep's own refusals,
- * which list the rules. */
+/* Remove the differences that merely adding a field or a rule causes: records as text, and the runtime's own
+ * rejections, which list the rules. */
 static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
 {
     bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
-    if (result->number >= LOCKSTEP_NO_RULE ||
-        (r->interactions[at].kind == INTERACTION_QUERY && r->interactions[at].deferred_by == 0) ||
-        r->interactions[at].request == KIND_FINISH)
+    const struct interaction *interaction = &r->interactions[at];
+    const bool is_direct_query = interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0;
+    if (result->number >= LOCKSTEP_NO_RULE || is_direct_query || interaction->request == KIND_FINISH)
         result->head = NO_BYTES;
+
     for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);) {
         struct pb_dead_letter dead_letter;
         struct buffer masked = {0};
@@ -155,12 +170,14 @@ static void result_mask(const struct rerun *r, size_t at, struct kit_message *re
         kit_message_put(scratch, 0, event.head, event.body);
         buffer_close(&masked);
     }
+
     result->body = word_of_buffer(scratch);
 }
 
 /* Whether both lists have events of the same names, but in another order. */
 static bool events_are_reordered(struct word these, struct word those)
 {
+    /* A sum of checksums does not depend on the order. */
     uint32_t balance = 0;
     bool differs = false;
     for (struct kit_message a, b; kit_message_take(&these, &a);) {
@@ -171,14 +188,14 @@ static bool events_are_reordered(struct word these, struct word those)
     return differs && balance == 0 && those.bytes == 0;
 }
 
-/* Compare the results of a call as JSON. Other differences, such as in events, are left to the comparison of the bytes. */
+/* Compare the results of a call as JSON. Other differences, such as in events, are left to the comparison of the
+ * bytes. */
 static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_message expected, struct kit_message found)
 {
     const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
     struct buffer texts[2] = {0};
-    if (method == NULL || (expected.number == found.number && word_equals(expected.head, found.head) &&
-                           word_equals(expected.body, found.body)))
-        return true;
+    if (method == NULL || results_are_equal(expected, found)) return true;
+
     call_result_write(r->recorded, method, expected, &texts[0]);
     call_result_write(r->recorded, method, found, &texts[1]);
     bool is_same = rerun_expect(r, at, "the response differs", word_of_buffer(&texts[0]), word_of_buffer(&texts[1]));
@@ -192,8 +209,10 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
     struct kit_message expected = interaction_result(&r->interactions[at]);
     struct buffer buffers[6] = {0};
     if (!rerun_compare_responses(r, at, expected, found)) return false;
+
     if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
-        /* Y12: the order of timers with equal times depends on the sizes of the records */
+        /* Timers with equal due times fire in an order that depends on the record sizes (Y12). Once that order has
+         * changed, the two versions may legitimately differ. */
         r->has_other_timer_order |= r->interactions[at].kind == LOCKSTEP_TICK &&
                                     !versions_share_records(&r->recorded->info, &r->machine->info) &&
                                     events_are_reordered(expected.body, found.body);
@@ -201,22 +220,25 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
         result_mask(r, at, &expected, &buffers[0]);
         result_mask(r, at, &found, &buffers[1]);
     }
-    if (!word_equals(expected.head, found.head) || !word_equals(expected.body, found.body) ||
-        expected.number != found.number) {
+
+    /* Convert to the readable notation only if there is a difference to show. */
+    if (!results_are_equal(expected, found)) {
         expected = interaction_show(r->recorded, &r->interactions[at], expected, &buffers[4]);
         found = interaction_show(r->recorded, &r->interactions[at], found, &buffers[5]);
     }
+
+    /* A different reply is the clearer symptom, so show the events only if the replies are equal. */
     bool has_same_reply = expected.number == found.number && word_equals(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
-    bool is_same = rerun_expect(r, at,
-                                has_same_reply && r->interactions[at].kind != INTERACTION_QUERY ? "an event differs"
-                                                                                                : "the reply differs",
+    const bool blames_event = has_same_reply && r->interactions[at].kind != INTERACTION_QUERY;
+    bool is_same = rerun_expect(r, at, blames_event ? "an event differs" : "the reply differs",
                                 result_format(&buffers[2], expected), result_format(&buffers[3], found));
+
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(&buffers[i]);
     return is_same;
 }
 
-/* All due times up to the next nanosecond mean "at once". */
+/* All due times up to the next nanosecond mean "immediately", and compare as equal. */
 static struct word child_state_format(char to[128], const struct child_state *state, uint64_t now_ns)
 {
     snprintf(to, 128, "hash %016" PRIx64 "%016" PRIx64 "\ndue_ns %" PRIu64, state->hash.high, state->hash.low,
@@ -224,21 +246,24 @@ static struct word child_state_format(char to[128], const struct child_state *st
     return word_of(to);
 }
 
-/* If the hashes of a managed machine differ, its puts tell more than the hashes. */
 static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_state *expected)
 {
     const struct child_state *found = &r->child.state;
     uint64_t now_ns = r->interactions[at].stamp.time_ns;
+
+    /* For a managed state machine, the puts explain a difference better than two hashes do. */
+    if (!word_equals(BYTES_OF(expected->hash), BYTES_OF(found->hash))) {
+        const struct word expected_puts = {expected->report.puts, expected->report.puts_bytes};
+        const struct word found_puts = {found->report.puts, found->report.puts_bytes};
+        if (!rerun_expect(r, at, "a key or a value differs", expected_puts, found_puts)) return false;
+    }
+
     char texts[2][128];
-    return (word_equals(BYTES_OF(expected->hash), BYTES_OF(found->hash)) ||
-            rerun_expect(r, at, "a key or a value differs",
-                         (struct word){expected->report.puts, expected->report.puts_bytes},
-                         (struct word){found->report.puts, found->report.puts_bytes})) &&
-           rerun_expect(r, at, "the state differs", child_state_format(texts[0], expected, now_ns),
+    return rerun_expect(r, at, "the state differs", child_state_format(texts[0], expected, now_ns),
                         child_state_format(texts[1], found, now_ns));
 }
 
-/* U3: hashes of different versions are never compared. */
+/* Each version may compute its hash differently, so hashes are compared only within a version (U3). */
 static bool rerun_compare_state(struct rerun *r, size_t at)
 {
     return r->child.machine != r->recorded || rerun_expect_state(r, at, &r->interactions[at].state);
@@ -267,13 +292,16 @@ static bool rerun_send(struct rerun *r, size_t first, size_t end)
 static bool rerun_together(struct rerun *r, size_t first, size_t end)
 {
     if (!rerun_send(r, first, end)) return false;
+
     struct word results = r->child.answer;
     for (size_t at = first; at < end; at++) {
         struct kit_message result = kit_message_first(NO_BYTES);
-        if (at > first && r->interactions[at].kind == INTERACTION_QUERY) continue;
+        if (at > first && r->interactions[at].kind == INTERACTION_QUERY)
+            continue; /* not sent: a batch has only commands */
         (void)kit_message_take(&results, &result);
         if (!rerun_compare_result(r, at, result)) return false;
     }
+
     return rerun_compare_state(r, end - 1);
 }
 
@@ -290,20 +318,22 @@ static const char *upgrade_explain(const struct machine_info *old, const struct 
     return new->has_convert ? "convert() has changed nothing" : "the new version has no convert()";
 }
 
-/* Write the frozen state, and restore it into an empty machine of the version under test. */
+/* Write the frozen state as a snapshot, and restore that into a new instance of the version under test. */
 static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
 {
     const struct machine_under_test *writer = r->child.machine;
     if (!rerun_check(r, at, child_process_write(&r->child, NULL))) return false;
     buffer_clear(&r->snapshot);
     kit_append(&r->snapshot, r->child.answer);
+
     const struct lockstep_hash before = r->child.state.hash;
     bool has_worked = (!changes_process || child_process_load(&r->child, r->machine, r->setup)) &&
                       child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot));
+
     if (writer != r->machine) {
         r->upgrade = (struct upgrade_note){.has_happened = true, .line_count = r->origins[at].line_count};
         r->upgrade_at = at;
-        /* lockstep computes the hash of a managed machine, so here two versions can be compared. */
+        /* lockstep computes the hash of a managed state machine, so here two versions can be compared. */
         if (writer->info.is_managed && word_equals(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
             r->upgrade.cause = upgrade_explain(&writer->info, &r->machine->info);
     }
@@ -319,10 +349,11 @@ static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapsh
     return lower < snapshots;
 }
 
-/* Some queries stay, because only they show the state of a machine without hash(). */
+/* Some queries stay, because only they show the state of a state machine without hash(). */
 static bool rerun_omits(const struct rerun *r, size_t at)
 {
-    return r->interactions[at].kind == INTERACTION_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
+    return r->interactions[at].kind == INTERACTION_QUERY && at + 1 < r->count &&
+           r->origins[at].draw % QUERY_KEPT_ONE_IN != 0;
 }
 
 static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
@@ -334,6 +365,7 @@ static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
 
 /* --- the probes --- */
 
+/* The probes up to probe_cycles() only inspect the recording, and start no process. */
 static bool probe_crashes(struct rerun *r)
 {
     const struct child_process *child = &r->recording->runner.child;
@@ -354,11 +386,14 @@ static bool probe_responses(struct rerun *r)
         const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
         struct buffer ignored = {0};
         char why[WHY_BYTES];
-        if (method == NULL || !interaction_is_well_formed(method, &r->interactions[at])) continue; /* SV25 */
-        bool is_right =
+
+        /* A node rejects a malformed request before the state machine sees the call (SV25). */
+        if (method == NULL || !interaction_is_well_formed(method, &r->interactions[at])) continue;
+
+        bool is_valid =
             call_responses_write(r->recorded, method, interaction_result(&r->interactions[at]), &ignored, why);
         buffer_close(&ignored);
-        if (!is_right) return rerun_report(r, at, why);
+        if (!is_valid) return rerun_report(r, at, why);
     }
     return true;
 }
@@ -382,10 +417,12 @@ static bool probe_exceptions(struct rerun *r)
         struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("");
         struct pb_dead_letter dead_letter;
         char text[4 * WHY_BYTES];
+
         for (struct kit_message event;
              r->interactions[at].kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
             if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
                 why = dead_letter.why;
+
         snprintf(text, sizeof text, "a handler fails: %.*s", WORD_WHOLE(why));
         if (why.bytes > 0) return rerun_report(r, at, text);
     }
@@ -402,6 +439,7 @@ static bool probe_addresses(struct rerun *r)
             const struct pb_kept_message *kept = &dead_letter.message;
             if (!event_read_dead_letter(event, &dead_letter) || kept->from.bytes == 0) continue;
             if (kept->code != LOCKSTEP_MALFORMED && kept->code != LOCKSTEP_NO_SUCH_NAME) continue;
+
             snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_SHOWN(kept->from),
                      WORD_WHOLE(dead_letter.why));
             return rerun_report(r, at, text);
@@ -438,19 +476,33 @@ static bool probe_poison(struct rerun *r)
 static bool probe_queries(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
-    for (size_t at = 0; passes && at < r->count; at++)
-        passes = (r->interactions[at].kind != INTERACTION_QUERY || rerun_compare_state(r, at)) &&
-                 (rerun_omits(r, at) || rerun_singly(r, at, at + 1));
+
+    for (size_t at = 0; passes && at < r->count; at++) {
+        /* The state before the query must equal the recorded state after the query. */
+        if (r->interactions[at].kind == INTERACTION_QUERY && !rerun_compare_state(r, at)) return false;
+        if (!rerun_omits(r, at)) passes = rerun_singly(r, at, at + 1);
+    }
     return passes;
+}
+
+/* A batch ends at random, or before a query that is not omitted. A query runs alone. */
+static size_t rerun_batch_end(const struct rerun *r, size_t first)
+{
+    if (r->interactions[first].kind == INTERACTION_QUERY) return first + 1;
+
+    for (size_t end = first + 1; end < r->count; end++) {
+        const bool is_query = r->interactions[end].kind == INTERACTION_QUERY;
+        if (is_query && !rerun_omits(r, end)) return end;
+        if (!is_query && r->origins[end].draw % BATCH_ENDS_ONE_IN == 0) return end;
+    }
+    return r->count;
 }
 
 static bool probe_batches(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
     for (size_t first = 0, end; passes && first < r->count; first = end) {
-        for (end = first + 1; end < r->count && r->interactions[first].kind != INTERACTION_QUERY; end++)
-            if (r->interactions[end].kind == INTERACTION_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0)
-                break;
+        end = rerun_batch_end(r, first);
         passes = rerun_together(r, first, end);
     }
     return passes;
@@ -460,12 +512,16 @@ static bool probe_snapshots(struct rerun *r)
 {
     const struct probe *probe = r->probe;
     bool passes = rerun_start(r, 0, r->recorded);
+
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_singly(r, at, at + 1);
         if (!passes || !rerun_has_snapshot(r, at, probe->snapshots)) continue;
+
+        /* Apply more commands between freezing and writing. The restored state must not contain them. */
         size_t end = at + probe->frozen_interactions < r->count ? at + probe->frozen_interactions + 1 : r->count;
-        passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
-                 rerun_move(r, at, probe->changes_process) && rerun_compare_state(r, at);
+        if (!rerun_check(r, at, child_process_freeze(&r->child))) return false;
+        if (!rerun_singly(r, at + 1, end)) return false;
+        passes = rerun_move(r, at, probe->changes_process) && rerun_compare_state(r, at);
     }
     return passes;
 }
@@ -475,6 +531,7 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
 {
     struct pb_list_response page = {.next = NO_BYTES};
     *has_waiting |= child_process_usage(&r->child).waiting_messages > 0;
+
     do {
         if (!child_process_call(&r->child, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page))
             return rerun_check(r, at, false);
@@ -485,24 +542,29 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
     return true;
 }
 
-/* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the
- * entities are compared, and a child process with the default order takes over, because later commands name those
- * ids. */
+/* Shuffle the messages, except between the same two entities (Y7). Another order gives jobs and dead letters other
+ * ids, which is not a mistake. So when the hash differs, compare only the entities. */
 static bool probe_order(struct rerun *r)
 {
     struct buffer mixed = {0}, in_order = {0};
     unsigned comparisons = 0;
     bool passes = rerun_start(r, 0, r->machine);
+
     for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
         r->child.page->setup.mix_seed = r->origins[at].draw;
         passes = rerun_send(r, at, at + 1);
         if (!passes || word_equals(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
+
         comparisons++;
         bool has_waiting = false;
-        passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->machine) &&
-                 rerun_singly(r, 0, at + 1) && rerun_list(r, at, &in_order, &has_waiting) &&
-                 (has_waiting ||
-                  rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed)));
+        passes = rerun_list(r, at, &mixed, &has_waiting);
+
+        /* Continue in a process with the default order, because later commands refer to the recorded ids. */
+        if (passes) passes = rerun_start(r, at, r->machine) && rerun_singly(r, 0, at + 1);
+        if (passes) passes = rerun_list(r, at, &in_order, &has_waiting);
+        if (passes && !has_waiting)
+            passes = rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed));
+
         buffer_close(&mixed);
         buffer_close(&in_order);
     }
@@ -665,16 +727,19 @@ static bool probe_convert_twice(struct rerun *r)
 {
     if (r->count == 0) return true;
     size_t at = r->count - 1;
+
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t i = 0; passes && i < r->count; i++) passes = rerun_send(r, i, i + 1);
     if (!passes || !rerun_check(r, at, child_process_freeze(&r->child)) || !rerun_move(r, at, true)) return false;
+
     const struct child_state first = r->child.state;
     if (first.report.mistake == MISTAKE_POINTER) return rerun_report(r, at, first.report.text);
+
+    /* Convert the same snapshot again, in a process with poisoned memory. */
     r->setup.poison_seed = r->origins[at].draw | 1;
-    return rerun_check(r, at,
-                       child_process_load(&r->child, r->machine, r->setup) &&
-                           child_process_restore(&r->child, r->recorded, word_of_buffer(&r->snapshot))) &&
-           rerun_expect_state(r, at, &first);
+    const bool has_converted = child_process_load(&r->child, r->machine, r->setup) &&
+                               child_process_restore(&r->child, r->recorded, word_of_buffer(&r->snapshot));
+    return rerun_check(r, at, has_converted) && rerun_expect_state(r, at, &first);
 }
 
 const struct probe probes[] = {
@@ -796,13 +861,19 @@ const struct probe probes[] = {
      NEEDS_OLD | NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 1, .changes_process = true},
     {0},
 };
+static_assert(sizeof probes / sizeof probes[0] <= 32, "a set of probes is a uint32_t");
 
 bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded)
 {
-    unsigned kind = recorded->info.is_managed       ? NEEDS_MANAGED
-                    : recorded->info.type_count > 0 ? NEEDS_ENTITIES
-                                                    : NEEDS_PLAIN;
+    unsigned kind = NEEDS_PLAIN;
+    if (recorded->info.is_managed)
+        kind = NEEDS_MANAGED;
+    else if (recorded->info.type_count > 0)
+        kind = NEEDS_ENTITIES;
+
+    /* The programming models are alternatives, so one match satisfies all of those bits. */
     unsigned offers = NEEDS_OLD | ((probe->needs & kind) != 0 ? NEEDS_KINDS : 0);
+
     if (recorded->info.has_query) offers |= NEEDS_QUERY;
     if (recorded->info.has_invariant) offers |= NEEDS_INVARIANT;
     if (recorded->service != NULL) offers |= NEEDS_QUERY | NEEDS_SERVICE;
@@ -815,6 +886,7 @@ bool probe_finds(const struct probe *probe, const struct recording *recording, c
     struct rerun r = {.probe = probe, .setup = probe->setup, .machine = machine, .violation = ret};
     rerun_use_recording(&r, recording);
     bool passes = probe->passes(&r);
+
     child_process_stop(&r.child);
     buffer_close(&r.snapshot);
     return !passes;

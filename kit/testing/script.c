@@ -8,7 +8,7 @@
 
 #include "base/text.h"
 
-/* The script takes the buffer's memory over. Returns the line. */
+/* Append a line, taking ownership of the buffer's memory. Returns the line's text. */
 static const char *script_add(struct buffer *script, struct buffer text, uint64_t seed)
 {
     kit_append(&text, (struct word){"", 1});
@@ -25,6 +25,7 @@ void script_close(struct buffer *script)
 
 /* --- from patterns --- */
 
+/* Replace {FIRST..LAST} with a random number, and {id} with `id`. */
 static struct buffer pattern_fill(const char *pattern, struct random *random, size_t id)
 {
     struct buffer text = {0};
@@ -32,6 +33,7 @@ static struct buffer pattern_fill(const char *pattern, struct random *random, si
         uint64_t first = 0, last = 0;
         bytes = 0;
         if (*pattern == '{') (void)sscanf(pattern, "{%" SCNu64 "..%" SCNu64 "}%n", &first, &last, &bytes);
+
         if (bytes > 0 && first <= last) {
             kit_print(&text, "%" PRIu64, random_between(random, first, last));
         } else if (strncmp(pattern, "{id}", 4) == 0) {
@@ -50,9 +52,9 @@ static bool pattern_check(const struct machine_under_test *machine, const char *
     struct buffer sample = {0};
     struct random random;
     random_seed(&random, 0);
-    bool is_right = line_check(machine, script_add(&sample, pattern_fill(pattern, &random, 1), 0), why);
+    bool is_valid = line_check(machine, script_add(&sample, pattern_fill(pattern, &random, 1), 0), why);
     script_close(&sample);
-    return is_right;
+    return is_valid;
 }
 
 unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file, char why[WHY_BYTES])
@@ -89,10 +91,13 @@ void script_draw(struct buffer *script, const struct machine_under_test *machine
         const char *pattern = SCRIPT_LINES(*patterns)[random_below(random, SCRIPT_COUNT(*patterns))].text;
         struct buffer text = pattern_fill(pattern, random, i + 1);
         size_t kept = random_between(random, 1, buffer_count(&text));
-        /* A line that ends in a blank could not be read back. */
-        if (random_chance(random, 1, 20) && !line_truncate_call(machine, &text, kept) &&
-            buffer_bytes(&text)[kept - 1] > ' ')
-            buffer_truncate(&text, kept);
+
+        /* Occasionally truncate the line, but not after a space, because line_read() would drop that space. */
+        if (random_chance(random, 1, 20)) {
+            const bool is_call = line_truncate_call(machine, &text, kept);
+            if (!is_call && buffer_bytes(&text)[kept - 1] > ' ') buffer_truncate(&text, kept);
+        }
+
         script_add(script, text, random_u64(random));
     }
 }
@@ -106,7 +111,10 @@ struct generator {
     struct random *random;
     struct script_runner runner;
     struct buffer line;
-    uint64_t first_key; /* a few keys meet often; the keys move on, because entities come to rest in a last phase */
+
+    /* Only a few keys are in use at a time, so that entities interact. The window advances, because entities
+     * eventually settle in a final phase. */
+    uint64_t first_key;
     char queues[QUEUES_MAX][LOCKSTEP_WORD_BYTES];
     size_t queue_count, interactions_seen;
 };
@@ -135,19 +143,32 @@ static uint64_t generate_key(struct generator *g)
 /* Many numbers are keys, because a field often names another entity. Some are the limits of their type. */
 static void generate_number(struct generator *g, const struct lockstep_field *field)
 {
-    bool is_signed = field->kind == LOCKSTEP_SIGNED, is_negative = is_signed && random_chance(g->random, 1, 5);
-    uint64_t limit = (UINT64_MAX >> (64 - 8 * field->item_bytes + is_signed)) + is_negative;
-    uint64_t choice = random_below(g->random, 20);
-    uint64_t number = choice < 10   ? generate_key(g)
-                      : choice < 19 ? random_between(g->random, 1, choice < 16 ? 100 : 10000)
-                                    : limit;
+    const bool is_signed = field->kind == LOCKSTEP_SIGNED;
+    const bool is_negative = is_signed && random_chance(g->random, 1, 5);
+
+    /* The largest magnitude that the field can hold. */
+    uint64_t limit = UINT64_MAX >> (64 - 8 * field->item_bytes);
+    if (is_signed) limit >>= 1;
+    if (is_negative) limit++;
+
+    const uint64_t choice = random_below(g->random, 20);
+    uint64_t number = limit;
+    if (choice < 10)
+        number = generate_key(g);
+    else if (choice < 16)
+        number = random_between(g->random, 1, 100);
+    else if (choice < 19)
+        number = random_between(g->random, 1, 10000);
+
     kit_print(&g->line, "%s%" PRIu64, is_negative ? "-" : "", number < limit ? number : limit);
 }
 
+/* Usually a key, and sometimes a string of the maximum length. */
 static void generate_text(struct generator *g, uint32_t bytes_max)
 {
     char key[24];
     snprintf(key, sizeof key, "%" PRIu64, generate_key(g));
+
     if (bytes_max > GENERATED_ITEMS_MAX || random_chance(g->random, 9, 10))
         kit_print(&g->line, "%.*s", (int)bytes_max, key);
     else
@@ -182,6 +203,7 @@ static void generate_item(struct generator *g, const struct lockstep_field *fiel
 static void generate_list(struct generator *g, const struct lockstep_field *field, bool is_json)
 {
     uint64_t count = random_chance(g->random, 1, 10) ? GENERATED_ITEMS_MAX : random_between(g->random, 1, 3);
+
     if (is_json) kit_print(&g->line, "[");
     for (uint32_t i = 0; i < count && i < field->items_max; i++) {
         if (i > 0) kit_print(&g->line, ",");
@@ -196,11 +218,17 @@ static void generate_fields(struct generator *g, const struct lockstep_layout *l
     for (uint32_t i = 0, written = 0; i < layout->field_count; i++) {
         const struct lockstep_field *field = &layout->fields[i];
         if (random_chance(g->random, 1, 10) && !field->is_required) continue; /* the field is 0 */
+
         if (is_json)
             kit_print(&g->line, "%s\"%s\":", written++ > 0 ? "," : "", field->name);
         else
             kit_print(&g->line, " %s=", field->name);
-        (field->items_max != 0 ? generate_list : generate_item)(g, field, is_json || field->kind == LOCKSTEP_STRUCT);
+
+        const bool has_json_value = is_json || field->kind == LOCKSTEP_STRUCT;
+        if (field->items_max != 0)
+            generate_list(g, field, has_json_value);
+        else
+            generate_item(g, field, has_json_value);
     }
 }
 
@@ -212,31 +240,36 @@ static const struct rule_info *generate_choice(struct generator *g, uint32_t typ
         const struct rule_info *rule = &ITEMS(struct rule_info, g->machine->rules)[i];
         bool fits = rule->type == type && rule->kind == kind &&
                     (rule->phase == phase || rule->phase == LOCKSTEP_ANY || phase == LOCKSTEP_ANY);
-        if (fits && random_chance(g->random, 1, ++fitting)) chosen = rule;
+        if (fits && random_chance(g->random, 1, ++fitting)) chosen = rule; /* reservoir sampling */
     }
     return chosen;
 }
 
-/* A line about an entity: mostly a message, sometimes a worker's answer or a query. Y35: only a worker sends an
- * internal message. */
+/* Generate a line about an entity: usually a message, sometimes a worker's answer or a query. A message that is not
+ * public can come only from a worker (Y35). */
 static void generate_message(struct generator *g)
 {
     uint32_t type = (uint32_t)random_below(g->random, g->machine->info.type_count), phase = 0;
     char address[2 * LOCKSTEP_WORD_BYTES];
     struct pb_show_response shown;
+
     snprintf(address, sizeof address, "%s/%" PRIu64, g->machine->info.types[type].name, generate_key(g));
     bool exists = child_process_call(&g->runner.child, KIND_SHOW,
                                      &(struct pb_show_request){.address = word_of(address)}, &shown) &&
                   machine_under_test_locate(g->machine, &shown.entity, &type, &phase);
+
+    /* Prefer a message that the entity accepts in its current phase. */
     const struct rule_info *rule =
         generate_choice(g, type, LOCKSTEP_MESSAGE, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
     bool may_work = exists && g->queue_count > 0;
+
     if (exists && shown.entity.stopped) {
         kit_print(&g->line, "! %s .resume", address);
         return;
     }
-    if (rule == NULL || rule->access > (may_work ? LOCKSTEP_WORKERS : LOCKSTEP_PUBLIC) ||
-        random_chance(g->random, 1, 20)) {
+
+    const uint32_t access_max = may_work ? LOCKSTEP_WORKERS : LOCKSTEP_PUBLIC;
+    if (rule == NULL || rule->access > access_max || random_chance(g->random, 1, 20)) {
         kit_print(&g->line, "? %s", address);
         rule = generate_choice(g, type, LOCKSTEP_QUERY, phase);
     } else if (may_work && (rule->access == LOCKSTEP_WORKERS || random_chance(g->random, 1, 5))) {
@@ -244,6 +277,7 @@ static void generate_message(struct generator *g)
     } else {
         kit_print(&g->line, "%s", address);
     }
+
     if (rule == NULL) return;
     kit_print(&g->line, " %s", rule->message.name);
     generate_fields(g, &rule->message, false);
@@ -254,7 +288,9 @@ static void generate_pause(struct generator *g)
 {
     uint64_t left_ms = (g->runner.child.state.due_ns - g->runner.now.time_ns - 1) / LOCKSTEP_MILLISECONDS(1) + 1;
     if (LOCKSTEP_SECONDS(left_ms / 1000) > LOCKSTEP_HOURS(24 * 400)) left_ms = 2000; /* no timer is in sight */
-    uint64_t halves = (const uint64_t[]){1, 2, 2, 6}[random_below(g->random, 4)];
+
+    static const uint64_t choices[] = {1, 2, 2, 6};
+    const uint64_t halves = choices[random_below(g->random, 4)];
     kit_print(&g->line, "%s %s", halves > 2 ? "++" : "+",
               text_write_duration(LOCKSTEP_MILLISECONDS(left_ms * halves / 2)).text);
 }
@@ -279,12 +315,18 @@ void script_generate(struct buffer *script, const struct machine_under_test *mac
 {
     struct generator g = {.machine = machine, .random = random};
     bool is_alive = script_runner_open_test(&g.runner, machine, false);
+
     for (size_t i = 0; is_alive && !g.runner.has_cycle && i < count; i++) {
         g.first_key = 1 + i / LINES_PER_KEY;
         g.line = (struct buffer){0};
-        (random_chance(random, 1, 10) ? generate_pause : generate_message)(&g);
+        if (random_chance(random, 1, 10))
+            generate_pause(&g);
+        else
+            generate_message(&g);
+
         is_alive = script_runner_run_line(&g.runner, script_add(script, g.line, random_u64(random)));
         generator_learn_queues(&g);
     }
+
     script_runner_close(&g.runner);
 }

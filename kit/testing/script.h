@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script.h - the lines of a test: drawn from an author's file, or generated from the rules of entities.
+/* script.h - the lines of a test: drawn from a user's file, or generated from the rules of entities.
  * A script is a buffer of struct script_line. Thread: main. */
 #ifndef LOCKSTEP_KIT_TESTING_SCRIPT_H
 #define LOCKSTEP_KIT_TESTING_SCRIPT_H
@@ -16,24 +16,26 @@ struct script_line {
 #define SCRIPT_LINES(script) ITEMS(struct script_line, script)
 #define SCRIPT_COUNT(script) ITEM_COUNT(struct script_line, script)
 
-/* Read and check an author's file. Its lines are patterns: {1..9} stands for a number, and {id} for an unused number.
+/* Read and check a user's file. Its lines are patterns: {1..9} stands for a number, and {id} for an unused number.
  * Returns 0, or the number of the first invalid line after writing `why`. */
 unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file,
                      char why[WHY_BYTES]);
 
 /* Add a line for each pattern, in their order. */
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
+
 /* Add lines from patterns that are chosen at random. Some lines are truncated, as a wrong client may send them. */
 void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
                  struct random *random, size_t count);
+
 /* Add messages, workers' answers, queries and pauses. They are run in a child process meanwhile, so that most messages
- * fit the phase of their entity. If the machine fails or has a cycle, the script ends with that line. */
+ * fit the phase of their entity. If the state machine fails or has a cycle, the script ends with that line. */
 void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,
                      size_t count);
 
 void script_close(struct buffer *script);
 
-/* The type and phase of an entity, as indexes. false = the machine has no such type or phase. */
+/* The type and phase of an entity, as indexes. false = the state machine has no such type or phase. */
 bool machine_under_test_locate(const struct machine_under_test *machine, const struct pb_entity *entity,
                                uint32_t *ret_type, uint32_t *ret_phase);
 

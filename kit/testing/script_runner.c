@@ -14,6 +14,8 @@ enum { TICKS_DEFAULT = 1000 };
 /* --- lines --- */
 
 enum line_kind { LINE_QUERY, LINE_JUMP, LINE_WAIT, LINE_WORK, LINE_OPERATOR, LINE_COMMAND, LINE_FAIL };
+
+/* The first matching prefix wins, so "++" comes before "+", and the empty prefix comes last. */
 static const char *const line_marks[] = {[LINE_QUERY] = "?",     [LINE_JUMP] = "++",     [LINE_WAIT] = "+",
                                          [LINE_WORK] = ".work ", [LINE_OPERATOR] = "! ", [LINE_COMMAND] = ""};
 
@@ -39,6 +41,7 @@ char *line_read(FILE *file, char **scratch)
     *scratch = NULL;
     ssize_t bytes = getline(scratch, &space_bytes, file);
     if (bytes < 0) return NULL;
+
     while (bytes > 0 && isspace((unsigned char)(*scratch)[bytes - 1])) (*scratch)[--bytes] = 0;
     char *line = *scratch + text_mark_bytes(*scratch, (size_t)bytes);
     line += strspn(line, " \t");
@@ -53,7 +56,10 @@ bool line_is_expectation(const char *line)
 
 static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 {
-    for (; *(text += strspn(text, " ")) != 0; text += 2) {
+    for (;; text += 2) {
+        text += strspn(text, " ");
+        if (*text == 0) break;
+
         uint8_t byte;
         if (!text_parse_hex(text, 2, &byte))
             return why_say(why, "after %%, write two hexadecimal digits for each byte");
@@ -62,17 +68,18 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
     return true;
 }
 
-/* MS8: lockstep itself answers these queries for a managed machine. Returns whether the text is such a query. */
+/* Parse `.list` or `.timers`, which the managed runtime answers (MS8). Returns false for any other text. */
 static bool line_parse_listing(const char *text, struct line *ret)
 {
     struct word prefix = word_of(text), verb = word_split(&prefix, ' ');
     if (!word_is(verb, ".list") && !word_is(verb, ".timers")) return false;
+
     ret->request = KIND_LIST_KEYS;
     KIT_ENCODE(&ret->payload, &(struct pb_list_keys_request){.prefix = prefix, .timers = word_is(verb, ".timers")});
     return true;
 }
 
-/* Whether the line of a managed machine is in the notation, like every line of entities. */
+/* Whether the line of a managed state machine is in the notation, like every line of entities. */
 static bool line_is_for_runtime(const struct line *line, const char *text)
 {
     const struct word verb = word_before(word_of(text), ' ');
@@ -87,6 +94,7 @@ static bool line_parse_worker(const char *text, struct line *ret, char *why)
     const size_t queue_bytes = strcspn(text, " ");
     const char *rest = text + queue_bytes + strspn(text + queue_bytes, " ");
     kit_append(&ret->notation, (struct word){text, queue_bytes});
+
     if (rest[0] == '%') return line_parse_hex(rest + 1, &ret->payload, why);
     kit_append(&ret->payload, word_of(rest));
     return true;
@@ -99,6 +107,7 @@ static bool line_parse_call(const struct machine_under_test *machine, const char
     if (ret->method == NULL) return false;
     if (ret->kind == LINE_QUERY && ret->method->kind == LOCKSTEP_METHOD_COMMAND)
         return why_say(why, "%s is a command; leave out the ?", method_short_name(ret->method));
+
     ret->kind = ret->method->kind == LOCKSTEP_METHOD_COMMAND ? LINE_COMMAND : LINE_QUERY;
     ret->request = KIND_CALL;
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
@@ -108,9 +117,10 @@ static bool line_parse_call(const struct machine_under_test *machine, const char
 /* Translate ret->notation. */
 static bool line_translate(struct line *ret, char *why)
 {
-    const enum notation_use use = ret->kind == LINE_QUERY      ? NOTATION_QUERY
-                                  : ret->kind == LINE_OPERATOR ? NOTATION_OPERATORS_COMMAND
-                                                               : NOTATION_COMMAND;
+    enum notation_use use = NOTATION_COMMAND;
+    if (ret->kind == LINE_QUERY) use = NOTATION_QUERY;
+    if (ret->kind == LINE_OPERATOR) use = NOTATION_OPERATORS_COMMAND;
+
     kit_append(&ret->payload, NO_BYTES);
     ret->request = notation_read(word_of_buffer(&ret->notation), use, &ret->payload, why);
     if (ret->request == KIND_PLAIN) return false;
@@ -123,32 +133,40 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
 {
     *ret = (struct line){0};
     if (text_is_utf16(text, strlen(text))) return why_say(why, TEXT_UTF16_ERROR);
+
     if (text[0] == '@') {
         size_t bytes = strcspn(++text, " ");
         if (bytes < sizeof ret->client) memcpy(ret->client, text, bytes);
         if (!text_is_name(ret->client)) return why_say(why, "after @, write the name of a client; " TEXT_NAME_FORM);
         text += bytes + strspn(text + bytes, " ");
     }
+
     while (strncmp(text, line_marks[ret->kind], strlen(line_marks[ret->kind])) != 0) ret->kind++;
     text += strlen(line_marks[ret->kind]);
     text += strspn(text, " ");
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
         return text_parse_duration(text, &ret->duration_ns) || why_say(why, "after +, write " TEXT_DURATION_FORM);
-    const bool is_managed = machine->info.is_managed, is_for_runtime = is_managed && line_is_for_runtime(ret, text);
+
+    /* The lines that the managed runtime handles take precedence over the user's commands. */
+    const bool is_managed = machine->info.is_managed;
+    const bool is_for_runtime = is_managed && line_is_for_runtime(ret, text);
     if (is_managed && ret->kind == LINE_QUERY && line_parse_listing(text, ret)) return true;
     if (is_managed && ret->kind == LINE_COMMAND && strncmp(text, ".fail ", strlen(".fail ")) == 0) {
         ret->kind = LINE_FAIL;
         text += strlen(".fail ");
     }
     if (is_managed && (ret->kind == LINE_WORK || ret->kind == LINE_FAIL)) return line_parse_worker(text, ret, why);
+
     if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && !is_for_runtime && call_line_is_meant(machine, text))
         return line_parse_call(machine, text, ret, why);
+
     if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (machine->info.type_count == 0 && !is_for_runtime) {
         kit_append(&ret->payload, word_of(text));
         return ret->kind != LINE_WORK || why_say(why, "a plain machine has no jobs");
     }
+
     char *command = entity_text_from_line(text, why);
     if (command == NULL) return false;
     kit_append(&ret->notation, word_of(command));
@@ -159,9 +177,9 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
 bool line_check(const struct machine_under_test *machine, const char *text, char why[WHY_BYTES])
 {
     struct line line;
-    bool is_right = line_parse(machine, text, &line, why);
+    bool is_valid = line_parse(machine, text, &line, why);
     line_close(&line);
-    return is_right;
+    return is_valid;
 }
 
 static struct interaction line_interaction(const struct line *line, int32_t kind)
@@ -181,15 +199,19 @@ bool line_read_query(const struct machine_under_test *machine, const char *text,
     const int client_bytes = text[0] == '@' ? (int)strcspn(text, " ") : 0;
     struct buffer marked = {0};
     struct line line;
+
+    /* Insert the question mark after the optional @NAME, so that the ordinary parser applies. */
     kit_print(&marked, "%.*s%s? %s", client_bytes, text, client_bytes > 0 ? " " : "",
               text + client_bytes + strspn(text + client_bytes, " ?"));
     kit_append(&marked, (struct word){"", 1});
-    const bool is_right = line_parse(machine, word_of_buffer(&marked).text, &line, why);
+
+    const bool is_valid = line_parse(machine, word_of_buffer(&marked).text, &line, why);
     *ret = line_interaction(&line, INTERACTION_QUERY);
     strcpy(ret->client, line.client);
+
     line_close(&line);
     buffer_close(&marked);
-    return is_right;
+    return is_valid;
 }
 
 bool line_truncate_call(const struct machine_under_test *machine, struct buffer *text, uint64_t kept)
@@ -197,14 +219,22 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
     char why[WHY_BYTES];
     struct line line;
     if (machine->service == NULL) return false;
+
     kit_append(text, (struct word){"", 1});
     bool is_call = line_parse(machine, word_of_buffer(text).text, &line, why) && line.method != NULL &&
                    buffer_count(&line.payload) > 0;
-    buffer_truncate(text, is_call ? 0 : buffer_count(text) - 1);
-    if (is_call && line.client[0] != 0) kit_print(text, "@%s ", line.client);
-    if (is_call) kit_print(text, "%s %%", line.method->path);
-    for (size_t i = 0; is_call && i < kept % buffer_count(&line.payload); i++)
-        kit_print(text, " %02x", buffer_bytes(&line.payload)[i]);
+
+    if (is_call) {
+        /* Truncated JSON would never reach the state machine, so truncate the encoded request instead. */
+        buffer_truncate(text, 0);
+        if (line.client[0] != 0) kit_print(text, "@%s ", line.client);
+        kit_print(text, "%s %%", line.method->path);
+        for (size_t i = 0; i < kept % buffer_count(&line.payload); i++)
+            kit_print(text, " %02x", buffer_bytes(&line.payload)[i]);
+    } else {
+        buffer_truncate(text, buffer_count(text) - 1); /* remove the NUL again */
+    }
+
     line_close(&line);
     return is_call;
 }
@@ -215,13 +245,15 @@ bool interactions_send(struct child_process *child, const struct interaction *fi
 {
     if (first->kind == INTERACTION_QUERY)
         return child_process_query(child, first->request, first->client, word_of_buffer(&first->payload));
-    for (const struct interaction *interaction = first; interaction < first + count; interaction++)
-        if (interaction->kind != INTERACTION_QUERY &&
-            !child_process_add_command(child,
-                                       interaction->kind == LOCKSTEP_FROM_CLIENT ? interaction->request
-                                                                                 : (enum pb_kind)interaction->kind,
-                                       interaction->client, interaction->stamp, word_of_buffer(&interaction->payload)))
-            return false;
+
+    for (const struct interaction *interaction = first; interaction < first + count; interaction++) {
+        if (interaction->kind == INTERACTION_QUERY) continue;
+
+        const bool is_tick = interaction->kind != LOCKSTEP_FROM_CLIENT;
+        const enum pb_kind kind = is_tick ? (enum pb_kind)interaction->kind : interaction->request;
+        const struct word payload = word_of_buffer(&interaction->payload);
+        if (!child_process_add_command(child, kind, interaction->client, interaction->stamp, payload)) return false;
+    }
     return child_process_apply(child);
 }
 
@@ -244,11 +276,13 @@ struct kit_message interaction_show(const struct machine_under_test *machine, co
     const bool has_entities = machine->info.type_count > 0;
     kit_append(to, NO_BYTES);
     kit_append(&text, NO_BYTES);
+
     if (pb_method_of(interaction->request) != NULL && result.number != CHILD_UNANSWERED)
         notation_write_reply(to, interaction->request, result.number, result.head);
     else
         kit_append(to,
                    has_entities && result.number > 0 ? pb_error_of(result.number, result.head).message : result.head);
+
     const size_t head_bytes = buffer_count(to);
     for (struct kit_message event; kit_message_take(&result.body, &event); buffer_clear(&text)) {
         if (has_entities || event_read_dead_letter(event, &(struct pb_dead_letter){0}))
@@ -258,6 +292,8 @@ struct kit_message interaction_show(const struct machine_under_test *machine, co
         kit_message_put(to, event.number, event.head, word_of_buffer(&text));
     }
     buffer_close(&text);
+
+    /* Take pointers only now, because appending may have moved the buffer. */
     const struct word all = word_of_buffer(to);
     return (struct kit_message){result.number, {all.text, head_bytes}, {all.text + head_bytes, all.bytes - head_bytes}};
 }
@@ -282,6 +318,7 @@ void interaction_explain_fault(const struct interaction *interaction, const char
     struct kit_message result = interaction_result(interaction);
     struct word why = result.number == LOCKSTEP_FAULTED ? pb_error_of(result.number, result.head).message
                                                         : word_of("its message went back to the sender");
+
     struct pb_dead_letter dead_letter;
     for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
         if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
@@ -297,7 +334,7 @@ bool interaction_find_cycle(const struct interaction *interaction, struct pb_dea
     return false;
 }
 
-/* No client sees that the timer of a managed machine is refused. */
+/* No client sees that a managed timer's handler was rejected, so report the dead letter as a mistake. */
 static void interaction_check_tick(struct interaction *interaction)
 {
     struct word events = interaction_result(interaction).body;
@@ -305,6 +342,7 @@ static void interaction_check_tick(struct interaction *interaction)
     struct pb_dead_letter dead_letter;
     for (struct kit_message event; report->mistake == MISTAKE_NONE && kit_message_take(&events, &event);) {
         if (!event_read_dead_letter(event, &dead_letter) || dead_letter.message.code == LOCKSTEP_FAULTED) continue;
+
         report->mistake = MISTAKE_TICK;
         why_say(report->text, "on_%.*s() is refused with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
                 dead_letter.message.code, WORD_WHOLE(dead_letter.why));
@@ -313,19 +351,21 @@ static void interaction_check_tick(struct interaction *interaction)
 
 /* --- running lines --- */
 
-/* Give the machine an interaction, and add the interaction to the history, which then owns its buffers. */
+/* Give the state machine an interaction, and add the interaction to the history, which then owns its buffers. */
 static bool script_runner_record(struct script_runner *runner, struct interaction *interaction)
 {
     if (!interactions_send(&runner->child, interaction, 1)) {
         interaction_close(interaction);
         return false;
     }
+
     kit_append(&interaction->result, runner->child.answer);
     interaction->state = runner->child.state;
     if (runner->broken[0] == 0)
         (void)child_state_keeps_invariant(&interaction->state, runner->broken, sizeof runner->broken);
     if (interaction->state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
     if (runner->machine->info.is_managed && interaction->kind >= LOCKSTEP_TICK) interaction_check_tick(interaction);
+
     kit_append(&runner->history, BYTES_OF(*interaction));
     return true;
 }
@@ -354,6 +394,7 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
         uint64_t number = event_reply_number(event);
         size_t deferred_by = number != 0 ? script_runner_find_deferring(runner, number) : 0;
         if (deferred_by == 0) continue;
+
         const struct interaction *command = &HISTORY(*runner)[deferred_by - 1];
         struct interaction query = {
             .kind = INTERACTION_QUERY, .request = KIND_AWAIT_REPLY, .stamp = runner->now, .deferred_by = deferred_by};
@@ -367,11 +408,12 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
 
 static bool script_runner_submit(struct script_runner *runner, int32_t kind, const struct line *line)
 {
-    runner->now.position += kind != INTERACTION_QUERY;
+    if (kind != INTERACTION_QUERY) runner->now.position++;
     struct interaction interaction = line_interaction(line, kind);
     interaction.stamp = runner->now;
     if (kind == LOCKSTEP_FROM_CLIENT || kind == INTERACTION_QUERY) strcpy(interaction.client, runner->client);
     if (!script_runner_record(runner, &interaction)) return false;
+
     if (runner->machine->info.type_count == 0) return true;
     if (interaction_find_cycle(&interaction, &(struct pb_dead_letter){0})) {
         runner->has_cycle = true;
@@ -383,19 +425,19 @@ static bool script_runner_submit(struct script_runner *runner, int32_t kind, con
 static bool script_runner_tick(struct script_runner *runner)
 {
     runner->tick_ns = runner->now.time_ns;
-    runner->has_tick_failed = !script_runner_submit(
-        runner, runner->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK, &(struct line){0});
+    const int32_t kind = runner->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK;
+    runner->has_tick_failed = !script_runner_submit(runner, kind, &(struct line){0});
     return !runner->has_tick_failed;
 }
 
-/* After a tick, the machine asks for the next tick a nanosecond later at the earliest. */
+/* After a tick, the state machine asks for the next tick a nanosecond later at the earliest. */
 bool script_runner_has_waiting(struct script_runner *runner)
 {
     return runner->machine->info.type_count > 0 && runner->child.state.due_ns <= runner->now.time_ns + 1 &&
            child_process_usage(&runner->child).waiting_messages > 0;
 }
 
-/* The clock does not move, so no further timer becomes due, and the loop has an end. */
+/* Tick until the waiting messages are delivered. The clock does not move, so no new timer becomes due. */
 static bool script_runner_deliver(struct script_runner *runner)
 {
     for (bool has_changed = true; has_changed && !runner->leaves_waiting && script_runner_has_waiting(runner);) {
@@ -406,24 +448,28 @@ static bool script_runner_deliver(struct script_runner *runner)
     return runner->child.pid != 0;
 }
 
-/* M9: as in a cluster, a machine that asks for a time before the last tick gets a tick a second. */
+/* When the next tick is due. As in a cluster, a due time that is not after the last tick gets one tick per second
+ * (M9). */
 static uint64_t script_runner_due_ns(const struct script_runner *runner)
 {
     uint64_t due_ns = runner->child.state.due_ns;
     return due_ns > runner->tick_ns ? due_ns : runner->tick_ns + LOCKSTEP_SECONDS(1);
 }
 
+/* Advance the clock, and tick whenever a timer is due. A jump models an outage, after which timers fire late. */
 static bool script_runner_wait(struct script_runner *runner, uint64_t duration_ns, bool jumps)
 {
     uint64_t *time_ns = &runner->now.time_ns;
     uint64_t end_ns = duration_ns < INT64_MAX - *time_ns ? *time_ns + duration_ns : INT64_MAX;
     if (jumps && end_ns > *time_ns) runner->now.resumed_ns = end_ns;
+
     while (script_runner_due_ns(runner) <= end_ns) {
         if (jumps || runner->ticks_left == 0) *time_ns = end_ns;
         if (*time_ns < script_runner_due_ns(runner)) *time_ns = script_runner_due_ns(runner);
-        runner->ticks_left -= runner->ticks_left > 0;
+        if (runner->ticks_left > 0) runner->ticks_left--;
         if (!script_runner_tick(runner) || !script_runner_deliver(runner)) return false;
     }
+
     *time_ns = end_ns;
     return true;
 }
@@ -440,24 +486,29 @@ static bool script_runner_submit_verb(struct script_runner *runner, const char *
     return is_alive;
 }
 
-/* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are removed. */
+/* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are
+ * removed. */
 static bool script_runner_work(struct script_runner *runner, const struct line *line)
 {
     const size_t at = HISTORY_COUNT(*runner);
     struct word reply = word_of_buffer(&line->notation);
     struct pb_take_response taken;
     struct pb_job job;
+
     if (!script_runner_submit_verb(runner, ".take", word_split(&reply, ' '), NO_BYTES)) return false;
     if (at == HISTORY_COUNT(*runner)) return true;
+
     const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
     if (result.number != 0 || !pb_read(result.head, &taken) || !pb_next(&taken.jobs, &job)) return true;
     if (!runner->machine->info.is_managed) return script_runner_submit_verb(runner, ".done", job.id, reply);
+
     struct line end = {.request = line->kind == LINE_FAIL ? KIND_FAIL : KIND_FINISH};
     if (line->kind == LINE_FAIL)
         KIT_ENCODE(&end.payload, &(struct pb_fail_request){
                                      .id = job.id, .attempt = job.attempt, .why = word_of_buffer(&line->payload)});
     else
         KIT_ENCODE(&end.payload, &(struct pb_finish_request){.id = job.id, .data = word_of_buffer(&line->payload)});
+
     const bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &end);
     line_close(&end);
     return is_alive;
@@ -468,15 +519,24 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
     char why[WHY_BYTES];
     struct line line;
     bool is_alive = true;
+
     if (line_parse(runner->machine, text, &line, why)) {
         strcpy(runner->client, line.client);
-        if (line.kind == LINE_QUERY) is_alive = script_runner_submit(runner, INTERACTION_QUERY, &line);
-        if (line.kind == LINE_COMMAND || line.kind == LINE_OPERATOR)
-            is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line);
-        if (line.kind == LINE_WORK || line.kind == LINE_FAIL) is_alive = script_runner_work(runner, &line);
+        switch (line.kind) {
+        case LINE_QUERY: is_alive = script_runner_submit(runner, INTERACTION_QUERY, &line); break;
+        case LINE_COMMAND:
+        case LINE_OPERATOR: is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line); break;
+        case LINE_WORK:
+        case LINE_FAIL: is_alive = script_runner_work(runner, &line); break;
+        case LINE_JUMP:
+        case LINE_WAIT: break;
+        }
     }
     line_close(&line);
+
     if (line.kind == LINE_QUERY && runner->restart != NULL) return is_alive; /* a tick would leave the real log */
+
+    /* Every line is followed by a wait, usually of zero length, which fires the timers that are already due. */
     return is_alive && script_runner_deliver(runner) &&
            script_runner_wait(runner, line.duration_ns, line.kind == LINE_JUMP);
 }
@@ -496,6 +556,7 @@ bool script_runner_restart(struct script_runner *runner)
     bool is_alive = runner->restart != NULL ? runner->restart(runner)
                                             : child_process_start(&runner->child, runner->machine,
                                                                   (struct child_setup){.checks_invariant = true});
+
     for (size_t i = 0; is_alive && i < HISTORY_COUNT(*runner); i++)
         is_alive = history[i].kind == INTERACTION_QUERY || interactions_send(&runner->child, &history[i], 1);
     return is_alive;

@@ -61,59 +61,79 @@ struct script_runner {
     char broken[2 * WHY_BYTES];            /* the sentence about the first broken invariant; "" = none was broken */
     bool has_tick_failed;
     bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
-    /* For a machine that pauses in a real log: bring a new process to the same place. NULL = the machine begins empty. */
+
+    /* For the replay of a real log: bring a new process to the same position. NULL = start with an empty state. */
     bool (*restart)(struct script_runner *runner);
     bool has_cycle; /* a command or a timer has caused too many messages (Y5) */
 };
 #define HISTORY(runner)       ITEMS(struct interaction, (runner).history)
 #define HISTORY_COUNT(runner) ITEM_COUNT(struct interaction, (runner).history)
 
-/* These return false if the machine has failed; runner->child.failure says how. */
+/* These return false if the state machine has failed; runner->child.failure says how. */
 bool script_runner_open(struct script_runner *runner, const struct machine_under_test *machine);
+
 /* For `machine test`: a cycle of messages ends sooner than in a cluster. */
 bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine,
                              bool checks_invariant);
+
 /* A line that does not pass line_check() does nothing. */
 bool script_runner_run_line(struct script_runner *runner, const char *line);
+
 /* Send the encoded request of a method that is a command. */
 bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct word request);
+
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
 bool script_runner_restart(struct script_runner *runner);
+
 /* Empty the history. */
 void script_runner_forget(struct script_runner *runner);
 void script_runner_close(struct script_runner *runner);
+
 /* Whether messages of entities wait for a tick that is due. */
 bool script_runner_has_waiting(struct script_runner *runner);
 
 /* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment,
  * and NULL at the end of the file. */
 char *line_read(FILE *file, char **scratch);
+
 /* Whether the line is `= TEXT`. Only expectations.h takes such a line. */
 bool line_is_expectation(const char *line);
+
+/* Whether a line is valid for this state machine. Returns false after writing `why`. */
 bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
+
 /* Make the interaction for a query, whose line needs no question mark. Close the interaction in any case. */
 bool line_read_query(const struct machine_under_test *machine, const char *line, struct interaction *ret,
                      char why[WHY_BYTES]);
-/* If the line is a call with a request, replace the line by a call with at most `kept` bytes of that request, and return
- * true. */
+
+/* If the line is a call with a request, replace the line by a call with at most `kept` bytes of that request, and
+ * return true. */
 bool line_truncate_call(const struct machine_under_test *machine, struct buffer *line, uint64_t kept);
 
 /* Give a child process a single query, or a batch: the commands among these interactions. */
 bool interactions_send(struct child_process *child, const struct interaction *first, size_t count);
 void interaction_close(struct interaction *interaction);
+
 /* The code, the reply as head, and the events as body. */
 struct kit_message interaction_result(const struct interaction *interaction);
-/* A result of this interaction for people: the reply of a method and the events of entities are in the notation. `to` keeps the bytes. */
+
+/* A result of this interaction for display: the reply of a method and the events of entities are in the notation.
+ * `to` keeps the bytes. */
 struct kit_message interaction_show(const struct machine_under_test *machine, const struct interaction *interaction,
                                     struct kit_message result, struct buffer *to);
+
 /* Whether the interaction's reply is deferred. */
 bool interaction_is_pending(const struct interaction *interaction);
+
 /* The number in the name of an event that announces a deferred reply; 0 = it is another event. */
 uint64_t event_reply_number(struct kit_message event);
-/* false = the event is no dead letter. */
+
+/* false = the event is not a dead letter. */
 bool event_read_dead_letter(struct kit_message event, struct pb_dead_letter *ret);
+
 /* A handler of this type has had a fault in the interaction. Add a sentence with the reason to the text. */
 void interaction_explain_fault(const struct interaction *interaction, const char *type, char *text, size_t capacity);
+
 /* Find a dead letter that has ended a cycle. */
 bool interaction_find_cycle(const struct interaction *interaction, struct pb_dead_letter *ret);
 

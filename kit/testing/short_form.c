@@ -24,7 +24,7 @@ struct draft {
     bool has_fields;
 };
 
-/* Only an address has a '/' before any '='. Returns false if the word is no address. */
+/* Only an address has a '/' before any '='. Returns false if the word is not an address. */
 static bool draft_add_address(struct draft *draft, const char *word, bool is_quoted, char *why)
 {
     char plain[4 * ADDRESS_BYTES];
@@ -32,6 +32,7 @@ static bool draft_add_address(struct draft *draft, const char *word, bool is_quo
     struct scan scan = scan_of(word, strlen(word), why);
     if (is_quoted && scan_string(&scan, plain, sizeof plain) && scan_is_at_end(&scan)) word = plain;
     if (draft->has_fields || word[strcspn(word, "/={\"" BLANKS)] != '/') return false;
+
     if (draft->end > draft->text) *draft->end++ = ' ';
     address_set(&address, word_of(word));
     draft->end = format_address(draft->end, &address);
@@ -43,12 +44,14 @@ static bool draft_add(struct draft *draft, const char *word, bool is_quoted, cha
 {
     size_t name_bytes = strcspn(word, "={\"" BLANKS);
     if (draft_add_address(draft, word, is_quoted, why)) return true;
+
     if (word[name_bytes] != '=') {
         if (draft->has_fields)
             return why_say(why, "'%.60s' is not NAME=VALUE; put a value with blanks in double quotes", word);
         draft->end += sprintf(draft->end, "%s%s", draft->end > draft->text ? " " : "", word);
         return true;
     }
+
     const char *value = word + name_bytes + 1;
     draft->end += sprintf(draft->end, "%s\"%.*s\":", draft->has_fields ? "," : " {", (int)name_bytes, word);
     draft->end = is_quoted && value[0] == '"' ? stpcpy(draft->end, value) : format_string(draft->end, value);
@@ -56,9 +59,9 @@ static bool draft_add(struct draft *draft, const char *word, bool is_quoted, cha
     return true;
 }
 
-static char *draft_finish(struct draft *draft, bool is_right)
+static char *draft_finish(struct draft *draft, bool is_valid)
 {
-    if (!is_right) {
+    if (!is_valid) {
         free(draft->text);
         return NULL;
     }
@@ -71,11 +74,12 @@ char *entity_text_from_words(const char *const *words, int count, char why[WHY_B
 {
     size_t bytes = 0;
     for (int i = 0; i < count; i++) bytes += strlen(words[i]) + 1;
+
     char *text = draft_allocate(bytes, why);
     struct draft draft = {text, text, false};
-    bool is_right = text != NULL;
-    for (int i = 0; is_right && i < count; i++) is_right = draft_add(&draft, words[i], false, why);
-    return draft_finish(&draft, is_right);
+    bool is_valid = text != NULL;
+    for (int i = 0; is_valid && i < count; i++) is_valid = draft_add(&draft, words[i], false, why);
+    return draft_finish(&draft, is_valid);
 }
 
 /* A word ends at a blank outside quotes. A JSON object takes the rest of the line. */
@@ -83,6 +87,7 @@ static size_t draft_word_bytes(const char *word)
 {
     size_t bytes = 0;
     if (word[0] == '{') return strlen(word);
+
     for (bool is_quoted = false; word[bytes] != 0 && (is_quoted || strchr(BLANKS, word[bytes]) == NULL); bytes++) {
         if (word[bytes] == '"') is_quoted = !is_quoted;
         if (is_quoted && word[bytes] == '\\' && word[bytes + 1] != 0) bytes++;
@@ -94,13 +99,14 @@ char *entity_text_from_line(const char *line, char why[WHY_BYTES])
 {
     char *text = draft_allocate(strlen(line) + 1, why);
     struct draft draft = {text, text, false};
-    bool is_right = text != NULL;
-    for (line += strspn(line, BLANKS); is_right && *line != 0; line += strspn(line, BLANKS)) {
+    bool is_valid = text != NULL;
+
+    for (line += strspn(line, BLANKS); is_valid && *line != 0; line += strspn(line, BLANKS)) {
         size_t bytes = draft_word_bytes(line);
         char *word = strndup(line, bytes);
-        is_right = word != NULL ? draft_add(&draft, word, true, why) : why_say(why, "out of memory");
+        is_valid = word != NULL ? draft_add(&draft, word, true, why) : why_say(why, "out of memory");
         free(word);
         line += bytes;
     }
-    return draft_finish(&draft, is_right);
+    return draft_finish(&draft, is_valid);
 }

@@ -9,7 +9,8 @@
 
 #include "statemachine/records/json.h"
 
-/* Make a command from the words of a shell: plain words and addresses, then NAME=VALUE for each field, or a JSON object.
+/* Make a command from the words of a shell: plain words and addresses, then NAME=VALUE for each field, or a JSON
+ * object.
  * Returns text from malloc, or NULL after writing the reason to `why`. */
 char *entity_text_from_words(const char *const *words, int count, char why[WHY_BYTES]);
 /* The same for a line. An address or a value with blanks is written as a JSON string. */

@@ -10,16 +10,18 @@ struct shrinker {
     struct machine_under_test *recorded, *machine;
 };
 
-/* Probe the lines without those from `first` to before `end`. If the probe finds a mistake, that is the failure now. */
+/* Run the probe without the lines in [first, end). If the probe still fails, keep the shorter script. */
 static bool shrink_try(struct shrinker *s, const struct probe *probe, size_t first, size_t end)
 {
     struct failure smaller = {.probe = probe};
     struct recording recording;
     for (size_t i = 0; i < SCRIPT_COUNT(s->failure->lines); i++)
         if (i < first || i >= end) kit_append(&smaller.lines, BYTES_OF(SCRIPT_LINES(s->failure->lines)[i]));
+
     recording_open(&recording, s->recorded, &smaller.lines);
     bool fails = probe_finds(probe, &recording, s->machine, &smaller.violation);
     recording_close(&recording);
+
     buffer_close(fails ? &s->failure->lines : &smaller.lines);
     if (fails) *s->failure = smaller;
     return fails;
@@ -29,10 +31,13 @@ static void shrink_search(struct shrinker *s)
 {
     const struct failure *f = s->failure;
     uint64_t deadline_ns = clock_read_ns(CLOCK_MONOTONIC) + SHRINK_NS_MAX;
+
     /* The lines after the violation rarely matter, and its own line is often enough. */
     if (f->violation.line_count < SCRIPT_COUNT(f->lines))
         (void)shrink_try(s, f->probe, f->violation.line_count, SIZE_MAX);
     if (SCRIPT_COUNT(f->lines) > 1) (void)shrink_try(s, f->probe, 0, SCRIPT_COUNT(f->lines) - 1);
+
+    /* Remove ever smaller chunks. Repeat the pass with single lines until nothing more can be removed. */
     for (size_t chunk = SCRIPT_COUNT(f->lines) / 2; chunk > 0;) {
         size_t count = SCRIPT_COUNT(f->lines);
         for (size_t at = 0; at < SCRIPT_COUNT(f->lines) && clock_read_ns(CLOCK_MONOTONIC) < deadline_ns;)
@@ -41,7 +46,7 @@ static void shrink_search(struct shrinker *s)
     }
 }
 
-/* A machine that is not deterministic can pass a probe by chance, and fail a later probe. */
+/* A state machine that is not deterministic can pass a probe by chance, and fail a later probe. */
 static void shrink_find_cause(struct shrinker *s, uint32_t wanted)
 {
     for (unsigned attempt = 0; attempt < CAUSE_ATTEMPTS; attempt++)
@@ -49,17 +54,18 @@ static void shrink_find_cause(struct shrinker *s, uint32_t wanted)
             if ((wanted >> (probe - probes) & 1) != 0) (void)shrink_try(s, probe, 0, 0);
 }
 
-/* Each attempt at a hanging machine costs the whole call timeout, so that search uses a shorter one. A busy host may
- * then look like a hanging machine. Therefore the result counts only if it also fails with the full timeout. Returns
- * whether it does. */
+/* Each attempt at a hang costs the whole call timeout, so search with a shorter timeout. A busy host can then look
+ * like a hang, so the result counts only if confirmed with the full timeout. Returns whether that succeeded. */
 static bool shrink_hang(struct shrinker *s)
 {
     struct failure whole = {s->failure->probe, s->failure->violation, {0}};
     uint64_t call_timeout_ns = s->machine->call_timeout_ns;
     kit_append(&whole.lines, word_of_buffer(&s->failure->lines));
+
     s->machine->call_timeout_ns /= HANG_TIMEOUT_DIVISOR;
     shrink_search(s);
     s->machine->call_timeout_ns = call_timeout_ns;
+
     bool is_confirmed = shrink_try(s, whole.probe, 0, 0);
     buffer_close(is_confirmed ? &whole.lines : &s->failure->lines);
     if (!is_confirmed) *s->failure = whole;
@@ -75,5 +81,6 @@ void failure_shrink(struct failure *failure, struct machine_under_test *recorded
     else
         for (unsigned attempt = 0; attempt < HANG_ATTEMPTS; attempt++)
             if (shrink_hang(&s)) break;
+
     shrink_find_cause(&s, wanted);
 }

@@ -435,8 +435,8 @@ static int group_choose_number(struct group *group, const char *endpoints, uint6
                       endpoints);
 }
 
-/* All shards know the new shard before it exists, so every hint names a known shard. Two runs cannot give the same number to
- * different clusters, because both tell the first shard first. */
+/* All shards know the new shard before it exists, so every hint names a known shard. Two runs cannot give the same
+ * number to different clusters, because both tell the first shard first. */
 int group_add(struct group *group, const char *first, const char *endpoints, uint32_t *ret_number)
 {
     int rc = group->map.last != 0 ? group_check_first(group) : 0;

@@ -96,7 +96,8 @@ struct group {
     char why[GROUP_WHY_BYTES];
 };
 
-/* Read the map from the cluster at these endpoints, and then from all its shards. A shard that fails only gets an `error`.
+/* Read the map from the cluster at these endpoints, and then from all its shards. A shard that fails only gets an
+ * `error`.
  * map.last = 0: the cluster is no shard. Call this before the other functions. */
 int group_read(struct group *group, const char *endpoints);
 

@@ -67,7 +67,8 @@ int group_read_marks(struct group *group, const char *endpoints)
     return rc;
 }
 
-/* A shard that is removed during the round stays in the round, because the restore point may be before its last move. */
+/* A shard that is removed during the round stays in the round, because the restore point may be before its last
+ * move. */
 int group_raise_marks(struct group *group)
 {
     const struct pb_mark mark = {group->map.mark + 1};

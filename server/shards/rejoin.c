@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rejoin.c - see group.h: lets restored shards serve again.
  *
- *   compare ─> the operator accepts ─> hold all shards ─> compare again ─> all refuse the old cluster ids
+ *   compare ─> the operator accepts ─> hold all shards ─> compare again ─> all reject the old cluster ids
  *       ─> one owner for each bucket ─> counts of messages that fit ─> release
  *
- * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a wrong number.
+ * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a
+ * wrong number.
  * Rules, worded in statemachine/runtime/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins. */
 #include <inttypes.h>
 #include <stdio.h>

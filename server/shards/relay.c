@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* relay.c - see relay.h. Owns: the slots, with their requests.
  *
- * The *poller* asks the home shard for tasks. A task runs in a *slot*, of which each other shard has its own, so a shard that does not
- * answer delays no other shard. A task goes back and forth, and each RelayStep has the next request; shards.proto
- * shows the sequences. After a task without progress, its slot pauses. */
+ * The *poller* asks the home shard for tasks. A task runs in a *slot*, of which each other shard has its own, so a
+ * shard that does not answer delays no other shard. A task goes back and forth, and each RelayStep has the next
+ * request; shards.proto shows the sequences. After a task without progress, its slot pauses. */
 #include "server/shards/relay.h"
 
 #include <stdlib.h>
