@@ -43,7 +43,7 @@ static int build_unpack(const struct cli *cli, const char *folder)
 
         snprintf(path, sizeof path, "%s/%s/%s", folder, file->folder, file->name);
         if (!build_write(path, file->text, file->bytes))
-            return BUILD_FAIL(cli, EXIT_FAILED, "%s: %s; set TMPDIR to another folder", path, strerror(errno));
+            return BUILD_FAIL(cli, EXIT_FAILED, "%s: %s; set TMPDIR to another directory", path, strerror(errno));
     }
 
     /* For a service, build.sh calls back into this binary (descriptor_filter.h), which may not be in $PATH. */
@@ -142,7 +142,7 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
     if (borrowed[0] != 0) {
         free(plugin.file.bytes);
         return BUILD_FAIL(cli, EXIT_USAGE,
-                          "the machine " LINKAGE_BORROWED_TEXT
+                          "the state machine " LINKAGE_BORROWED_TEXT
                           " (%s); also name the static library (.a) that defines them",
                           borrowed);
     }
@@ -176,7 +176,7 @@ static int machine_build_run(struct cli *cli)
         return BUILD_FAIL(cli, EXIT_USAGE, "--out needs a name that ends in .so");
 
     if (cluster_temporary(NULL, "build", folder, sizeof folder, why) != 0)
-        return BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be made; set TMPDIR to another folder", folder);
+        return BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be created; set TMPDIR to another directory", folder);
 
     int code = build_unpack(cli, folder);
     if (code == EXIT_OK) code = build_compile(cli, folder);
@@ -200,11 +200,11 @@ const struct command command_machine_build = {
     .text = "compile a state machine or entities to a .so file",
     .details =
         "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
-        "of this program. A managed or plain machine is built natively, and needs only cc or c++.\n"
+        "of this binary. A managed or plain state machine is built natively, and needs only cc or c++.\n"
         "Static libraries (.a) may follow the sources, in any order. Their symbols are bound within the result.\n"
-        "A machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n"
+        "A state machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n"
         "For a service, also name its .proto files: the sources can then include descriptors.inc, and NAME.pb-c.h\n"
-        "for protobuf-c or NAME.pb.h for protobuf's C++ library. A -IFOLDER in --flags also counts for imports.\n"
+        "for protobuf-c or NAME.pb.h for protobuf's C++ library. A -IDIR in --flags also counts for imports.\n"
         "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "
         "message.\n"
         "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the "

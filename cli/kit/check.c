@@ -45,7 +45,7 @@ void lint_warn(const struct plugin_file *plugin)
 
     for (unsigned i = 0; i < result.count; i++) {
         const struct lint_diagnostic *found = &result.diagnostics[i];
-        fprintf(stderr, "warning: the machine %s (%s); %s\n", found->text, found->symbols, found->advice);
+        fprintf(stderr, "warning: the state machine %s (%s); %s\n", found->text, found->symbols, found->advice);
     }
 }
 
@@ -61,7 +61,7 @@ unsigned lint_print(const struct machine_under_test *machine, const char *allowe
                        OUTPUT(Diagnostic, .name = found->name, .level = found->level, .symbols = found->symbols,
                               .text = found->text, .advice = found->advice));
         } else {
-            printf("%s: the machine %s", found->level, found->text);
+            printf("%s: the state machine %s", found->level, found->text);
             if (found->symbols[0] != 0) printf(" (%s)", found->symbols);
             printf("; %s\n", found->advice);
         }

@@ -14,7 +14,7 @@ int machine_under_test_open(struct machine_under_test *machine, const struct cli
     if (extension != NULL && strcmp(extension, ".c") == 0)
         return cli_fail(cli, EXIT_USAGE, name, "'lockstep machine build' makes the .so file", "this is source text");
     if (debugger_holds(getpid()))
-        fputs("warning: the machine runs in a child process; to debug the machine, use --gdb\n", stderr);
+        fputs("warning: the state machine runs in a child process; to debug the state machine, use --gdb\n", stderr);
 
     char why[1024];
     if (!machine_under_test_load(machine, name, why, sizeof why))

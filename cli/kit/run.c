@@ -292,7 +292,7 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
     if (is_alive) return EXIT_OK;
 
     /* The state machine has crashed. Rebuild its state without the failed call, as a cluster would. */
-    (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
+    (void)cli_fail(cli, EXIT_FAILED, where, "the state machine restarts without that call", "%s%s",
                    runner->has_tick_failed && !runner->machine->info.is_managed ? "in a tick, " : "",
                    child_process_explain(&runner->child));
     (void)script_runner_restart(runner);
@@ -311,7 +311,7 @@ int prompt_loop(struct prompt *prompt, FILE *input)
     if (child->pid != 0 && is_typed) {
         const char *model_help = machine->info.type_count > 0 ? LINES_HELP_ENTITIES : "";
         if (machine->info.is_managed) model_help = LINES_HELP_MANAGED;
-        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s%s%s", machine->info.name,
+        fprintf(stderr, "%s, version %s. Ctrl-D exits. A line is one of these:\n%s%s%s", machine->info.name,
                 machine->info.version, prompt->help, LINES_HELP_COMMON, model_help);
         if (machine->service != NULL) fputs(LINES_HELP_SERVICE, stderr);
         methods_print(machine, stderr, NULL);
@@ -375,7 +375,7 @@ const struct command command_machine_run = {
                "with +, so the same lines always give the same output. Nothing is stored.\n"
                "An expectation that does not hold, a broken invariant and a crash give the exit code 1.\n",
     .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
-                                       [FLAG_GDB] = {"gdb", NULL, "run the machine under gdb"},
+                                       [FLAG_GDB] = {"gdb", NULL, "run the state machine under gdb"},
                                        {0}},
     .run = prompt_run,
 };

@@ -62,7 +62,7 @@ const char *simulator_run(const struct script_runner *runner, uint64_t first_see
     const char **end = &arguments[5];
     int status = -1;
     if (cluster_temporary(NULL, "test", folder, sizeof folder, why) != 0)
-        return "no temporary folder can be made; set TMPDIR to another folder";
+        return "cannot create a temporary directory; set TMPDIR to another directory";
 
     snprintf(first, sizeof first, "--first-seed=%" PRIu64, first_seed);
     snprintf(count, sizeof count, "--seeds=%" PRIu64, seeds);

@@ -90,8 +90,8 @@ static int test_open_old(struct machine_test *test, const char *name)
 
     const bool has_same_model = old->is_managed == new->is_managed && (old->type_count > 0) == (new->type_count > 0);
     if (has_same_model && strcmp(old->name, new->name) == 0) return EXIT_OK;
-    return cli_fail(test->cli, EXIT_USAGE, name, "both files must have the same machine's name and kind",
-                    "this is no version of `%s`", new->name);
+    return cli_fail(test->cli, EXIT_USAGE, name, "both files must have the same state machine's name and kind",
+                    "this is not a version of `%s`", new->name);
 }
 
 static int test_read_script(struct machine_test *test, const char *path)
@@ -136,7 +136,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
                       test->machine.service != NULL
                           ? "also name a file with METHOD {JSON} on each line"
                           : "also name a file with a command on each line, such as 'add {1..9}'",
-                      "the machine's commands cannot be guessed");
+                      "the state machine's commands cannot be guessed");
 
     random_seed(&test->random, test->seed);
     return rc;
@@ -324,7 +324,7 @@ static void test_print_limits(const struct limits_counts *c)
     printf("with tiny limits, none of %s messages and jobs was lost: ", show_count(c->caused));
     printf("%s handled, %s open jobs, ", show_count(c->settled), show_count(c->jobs));
     printf("%s failed jobs, %s dead letters\n", show_count(c->failed_jobs), show_count(c->dead_letters));
-    printf("messages waited after %s lines; the quota refused %s commands, which had no effect\n",
+    printf("messages waited after %s lines; the quota rejected %s commands, which had no effect\n",
            show_count(c->lines_with_waiting), show_count(c->refusals));
 }
 
@@ -350,12 +350,13 @@ static void test_print_success(const struct machine_test *test)
     test_print_limits(&test->limits);
 
     /* A pass means little if the script never reached parts of the state machine, so point out each gap. */
-    if (test->refusals == test->commands) puts("warning: the machine accepted no command, so this test shows little");
+    if (test->refusals == test->commands)
+        puts("warning: the state machine accepted no command, so this test shows little");
     if (test->machine.info.type_count == 0 && test->own_queries > 0 && test->own_answers == 0)
-        puts("warning: the machine answered no query; check that its table has .query");
+        puts("warning: the state machine answered no query; check that its table has .query");
     if (test->machine.info.type_count == 0 && test->ticks == 0 &&
         (test_lets_time_pass(test) || test->machine.info.has_on_timer))
-        puts("warning: no timer fired; the machine sets none, or the + lines are missing or too short");
+        puts("warning: no timer fired; the state machine sets none, or the + lines are missing or too short");
     if (test->machine.info.has_on_answer && test->answers == 0)
         puts("warning: on_answer() never ran; add a line such as: .work QUEUE ANSWER");
 
@@ -491,7 +492,7 @@ const struct command command_machine_test = {
     .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
                "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
                "Entities need no file LINES: their messages are generated from the rules. The lines of a file are run\n"
-               "in their order, and in random order. Some are truncated on purpose, so expect some refusals.\n"
+               "in their order, and in random order. Some are truncated on purpose, so expect some rejections.\n"
                "{1..9} becomes a number, and {id} an unused number. A line is:\n" LINES_HELP,
     .flags = test_flags,
     .run = test_run,

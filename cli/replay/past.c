@@ -63,9 +63,9 @@ int past_position_of(struct past *past, const char *what, struct backup_until po
     if (is_too_early)
         return cli_fail(cli, EXIT_REFUSED, what,
                         past->plan.is_folder
-                            ? "'backup verify --list' shows what the folder has; 'backup follow --keep' keeps more"
+                            ? "'backup verify --list' shows what the directory has; 'backup follow --keep' keeps more"
                             : "a cluster drops the log before its snapshot; to keep the past, run 'lockstep backup "
-                              "follow', and replay its folder",
+                              "follow', and replay its directory",
                         "that is before the snapshot; the first command that can be reached is %" PRIu64, past->first);
 
     if (!is_time && found.position > past->end)
@@ -122,7 +122,7 @@ int past_fail(struct past *past, int error)
         return cli_fail(past->prompt.cli, EXIT_FAILED, past->prompt.cli->command->name, "", "%s", past->replay.why);
 
     past->culprit = past->replay.position;
-    past_print(past, "fails", past->culprit, NULL, "the machine fails in this command: %s",
+    past_print(past, "fails", past->culprit, NULL, "the state machine fails in this command: %s",
                child_process_explain(child));
     return EXIT_FAILED;
 }

@@ -94,7 +94,7 @@ static int source_find(struct cli *cli, struct archive_path *ret)
 
     if (strrchr(source, '.') != NULL && strcmp(strrchr(source, '.'), ".so") == 0)
         return cli_fail(cli, EXIT_USAGE, source, "name a backup or a cluster, and give this file to --machine",
-                        "this is a machine");
+                        "this is a state machine");
 
     *ret = points_shard_folder(source, (uint32_t)shard);
     if (shard > 1 && access(ret->text, F_OK) != 0)
@@ -149,7 +149,7 @@ static int source_open(struct past *past, struct cli *cli)
 
     const struct machine_under_test *substitute = past->replay.substitute;
     if (substitute != NULL && strcmp(substitute->info.name, past->plan.summary.head.bootstrap.machine) != 0)
-        return cli_fail(cli, EXIT_USAGE, "--machine", "", "%s is the machine %s, but the log is that of %s",
+        return cli_fail(cli, EXIT_USAGE, "--machine", "", "%s is the state machine %s, but the log is that of %s",
                         substitute->path, substitute->info.name, past->plan.summary.head.bootstrap.machine);
 
     past->first = past->range.from.next_position;
@@ -161,12 +161,12 @@ static int source_open(struct past *past, struct cli *cli)
 
     code = past_print_range(past);
     if (has_gap)
-        past_print(
-            past, "note", 0, NULL,
-            "the folder has more commands beyond a gap; see 'lockstep backup verify --list', and choose with --until");
+        past_print(past, "note", 0, NULL,
+                   "the directory has more commands beyond a gap; see 'lockstep backup verify --list', and choose with "
+                   "--until");
     if (is_corrupt)
         past_print(past, "note", 0, NULL,
-                   "a file of the folder is corrupt or missing; 'lockstep backup verify' names it");
+                   "a file of the directory is corrupt or missing; 'lockstep backup verify' names it");
     if (past->first == past->end)
         past_print(past, "note", 0, NULL, "a snapshot has replaced all commands; 'lockstep backup follow' keeps them");
 

@@ -51,13 +51,13 @@ int search_invariant(struct past *past, bool checks_every_command)
 
     if (has_left_out)
         past_print(past, "note", 0, NULL,
-                   "the invariant was checked only at intervals, to save time; --every-command also finds a breach "
-                   "that heals");
+                   "the invariant was checked only at intervals, to save time; --every-command also finds a violation "
+                   "that is only temporary");
 
     if (!was_broken) {
         const char *outcome =
             code == EXIT_OK ? "the invariant holds" : "none before that command has broken the invariant";
-        if (!pass.has_invariant) outcome = "the machine states no invariant";
+        if (!pass.has_invariant) outcome = "the state machine states no invariant";
         past_print(past, "summary", 0, OUTPUT(Replayed, .count = count), "%s replayed; %s",
                    search_count(count, "command"), outcome);
         return code;
@@ -65,7 +65,7 @@ int search_invariant(struct past *past, bool checks_every_command)
 
     if (pass.broken.position == 0)
         return cli_fail(past->prompt.cli, EXIT_FAILED, "the invariant",
-                        "the machine is not deterministic; run 'lockstep machine test'",
+                        "the state machine is not deterministic; run 'lockstep machine test'",
                         "it was broken in one replay, and has held in the next");
 
     if (pass.broken.position > pass.held) {
@@ -392,7 +392,7 @@ int search_key(struct past *past, const char *key)
 
     if (machine->info.type_count == 0 && !machine->info.finds_keys)
         return cli_fail(cli, EXIT_USAGE, "--key", "--query shows each change of a query's answer",
-                        "lockstep cannot see the keys of this machine");
+                        "lockstep cannot see the keys of this state machine");
     if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.bytes == 0)
         return cli_fail(cli, EXIT_USAGE, "--key", KEY_ADVICE, "'%.60s' is not a key", key);
 

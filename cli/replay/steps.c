@@ -166,7 +166,8 @@ static int steps_run_own_line(struct past *past, const char *line, unsigned numb
 
     if (!had_left && steps_have_left_log(past))
         past_print(past, "note", 0, NULL,
-                   "the machine has left the log before command %" PRIu64 "; .step, .back and .goto undo your commands",
+                   "the state machine has left the log before command %" PRIu64
+                   "; .step, .back and .goto undo your commands",
                    past->replay.position);
     return code;
 }
@@ -232,15 +233,15 @@ int steps_debug(struct past *past, log_position position)
 
     if (!replay_find(r, position, &command) || !steps_reaches_machine(&command))
         return cli_fail(past->prompt.cli, EXIT_USAGE, "--gdb", "without --gdb, the line .log shows the commands",
-                        "position %" PRIu64 " has no command for the machine", position);
+                        "position %" PRIu64 " has no command for the state machine", position);
 
     past_print(past, "position", position, OUTPUT(Replayed, .position = position),
                "gdb stops in each handler that this command calls:");
     if (!debugger_attach_to_handlers(r->child))
-        return cli_fail(
-            past->prompt.cli, EXIT_USAGE, "--gdb",
-            "build the same source with 'machine build --native', and give that file to --machine",
-            "the handlers have no lines: the machine runs in the sandbox, or is stripped, or binutils is missing");
+        return cli_fail(past->prompt.cli, EXIT_USAGE, "--gdb",
+                        "build the same source with 'machine build --native', and give that file to --machine",
+                        "the handlers have no lines: the state machine runs in the sandbox, or is stripped, or "
+                        "binutils is missing");
 
     const int rc = steps_apply_next(past, 0);
     return rc != 0 ? past_fail(past, rc) : EXIT_OK;

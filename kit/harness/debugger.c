@@ -72,7 +72,8 @@ void debugger_attach(struct child_process *child, const char *const *commands)
 
     while (!debugger_holds(child->pid)) {
         if (waitpid(child->debugger, NULL, WNOHANG) != 0)
-            debugger_give_up("ended before the machine ran", "if attaching was refused, allow ptrace for this user");
+            debugger_give_up("ended before the state machine ran",
+                             "if attaching was rejected, allow ptrace for this user");
         (void)poll(NULL, 0, 5);
     }
 }
@@ -127,7 +128,7 @@ pid_t debugger_fork_unseen(void)
 
 void debugger_on_load(struct child_process *child)
 {
-    static const char *const commands[] = {"echo The machine is loaded. Set breakpoints, and type `continue`.\\n",
+    static const char *const commands[] = {"echo The state machine is loaded. Set breakpoints, and type `continue`.\\n",
                                            NULL};
     if (++child_count == awaited_child) debugger_attach(child, commands);
 }

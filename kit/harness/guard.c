@@ -203,8 +203,8 @@ static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes 
     guard.stuck_ticks = now_ns == guard.hurried_ns + 1 ? guard.stuck_ticks + 1 : 0;
     guard.hurried_ns = now_ns;
     if (guard.stuck_ticks >= STUCK_TICKS_MAX)
-        guard_complain(MISTAKE_TICK, "%s still sets a timer that fires at once, after %d ticks", guard.report->function,
-                       STUCK_TICKS_MAX);
+        guard_complain(MISTAKE_TICK, "%s still sets a timer that fires immediately, after %d ticks",
+                       guard.report->function, STUCK_TICKS_MAX);
 }
 
 static bool guard_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)

@@ -269,7 +269,7 @@ static int replay_check(struct replay *r, const struct child_process *child)
     if (child->status.started)
         snprintf(place, sizeof place, "fails after command %" PRIu64, child->status.applied_position);
     return REPLAY_FAIL(r, child->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT,
-                       "version %s of the machine %s: %s", child->machine->info.version, place,
+                       "version %s of the state machine %s: %s", child->machine->info.version, place,
                        child_process_explain(child));
 }
 
@@ -281,12 +281,12 @@ static int replay_machine_for(struct replay *r, const struct machine_version *ve
 
     *ret = r->substitute != NULL && version_same(&r->substitute->file.id, &version->id) ? r->substitute : own;
     if (*ret == NULL)
-        return REPLAY_FAIL(r, LOCKSTEP_ECORRUPT, "the backup lacks the file of the machine's version %s",
+        return REPLAY_FAIL(r, LOCKSTEP_ECORRUPT, "the backup lacks the file of the state machine's version %s",
                            version->text);
 
     if (*ret != own) return 0;
     if (r->describes && own->info.name[0] == 0 && !machine_under_test_describe(own, why, sizeof why))
-        return REPLAY_FAIL(r, LOCKSTEP_EABI, "version %s of the machine does not start: %s", version->text, why);
+        return REPLAY_FAIL(r, LOCKSTEP_EABI, "version %s of the state machine does not start: %s", version->text, why);
     memcpy(own->info.version, version->text, sizeof own->info.version);
     return 0;
 }

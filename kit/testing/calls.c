@@ -76,7 +76,7 @@ static bool call_message_from_json(const struct machine_under_test *machine, str
     if (json_process_module.to_protobuf(machine->transcoder, (struct transcode_bytes){type.at, type.count},
                                         (struct transcode_bytes){(const uint8_t *)json.text, json.bytes}, &message,
                                         cause) != 0)
-        return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(type), cause);
+        return why_say(why, "the JSON is not a %.*s: %s", TYPE_WHOLE(type), cause);
 
     kit_append(to, (struct word){(const char *)message.at, message.count});
     return true;
@@ -188,7 +188,7 @@ bool call_responses_write(const struct machine_under_test *machine, const struct
     if (result.number == CHILD_UNANSWERED)
         return why_say(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
     if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
-        return why_say(why, "%s refuses with the code %d, which is no status of gRPC", method_short_name(method),
+        return why_say(why, "%s rejects with the code %d, which is not a gRPC status", method_short_name(method),
                        result.number);
     return is_valid;
 }

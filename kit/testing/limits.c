@@ -160,7 +160,7 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
         if (interaction_result(&interactions[at]).body.bytes != 0 ||
             !word_equals(BYTES_OF(interactions[at].state.hash), BYTES_OF(interactions[at - 1].state.hash)))
             return limits_fail(run,
-                               "lockstep has refused the command for the quota, and the command has had an effect");
+                               "lockstep has rejected the command for the quota, and the command has had an effect");
     }
     if (script_runner_has_waiting(runner)) counts->lines_with_waiting++;
 

@@ -744,27 +744,27 @@ static bool probe_convert_twice(struct rerun *r)
 
 const struct probe probes[] = {
     {"crashes", "one command after the other",
-     "In a cluster, such a call holds up all clients while the machine starts again. Refuse wrong input instead.", 0,
+     "In a cluster, such a call blocks all clients while the state machine restarts. Reject invalid input instead.", 0,
      .passes = probe_crashes},
     {"pointers", "the bytes from the map are only read",
      "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all\n"
      "snapshots. Copy the bytes, change the copy, and call lockstep_put().",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_POINTER},
     {"queries", "query() changes nothing",
-     "A query may not change the map, a timer or a job, nor emit an event; such a query is refused with\n"
+     "A query may not change the map, a timer or a job, nor emit an event; such a query is rejected with\n"
      "code 1008. query() must return 0, or a code of 1 to 999.",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_QUERY},
     {"timers", "each timer's call succeeds, and the timers come to rest",
-     "In a cluster, a refused timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
+     "In a cluster, a rejected timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
      "the log busy. If that is intended, add --skip timers.",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
     {"faults", "no handler fails with an exception",
-     "In a cluster, the command is refused with code 1002, and a timer becomes a dead letter. Refuse wrong input\n"
+     "In a cluster, the command is rejected with code 1002, and a timer becomes a dead letter. Reject invalid input\n"
      "instead. If the fault is intended, add --skip faults.",
      NEEDS_MANAGED, .passes = probe_exceptions},
     {"responses", "each call ends with a valid message or a status",
      "A client gets an error instead. Reply with the encoded message that the .proto file names, and put only\n"
-     "UTF-8 into its strings. Refuse with a status of 1 to 16. Only a stream may send twice, or resume.",
+     "UTF-8 into its strings. Reject with a status of 1 to 16. Only a stream may send twice, or resume.",
      NEEDS_SERVICE, .passes = probe_responses},
     {"faults", "every turn of a handler",
      "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
@@ -778,18 +778,19 @@ const struct probe probes[] = {
      "If so many messages are intended, add --skip cycles.",
      NEEDS_ENTITIES, .passes = probe_cycles},
     {"processes", "in a second process",
-     "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
+     "The state machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
      "has not written, such as a struct's padding.\n"
      "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
      0, .passes = probe_again, .setup.has_wrong_clock = true},
     {"processes", "with other bytes in unused memory",
-     "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
-     "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
+     "The state machine probably reads memory that it has not written: an uninitialised variable, padding, a freed "
+     "block,\n"
+     "or the byte after a payload, which is not NUL-terminated. Or it sorts by addresses, or calls rand().",
      NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_poison},
     {"processes", "with other bytes in unused memory",
-     "The machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
-     "variable without a value. Clear them with memset(). Commands and values have no final 0, so read texts\n"
-     "with lockstep_string(). The machine may also keep a pointer from an earlier call, or call rand().",
+     "The state machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
+     "variable without a value. Clear them with memset(). Commands and values are not NUL-terminated, so read texts\n"
+     "with lockstep_string(). The state machine may also keep a pointer from an earlier call, or call rand().",
      NEEDS_MANAGED, .passes = probe_poison},
     {"invariant", "the invariant holds after every command and tick",
      "The commands lead to a state that the invariant forbids, or the invariant itself has a mistake. The invariant\n"
@@ -799,7 +800,8 @@ const struct probe probes[] = {
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, .passes = probe_queries},
     {"batches", "with many commands in a batch",
-     "The machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() that\n"
+     "The state machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() "
+     "that\n"
      "lasts from one command to the next, and for work before or after its loop.",
      NEEDS_PLAIN, .passes = probe_batches},
     {"snapshots", "restored from a snapshot",
@@ -811,14 +813,14 @@ const struct probe probes[] = {
     {"snapshots", "restored in a new process",
      "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
      "snapshot.\n"
-     "Keep all state in the record of an entity, or in the machine that open() returns.",
+     "Keep all state in the record of an entity, or in the state machine that open() returns.",
      NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
     {"snapshots", "restored in a new process",
      "A part of the state is outside the map: probably in a static variable, or behind\n"
      "a pointer from an earlier call. Only the map survives a restart, so keep all state in the map.",
      NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
     {"snapshots", "with commands while a snapshot is written",
-     "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "
+     "snapshot_begin() does not freeze the state. Commands continue until snapshot_end(), and must not show in the "
      "snapshot.\n"
      "Or leave both functions out: then commands wait while snapshot_write() runs.",
      NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX, .frozen_interactions = FROZEN_INTERACTIONS},
@@ -843,7 +845,7 @@ const struct probe probes[] = {
      "Let the handlers tolerate that, or give both entities the same key up to the first /.\n"
      "An invariant that holds only when all messages have arrived must ask view->is_quiet.",
      NEEDS_ENTITIES, .passes = probe_delays},
-    {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
+    {"upgrade", "upgraded from the old version", "The new version cannot continue from a state of the old version.",
      NEEDS_OLD, .passes = probe_upgrade, .setup.checks_invariant = true},
     {"upgrade", "converted in two processes",
      "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"

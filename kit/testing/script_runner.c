@@ -160,11 +160,11 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && !is_for_runtime && call_line_is_meant(machine, text))
         return line_parse_call(machine, text, ret, why);
 
-    if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
+    if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the state machine has no query()");
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (machine->info.type_count == 0 && !is_for_runtime) {
         kit_append(&ret->payload, word_of(text));
-        return ret->kind != LINE_WORK || why_say(why, "a plain machine has no jobs");
+        return ret->kind != LINE_WORK || why_say(why, "a plain state machine has no jobs");
     }
 
     char *command = entity_text_from_line(text, why);
@@ -344,7 +344,7 @@ static void interaction_check_tick(struct interaction *interaction)
         if (!event_read_dead_letter(event, &dead_letter) || dead_letter.message.code == LOCKSTEP_FAULTED) continue;
 
         report->mistake = MISTAKE_TICK;
-        why_say(report->text, "on_%.*s() is refused with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
+        why_say(report->text, "on_%.*s() is rejected with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
                 dead_letter.message.code, WORD_WHOLE(dead_letter.why));
     }
 }

@@ -19,13 +19,13 @@
     "  = TEXT             the line before must print TEXT, in which ... is any text\n"                                 \
     "  # a comment\n"
 #define LINES_HELP_MANAGED                                                                                             \
-    "For a managed machine:\n"                                                                                         \
+    "For a managed state machine:\n"                                                                                   \
     "  ? .list [PREFIX]   show the keys and values in the map\n"                                                       \
     "  ? .timers [PREFIX] show the timers; also .jobs QUEUE, .dead-letters and .usage\n"                               \
     "  .work QUEUE BYTES  answer the oldest job, as a worker\n"                                                        \
     "  .fail QUEUE WHY    let an attempt of the oldest job fail\n"
 #define LINES_HELP_SERVICE                                                                                             \
-    "For a machine with its own service:\n"                                                                            \
+    "For a state machine with its own service:\n"                                                                      \
     "  METHOD {JSON}      a command, a query, or the first step of a stream\n"                                         \
     "  METHOD % 08 01     the same with any bytes as the request\n"
 #define LINES_HELP_ENTITIES                                                                                            \

@@ -410,7 +410,7 @@ class Service(GuideCase):
                 (
                     "sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; "
                     "lockstep machine upgrade bank.so",
-                    "...warning: the machine lacks methods of its .proto file (Balance)...",
+                    "...warning: the state machine lacks methods of its .proto file (Balance)...",
                 )
             ]
         )

@@ -133,7 +133,7 @@ class Commands(KitCase):
         ]:
             self.assertIn(part, out)
         out = self.machine("run managed.so", 1, "mark\n+ 1h\n? .dead-letters\n", "timer refusal")
-        self.assertIn("line 2: on_timer() is refused with code 7: not now", out)
+        self.assertIn("line 2: on_timer() is rejected with code 7: not now", out)
         self.assertEqual([out.count("tick at"), out.count("dead letter 1: timer due 3: not now")], [1, 2], out)
         self.assertIn("mistaken 1, managed machine: ", self.machine("check managed.so", 1))
 
@@ -291,7 +291,7 @@ class Commands(KitCase):
             ("test machine.so -", "\n+ soon\n", "line 2: after +"),
             ("test machine.so -", "", "has no commands"),
             ("test machine.so - --skip all", LINES, "choose from"),
-            ("test machine.so - --from kv", LINES, "no version of `mistaken`"),
+            ("test machine.so - --from kv", LINES, "not a version of `mistaken`"),
         ]:
             self.assertIn(sentence, self.machine(words, 2, lines))
         self.assertFalse(self.file("taken.c").exists())
@@ -323,7 +323,7 @@ class Mistakes(KitCase):
             ("clock", "processes", "an event differs", 2),
             ("rand", "processes", "rand()", 3),
             ("unwritten", "processes", "has not written", 3),
-            ("unterminated", "processes", "no final 0", 1),
+            ("unterminated", "processes", "not NUL-terminated", 1),
             ("query", "queries", "must only read", 1),
             ("hidden query", "queries", "the reply differs", 2),
             ("batch", "batches", "where a batch ends", 2),
@@ -355,14 +355,14 @@ class Mistakes(KitCase):
             ("code", "crashes", "apply() has a fault: it returned 1000", 1),
             ("query code", "queries", "query() returns -1", 1),
             ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
-            ("timer refusal", "timers", "on_timer() is refused with code 7: not now", 2),
+            ("timer refusal", "timers", "on_timer() is rejected with code 7: not now", 2),
             ("timer endless", "timers", "after 500 ticks", 3),
             ("clock", "processes", "a clock", 1),
             ("rand", "processes", "rand()", 1),
             ("padded value", "processes", "a key or a value differs", 1),
             ("padded key", "processes", "padding", 1),
             ("scratch", "processes", "has not written", 1),
-            ("unterminated", "processes", "no final 0", 3),
+            ("unterminated", "processes", "not NUL-terminated", 3),
             ("static", "snapshots", "outside the map", 3),
         ]:
             self.finds("managed.so -", *row, lines=MANAGED_LINES, rounds=20)
@@ -445,7 +445,7 @@ class Mistakes(KitCase):
         self.assertNotIn("warning", self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n"))
         self.assertRegex(
             self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n? a\n+ 1s\n"),
-            "warning: the machine answered no query.*\nwarning: no timer fired",
+            "warning: the state machine answered no query.*\nwarning: no timer fired",
         )
 
     def test_a_warning_that_means_a_bug_fails_the_build(self):
@@ -515,8 +515,8 @@ class EntityMistakes(KitCase):
         others = "symbols,processes,snapshots,order"
         self.file("lines").write_text("poll/1 start\n" + 9 * "poll/1 vote weight=1\n")
         for name, sentence in [
-            ("narrow", "cannot go on"),
-            ("renamed", "cannot go on"),
+            ("narrow", "cannot continue"),
+            ("renamed", "cannot continue"),
             ("changed", "behave differently"),
         ]:
             failure = self.run_machine_test(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
@@ -765,7 +765,7 @@ class Services(KitCase):
             ("posit {}", "there is no method 'posit'"),
             ("? Deposit", "leave out the ?"),
             ("? list", "no method 'list'"),
-            ('Deposit {"cents":"x"}', "the JSON is no my_shop.v1.DepositRequest: (cents)"),
+            ('Deposit {"cents":"x"}', "the JSON is not a my_shop.v1.DepositRequest: (cents)"),
         ]:
             self.assertIn(sentence, self.machine("run my_shop.so", 2, line))
 
@@ -784,7 +784,7 @@ class Services(KitCase):
             o for o in map(json.loads, self.machine("run my_shop.so -o json", 1, lines).splitlines()) if "holds" in o
         ]
         self.assertEqual([(o["expected"], o["holds"]) for o in results], cases)
-        self.assertIn("the JSON is no my_shop.v1.AccountBalance", results[-1]["why"])
+        self.assertIn("the JSON is not a my_shop.v1.AccountBalance", results[-1]["why"])
 
     def test_each_mistake_of_a_handler_is_found_and_named(self):
         mistake = '#define IS(name) (strcmp(getenv("MACHINE_MISTAKE"), name) == 0)\n'
@@ -805,7 +805,7 @@ class Services(KitCase):
         )
         for row in [
             ("unchecked", "crashes", "Deposit() ended with signal 11", 1),
-            ("code", "responses", "Deposit refuses with the code 17", 1),
+            ("code", "responses", "Deposit rejects with the code 17", 1),
             ("text", "responses", "no valid my_shop.v1.AccountBalance", 1),
             ("put", "queries", "() calls lockstep_put()", 2),
             ("address", "processes", "the response differs", 1),
@@ -909,7 +909,7 @@ class Services(KitCase):
             static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
             LOCKSTEP_MANAGED("note", "1", .service = &service);""")
         self.machine("build note.cpp note.proto '--flags=-O0 -g0'")
-        warning = "warning: the machine needs a shared library, which is outside the file's version (libprotobuf.so"
+        warning = "warning: the state machine needs a shared library, which is outside the file's version (libprotobuf.so"
         self.assertEqual(
             [found["name"] for found in json.loads(self.machine("check note.so -o json"))["diagnostics"]], ["library"]
         )

@@ -615,7 +615,7 @@ class Backups(MachineCase):
         )
         with switched_on("fragile", self.node):
             self.assertRegex(
-                self.verify("--restore", code=7), rf"version 1 of the machine fails after command \d+: apply.. {SEGV}"
+                self.verify("--restore", code=7), rf"version 1 of the state machine fails after command \d+: apply.. {SEGV}"
             )
 
 
@@ -738,7 +738,7 @@ class Versions(BankCase):
             seconds=settings.timeout(60),
         )
         self.assertEqual(code, 0, errors)
-        self.assertIn("warning: the machine uses a clock (time)", errors)
+        self.assertIn("warning: the state machine uses a clock (time)", errors)
         for words in ([], ["--configured", self.second]):
             self.assertIn("either a file or --configured", self.lockstep("machine", "upgrade", *words, code=2))
 

@@ -200,7 +200,7 @@ class Managed(ReplayCase):
         self.assertRegex(
             out,
             r"which was skipped because (.*\n)*not applied(.*\n"
-            r")*the machine fails in this command: apply\(\) ended .*\n +debugged_apply at ",
+            r")*the state machine fails in this command: apply\(\) ended .*\n +debugged_apply at ",
         )
         self.assertIn("2 of 2 expectations held", out)
         self.assertRegex(
@@ -307,7 +307,7 @@ class Sources(ReplayCase):
             timeout=settings.timeout(60),
             check=True,
         ).stdout
-        self.assertRegex(out, rf"commands 1 to \d+, from {TIME} to {TIME}\n.* the machine states no invariant\n")
+        self.assertRegex(out, rf"commands 1 to \d+, from {TIME} to {TIME}\n.* the state machine states no invariant\n")
         self.assertRegex(os.read(ours, 65536).decode(), r"\[\.+\] +0%")
         os.close(ours)
         os.close(theirs)
@@ -316,7 +316,7 @@ class Sources(ReplayCase):
             (["--until", 1000], 5, "the last command is"),
             (["--expect", 1], 2, "give --query"),
             (["--key", "\\"], 2, "the escapes are"),
-            (["--until", 1, "--gdb"], 2, "no command for the machine"),
+            (["--until", 1, "--gdb"], 2, "no command for the state machine"),
             (["--machine", "counter"], 2, "the log is that of kv"),
         ]:
             self.assertIn(text, self.replay(*flags, code=code))
