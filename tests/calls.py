@@ -29,9 +29,7 @@ def read_objects(build):
     return {
         path: file
         for path, file in found.items()
-        if ".a.p/" in path
-        and os.path.exists(path)
-        and not os.path.relpath(path, build).startswith(("tests/", "kit/sim/"))
+        if ".a.p/" in path and os.path.exists(path) and not os.path.relpath(path, build).startswith("tests/")
     }
 
 

@@ -8,7 +8,7 @@
 /* What a teller's last turn has done with a reply. A restart leaves the empty record. */
 enum teller_step { TELLER_RESTARTED, TELLER_DEFERRED, TELLER_ANSWERED, TELLER_REFUSED };
 
-/* The codes of a teller's refusals: the transfer has not begun; the money has come back. */
+/* The codes of a teller's rejections: the transfer has not begun; the money has come back. */
 enum { TELLER_CLOSED = 3, TELLER_RETURNED = 4 };
 #define TELLER_WHY_RETURNED "the money of ticket %" PRIu64 " is back"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.c - an operator who looks after the machine: raises the format level, stores, tries and upgrades versions, and
- * helps a halted leader. Like the command line, the operator repeats one request until it ends.
+/* admin.c - an operator who looks after the state machine: raises the format level, stores, tries and upgrades
+ * versions, and helps a halted leader. Like the command line, the operator repeats one request until it ends.
  * The operator confirms a machine change only if the simulator knows that no replica can ever pass the place. */
 #include <string.h>
 
@@ -10,6 +10,7 @@
 
 enum { CHUNK_BYTES = 5 }; /* so a version's file has two chunks */
 
+/* The serving leader with the highest term, or NULL. */
 static struct member *admin_leader(struct world *world)
 {
     struct member *leader = NULL;
@@ -20,11 +21,13 @@ static struct member *admin_leader(struct world *world)
     return leader;
 }
 
+/* Whether no replica can ever pass the place at which this member is halted. Only then is a forced change safe. */
 static bool admin_may_confirm(const struct member *m)
 {
     const struct machine_halt *halt = &m->host.node->machine->halt;
     const struct machine_record *record = node_record(&m->host.node->apply);
     if (halt->at.index == 0) return false;
+
     if (halt->fault.call == CALL_APPLY) return defects_stop_everybody(m->world, halt->at.position);
     return version_same(&record->active.id, &m->world->files[SIM_VERSION_PASSES_DRY_RUNS].file.id) &&
            node_upgrade_begins_at(&m->host.node->apply, halt->at);
@@ -44,6 +47,7 @@ static void admin_store(struct member *m, unsigned version)
     const struct version_file *file = &m->world->files[version].file;
     struct node_machine_request request = {.action = NODE_MACHINE_STORE, .id = file->id, .total_bytes = file->count};
     struct node_machine_result result;
+
     for (; request.offset < file->count; request.offset += CHUNK_BYTES) {
         request.chunk = file->bytes + request.offset;
         request.chunk_bytes = file->count - request.offset < CHUNK_BYTES ? file->count - request.offset : CHUNK_BYTES;
@@ -69,14 +73,16 @@ static void admin_repeat(struct world *world)
     struct node_machine_result result;
     if (world->now_ns >= admin->give_up_ns) admin->asked = NULL;
     if (m == NULL || !world_serves(m)) return;
-    unsigned version = witness_version(world, &admin->request.id);
+
+    unsigned version = world_version_number(world, &admin->request.id);
     admin->request.position = m->host.node->machine->halt.at.position;
     admin->request.confirmed = admin_may_confirm(m);
     admin_send_request(m, &admin->request, version, &result);
+
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
     if (result.done || result.error == LOCKSTEP_EINVAL) admin->asked = NULL;
     if (result.differences > 0 && copies_second(world->copies) == NULL) /* real versions may reply differently */
-        world_violated(world, "A8: in a dry run, n%u's machine replies otherwise at %s", m->i + 1, result.text);
+        world_violated(world, "A8: in a dry run, n%u's state machine replies differently at %s", m->i + 1, result.text);
 }
 
 static void admin_restart(struct member *m)
@@ -97,6 +103,7 @@ void admin_happen(struct member *m)
     struct world *world = m->world;
     unsigned version = (unsigned)random_below(&world->random, SIM_VERSIONS);
     uint64_t pick = random_below(&world->random, 8);
+
     if (world->plan.gets_new_build && !world->admin.has_new_build && admin_leader(world) != NULL)
         admin_install_build(world);
     else if (world->admin.has_new_build && !world->admin.is_raised && pick < 6)
@@ -116,18 +123,20 @@ static void admin_roll(struct world *world)
         if (!world_serves(m)) continue;
         bool is_old = world->admin.has_new_build && m->host.node->options.build.levels.max == world->plan.format_level;
         if (m->configured == world->admin.configured && !is_old) continue;
+
         m->configured = world->admin.configured;
         admin_restart(m);
         return;
     }
 }
 
-/* X5: the leader waits for the operator if it has doubts, or is configured to wait. */
+/* The leader waits for the operator if it has doubts, or is configured to wait (X5). */
 static void admin_help_leader(struct world *world)
 {
     struct member *m = admin_leader(world);
     const char *why;
     if (m == NULL || node_skip_safety(&m->host.node->requests, &why) < SKIP_IN_DOUBT) return;
+
     bool skips = m->host.node->machine->halt.fault.call == CALL_APPLY &&
                  (!world->faults_on || random_chance(&world->random, 2, 3));
     unsigned other = machine_changes_version(world, UINT64_MAX) + 1 + (unsigned)random_below(&world->random, 2);
@@ -143,7 +152,7 @@ static void admin_restart_diverged(struct world *world)
         if ((world->diverged >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
 }
 
-/* D8: let a diverged replica use its own snapshot after the next restart. */
+/* Let a diverged replica use its own snapshot after the next restart (D8). */
 static void admin_accept_state(const struct node *node)
 {
     const struct disk *disk = node->options.disk;
@@ -158,12 +167,14 @@ static void admin_help_member(struct member *m)
     struct world *world = m->world;
     struct node *node = m->host.node;
     const struct child *child = node->machine->child;
+
     unsigned files = 0, donors = 0;
     for (const struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
         if (other->given_up || checks_role(world, other->i) == 0) continue;
         donors += !world_serves(other) || !node_machine_refuses(other->host.node);
         for (unsigned v = 0; v < SIM_VERSIONS; v++) files |= (unsigned)defects_file_is_intact(other, v) << v;
     }
+
     for (unsigned v = 0; v < SIM_VERSIONS; v++)
         if ((files >> v & 1) == 0 && !node_version_is_stored(&node->apply, &world->files[v].file.id)) admin_store(m, v);
 
@@ -171,9 +182,14 @@ static void admin_help_member(struct member *m)
     const bool lacks_donor =
         child == NULL && node_state_differs(&node->apply) && donors == 0 && node_replay_differs(&node->apply) == 0;
     if (lacks_donor) admin_accept_state(node);
-    if (child != NULL
-            ? node_child_fails_snapshots(&node->apply, child) || node_child_writes_slowly(&node->apply, child)
-            : node_state_differs(&node->apply) && (lacks_donor || !node_divergence_wants_state(&node->apply))) {
+
+    bool needs_restart;
+    if (child != NULL)
+        needs_restart =
+            node_child_fails_snapshots(&node->apply, child) || node_child_writes_slowly(&node->apply, child);
+    else
+        needs_restart = node_state_differs(&node->apply) && (lacks_donor || !node_divergence_wants_state(&node->apply));
+    if (needs_restart) {
         admin_restart(m);
         admin_restart_diverged(world);
     }
@@ -183,18 +199,22 @@ void admin_work(struct world *world)
 {
     struct admin *admin = &world->admin;
     if (admin->due_ns > world->now_ns) return;
+
     if (world->faults_on) admin_roll(world);
     if (!world->faults_on) defects_end(world);
     for (unsigned i = 0; i < world->plan.nodes && !world->faults_on; i++)
         if (world_serves(&world->members[i])) admin_help_member(&world->members[i]);
+
     if (admin->asked == NULL) admin_help_leader(world);
     if (admin->asked != NULL) admin_repeat(world);
+
     admin->due_ns = world->now_ns + random_between(&world->random, SIM_MS, admin->asked != NULL ? 200 * SIM_MS : SIM_S);
 }
 
 /* --- a bad release under load --- */
 
-/* Repeat one request for an upgrade until the upgrade is done. While one leader has the request, it may skip nothing. */
+/* Repeat one request for an upgrade until the upgrade is done. While one leader has the request, it may skip
+ * nothing. */
 static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bound_ns)
 {
     struct node_machine_request request = {
@@ -202,25 +222,29 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
     struct node_machine_result result = {.error = LOCKSTEP_EUNAVAILABLE};
     uint64_t end_ns = world->now_ns + bound_ns, skips = 0;
     raft_term term = 0; /* in which the leader has taken the request */
+
     while (!result.done) {
         uint64_t again_ns = world->now_ns + random_between(&world->random, SIM_MS, 50 * SIM_MS);
-        while (world_step(world, again_ns)) {
-        }
+        world_run_until(world, again_ns);
         if (world->now_ns >= end_ns)
             world_violated(world, "L9: the upgrade to version %u is not done in time: %s", version + 1, result.text);
+
         struct member *m = admin_leader(world);
         if (m == NULL) continue;
         if (term == 0 && node_upgrade_has_priority(&m->host.node->requests))
             continue; /* an upgrade of an earlier phase */
+
         uint64_t appended = node_configuration(&m->host.node->replication)->configuration.machine.skipped_count;
         if (m->seen.term == term && appended != skips)
             world_violated(world, "L9: n%u skips a command while an upgrade waits", m->i + 1);
+
         request.confirmed = admin_may_confirm(m);
         admin_send_request(m, &request, version, &result);
         if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
         if (result.error == LOCKSTEP_EINVAL && !result.needs_confirmation)
-            world_violated(world, "L9: the upgrade to version %u is refused: %s", version + 1, result.text);
-        request.ticket += result.needs_confirmation ? 2 : 0;
+            world_violated(world, "L9: the upgrade to version %u is rejected: %s", version + 1, result.text);
+
+        if (result.needs_confirmation) request.ticket += 2; /* a new request; odd, and therefore never 0 */
         term = result.error == 0 ? m->seen.term : 0;
         skips = appended;
     }
@@ -228,16 +252,19 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
 
 void admin_roll_back(struct world *world, uint64_t bound_ns)
 {
-    unsigned good = machine_changes_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND,
-             bad = (good + 1) % SIM_VERSIONS_SOUND;
+    const unsigned good = machine_changes_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND;
+    const unsigned bad = (good + 1) % SIM_VERSIONS_SOUND;
+
+    /* Suspend the regular operator, who would skip the failing commands. */
     world->admin.asked = NULL;
     world->admin.due_ns = SIM_NEVER;
     memset(world->defects, 0, sizeof world->defects);
+
     admin_upgrade_now(world, bad, bound_ns);
     defects_break_release(world, SIM_NEVER);
     uint64_t noticed_ns = world->now_ns + random_below(&world->random, 500 * SIM_MS);
-    while (world_step(world, noticed_ns)) {
-    }
+    world_run_until(world, noticed_ns);
+
     admin_upgrade_now(world, good, bound_ns);
     world->counts[COUNT_ROLLBACKS]++;
     world->admin.due_ns = world->now_ns;

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.c - see audit.h. The sums come from the items of the machine's lists, not from the machine's own counters.
- * Rules, worded in README.md: A19 money-stays; A20 timers-as-set; A26 quota-refuses-only-growth; A27 right-receiver. */
+/* audit.c - see audit.h. The sums come from the items of the state machine's lists, not from the state machine's own
+ * counters.
+ * Rules, defined in README.md: A19 money-stays; A20 timers-as-set; A26 quota-rejects-only-growth; A27
+ * right-receiver. */
 #include "kit/sim/audit.h"
 
 #include <inttypes.h>
@@ -39,7 +41,7 @@ static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome
 static struct word audit_send(const struct audit *audit, enum pb_kind kind, struct word request)
 {
     struct lockstep_replies replies = {
-        .size = sizeof replies, .answer = audit_answer, .client = clients_name(audit->m->world)};
+        .size = sizeof replies, .answer = audit_answer, .client = world_client_name(audit->m->world)};
     int rc =
         audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.text, request.bytes, &replies);
     lk_assert(rc == 0);
@@ -51,11 +53,12 @@ void audit_call(const struct audit *audit, enum pb_kind kind, const void *reques
     const struct pb_method *method = pb_method_of(kind);
     char bytes[AUDIT_REQUEST_BYTES];
     lk_assert(pb_bytes_as(method->request, request) <= sizeof bytes);
+
     const struct word response =
         audit_send(audit, kind, word_between(bytes, pb_write_as(method->request, bytes, request)));
     if (reply_code != 0 || !pb_read_as(method->response, response, ret))
-        world_violated(audit->m->world, "n%u's machine gives no response to %s, with the code %d", audit->m->i + 1,
-                       method->path, reply_code);
+        world_violated(audit->m->world, "n%u's state machine gives no response to %s, with the code %d",
+                       audit->m->i + 1, method->path, reply_code);
 }
 
 char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code)
@@ -63,9 +66,11 @@ char *audit_query(const struct audit *audit, const char *query, int32_t *ret_cod
     struct workload_operation operation = {.query = true};
     workload_translate(&operation, word_of(query));
     lk_assert(operation.kind != KIND_PLAIN);
+
     const struct word response =
         audit_send(audit, operation.kind, word_of_bytes(operation.payload, operation.payload_bytes));
     free(operation.payload);
+
     *ret_code = reply_code;
     (void)workload_copy_reply(operation.kind, reply_code, response, reply, sizeof reply);
     return reply;
@@ -75,7 +80,7 @@ char *audit_ask(const struct audit *audit, const char *query)
 {
     int32_t code;
     char *text = audit_query(audit, query, &code);
-    if (code != 0) world_violated(audit->m->world, "n%u's machine refuses %s: %s", audit->m->i + 1, query, text);
+    if (code != 0) world_violated(audit->m->world, "n%u's state machine refuses %s: %s", audit->m->i + 1, query, text);
     return text;
 }
 
@@ -119,8 +124,9 @@ static void audit_entity(const struct audit *audit, const struct pb_entity *enti
     char line[AUDIT_LINE_BYTES];
     snprintf(line, sizeof line, "%.*s %" PRIu64 " %.*s", WORD_WHOLE(entity->address), entity->timer_ns,
              WORD_WHOLE(entity->record));
-    /* Y12: after a skipped tick, a tick runs a single timer. After two, a timer may be off, and a client may send its dead
-     * dead letter again at any time. */
+
+    /* Skipped ticks excuse some deviations (Y12). After one skip, a tick runs a single timer. After two, a timer may
+     * be turned off, and a client may resend its dead letter at any time. */
     uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
     int64_t due_ns = entity->stopped ? 0 : (int64_t)entity->timer_ns;
     const char *wrong = NULL;
@@ -129,6 +135,7 @@ static void audit_entity(const struct audit *audit, const struct pb_entity *enti
         wrong = "has another time than its handlers expect";
     if (skipped < 2 && audit_number_after(line, "\"early\":") != 0) wrong = "fired early, or twice";
     if (wrong != NULL) world_violated(m->world, "A20: a timer on n%u %s: %s", m->i + 1, wrong, line);
+
     if (audit_number_after(line, "\"overtaken\":") != 0)
         world_violated(m->world, "A27: a message on n%u came after a later message, or twice: %s", m->i + 1, line);
     if (audit_number_after(line, "\"strays\":") != 0)
@@ -200,19 +207,25 @@ void audit_state(const struct audit *audit, log_position position, int64_t dropp
     const struct member *m = audit->m;
     if (audit_is_of(audit, AUDIT_LOCKS)) notes_check(audit, dropped_cents);
     if (!audit_is_of(audit, AUDIT_ACCOUNTS)) return;
-    const struct audit_sum entities = audit_add_up_entities(audit), waiting = audit_add_up_waiting(audit),
-                           letters = audit_add_up_dead_letters(audit, NULL);
-    const int64_t open_jobs = audit_count_jobs(audit, false, word_of("")),
-                  failed_jobs = audit_count_jobs(audit, true, word_of(""));
+
+    const struct audit_sum entities = audit_add_up_entities(audit);
+    const struct audit_sum waiting = audit_add_up_waiting(audit);
+    const struct audit_sum letters = audit_add_up_dead_letters(audit, NULL);
+    const int64_t open_jobs = audit_count_jobs(audit, false, word_of(""));
+    const int64_t failed_jobs = audit_count_jobs(audit, true, word_of(""));
     const int64_t cents = dropped_cents + entities.cents + waiting.cents + letters.cents + open_jobs + failed_jobs;
     const int64_t work = waiting.items + letters.items + open_jobs + failed_jobs;
+
     const struct pb_usage usage = audit_read_usage(audit);
     lists_check(audit, position);
-    m->world->counts[COUNT_CONVERTED_WAITING] += is_converted && waiting.items > 0;
-    m->world->counts[COUNT_CONVERTED_PENDING] += is_converted && usage.pending_replies > 0;
+    if (is_converted && waiting.items > 0) m->world->counts[COUNT_CONVERTED_WAITING]++;
+    if (is_converted && usage.pending_replies > 0) m->world->counts[COUNT_CONVERTED_PENDING]++;
+
+    /* Money only moves, so a lost or duplicated message shows in the total. */
     if (cents != 0)
         world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0: %s", m->i + 1, cents,
                        audit_ask(audit, ".usage"));
+
     if (work != (int64_t)(usage.caused - usage.settled) || entities.items != (int64_t)usage.entities ||
         waiting.items != (int64_t)usage.waiting_messages || letters.items != (int64_t)usage.dead_letters ||
         open_jobs != (int64_t)usage.jobs || failed_jobs != (int64_t)usage.failed_jobs)
@@ -229,9 +242,22 @@ static struct audit_sum audit_find_dropped(const struct audit *audit, uint32_t k
     if (kind == KIND_DROP_DEAD_LETTER) return audit_add_up_dead_letters(audit, &request->drop_dead_letter_request.id);
     if (kind != KIND_DISCARD || (choice->id.bytes == 0 && !word_is(choice->queue, AUDIT_QUEUE)))
         return (struct audit_sum){0};
+
     const int64_t jobs = audit_count_jobs(audit, true, choice->id) +
                          (choice->id.bytes != 0 ? audit_count_jobs(audit, false, choice->id) : 0);
     return (struct audit_sum){jobs, jobs};
+}
+
+static enum audit_kind audit_kind_of(uint32_t method)
+{
+    switch (method) {
+    case KIND_ASK:
+    case KIND_ASK_AS_OPERATOR: return AUDIT_MESSAGE;
+    case KIND_CONFIGURE: return AUDIT_CONFIGURE;
+    case KIND_FINISH: return AUDIT_ANSWER;
+    case KIND_RESEND_DEAD_LETTER: return AUDIT_AGAIN;
+    default: return AUDIT_OTHER;
+    }
 }
 
 int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts)
@@ -241,23 +267,21 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     const struct pb_method *method = pb_method_of(command->kind);
     union pb_any request;
     if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS)) return 0;
+
     const bool is_read = method != NULL &&
                          pb_read_as(method->request, word_of_bytes(command->payload, command->payload_bytes), &request);
     const uint32_t kind = is_read ? command->kind : KIND_PLAIN;
     *c = (struct audit_command){.is_open = true,
                                 .is_first = counts && command->position > checks_applied_last(world),
-                                .kind = command_is_tick(command->kind)                     ? AUDIT_TICK
-                                        : kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR ? AUDIT_MESSAGE
-                                        : kind == KIND_CONFIGURE                           ? AUDIT_CONFIGURE
-                                        : kind == KIND_FINISH                              ? AUDIT_ANSWER
-                                        : kind == KIND_RESEND_DEAD_LETTER                  ? AUDIT_AGAIN
-                                                                                           : AUDIT_OTHER,
+                                .kind = command_is_tick(command->kind) ? AUDIT_TICK : audit_kind_of(kind),
                                 .method = kind,
                                 .position = command->position,
                                 .time_ns = command->time_ns,
                                 .usage = audit_read_usage(audit),
                                 .hash = audit->table->hash(audit->machine)};
     if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", WORD_WHOLE(request.ask_request.fields));
+
+    /* Count the money now, because the command is about to delete the evidence. */
     struct audit_sum dropped = audit_find_dropped(audit, kind, &request);
     if (c->is_first) world->counts[COUNT_DROPPED] += (uint64_t)dropped.items;
     return dropped.cents;
@@ -268,8 +292,10 @@ const struct lockstep_command *audit_mark(struct audit *audit, const struct lock
     if (!audit->command.is_open) return command;
     const bool may_crash = audit_is_of(audit, AUDIT_LOCKS) && audit->command.kind == AUDIT_TICK &&
                            command->position <= audit->m->world->ticks.may_crash_last;
+
     audit->marked = *command;
-    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN);
+    audit->marked.resumed_ns &= ~UINT64_C(1);
+    if (audit->command.kind == AUDIT_AGAIN) audit->marked.resumed_ns |= 1;
     if (may_crash) audit->marked.term = 0;
     return &audit->marked;
 }
@@ -281,20 +307,23 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
     struct buffer text;
     audit->command.events++;
     if (!audit->command.is_first) return;
+
     snprintf(title, sizeof title, "%.*s", (int)name.count, (const char *)name.bytes);
     buffer_open(&text, LOCKSTEP_EVENT_BYTES_MAX);
     notation_write_event(&text, word_of(title), word_of_bytes(content.bytes, content.count));
     snprintf(line, sizeof line, "%.*s", WORD_WHOLE(word_of_buffer(&text)));
     buffer_close(&text);
+
     if (audit_is_of(audit, AUDIT_LOCKS)) {
         notes_event(audit, title, line);
         return;
     }
+
     transfers_event(audit, title, line);
     if (strcmp(title, EVENT_DEAD_LETTER) != 0) return;
-    counts[COUNT_BEYOND_TOTAL] += strstr(line, "cycle") != NULL;
-    counts[COUNT_LATE] += strstr(line, "ended or restarted") != NULL;
-    counts[COUNT_UNREADABLE] += strstr(line, "no field") != NULL;
+    if (strstr(line, "cycle") != NULL) counts[COUNT_BEYOND_TOTAL]++;
+    if (strstr(line, "ended or restarted") != NULL) counts[COUNT_LATE]++;
+    if (strstr(line, "no field") != NULL) counts[COUNT_UNREADABLE]++;
 }
 
 void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count)
@@ -304,7 +333,8 @@ void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t
     if (c->is_first) (void)workload_copy_reply(c->method, code, word_of_bytes(bytes, count), c->reply, sizeof c->reply);
 }
 
-/* Y33: the growth that kept replies may cause above the quota. Their number shows whether they have an eighth of it already. */
+/* The growth that kept replies may cause above the quota (Y33). Their number shows whether they have an eighth of it
+ * already. */
 static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_usage *after)
 {
     enum { KEPT_BYTES_MIN = 48, KEPT_BYTES_MAX = 256 };
@@ -323,15 +353,17 @@ static void audit_check_quota(const struct audit *audit, const struct pb_usage *
     const struct audit_command *c = &audit->command;
     bool is_limited = c->usage.bytes > c->usage.quota &&
                       (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE || c->kind == AUDIT_AGAIN);
+
     const char *wrong = NULL;
     if (c->code == LOCKSTEP_OVER_QUOTA && audit_has_effect(audit))
-        wrong = "is refused for the quota, and has had an effect";
-    if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is refused for the quota, and had to pass";
+        wrong = "is rejected for the quota, and has had an effect";
+    if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is rejected for the quota, and had to pass";
     if (is_limited && (int64_t)after->bytes > (int64_t)c->usage.bytes + audit_kept_growth(&c->usage, after) &&
         after->entities >= c->usage.entities)
         wrong = "grows the state above its quota";
     if (c->kind == AUDIT_ANSWER && c->code != 0 && c->code != LOCKSTEP_ABSENT)
-        wrong = "is a worker's answer, and is refused";
+        wrong = "is a worker's answer, and is rejected";
+
     if (wrong != NULL) world_violated(audit->m->world, "A26: a command on n%u %s", audit->m->i + 1, wrong);
 }
 
@@ -340,11 +372,12 @@ static void audit_count(const struct audit *audit, const struct pb_usage *after)
     const struct audit_command *c = &audit->command;
     struct world *world = audit->m->world;
     uint64_t *counts = world->counts;
-    counts[COUNT_WAITED] += after->waiting_messages > c->usage.waiting_messages;
-    counts[COUNT_PASSED_QUOTA] += c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota;
-    counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
-    counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;
-    counts[COUNT_SENT_AGAIN] += c->kind == AUDIT_AGAIN && c->code == 0;
+    if (after->waiting_messages > c->usage.waiting_messages) counts[COUNT_WAITED]++;
+    if (c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota) counts[COUNT_PASSED_QUOTA]++;
+    if (c->kind == AUDIT_TICK && after->bytes / 2 > after->quota) counts[COUNT_HELD_TICKS]++;
+    if (after->failed_jobs > c->usage.failed_jobs) counts[COUNT_FAILED_JOBS]++;
+    if (c->kind == AUDIT_AGAIN && c->code == 0) counts[COUNT_SENT_AGAIN]++;
+
     world->audit.has_accounts = true;
     world->audit.is_drained |=
         after->quota == AUDIT_QUOTA_LAST && after->waiting_messages == 0 && after->pending_replies == 0;
@@ -352,15 +385,16 @@ static void audit_count(const struct audit *audit, const struct pb_usage *after)
 
 static void audit_end_for_accounts(struct audit *audit, const struct pb_usage *after)
 {
-    enum {
-        AMPLE = 1000
-    }; /* with more turns and fewer waiting messages, a tick has the budget for all its work (Y12) */
+    /* With more turns and fewer waiting messages than this, a tick has the budget for all its work (Y12). */
+    enum { AMPLE = 1000 };
     const struct audit_command *c = &audit->command;
+
     audit_check_quota(audit, after);
     if (c->is_first) audit_count(audit, after);
     if (c->kind == AUDIT_TICK && after->turns > AMPLE && c->usage.waiting_messages < AMPLE &&
         after->bytes / 2 <= after->quota)
         audit->tick_ns = c->time_ns;
+
     if (c->is_first)
         transfers_end(audit, (int64_t)after->pending_replies,
                       audit->m->world->counts[COUNT_TICKS_AFTER_SKIP] == 0 ? audit->tick_ns : 0);
@@ -370,6 +404,9 @@ void audit_end(struct audit *audit)
 {
     if (!audit->command.is_open) return;
     const struct pb_usage after = audit_read_usage(audit);
-    (audit_is_of(audit, AUDIT_LOCKS) ? notes_end : audit_end_for_accounts)(audit, &after);
+    if (audit_is_of(audit, AUDIT_LOCKS))
+        notes_end(audit, &after);
+    else
+        audit_end_for_accounts(audit, &after);
     audit->command = (struct audit_command){0};
 }

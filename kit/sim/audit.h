@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.h - checks machines/accounts.c and machines/locks.c through their queries. Does nothing for other machines.
- * The witness calls these functions between commands, when the machine's state is complete. */
+/* audit.h - checks tests/model/sim/machines/accounts.c and tests/model/sim/machines/locks.c through their queries.
+ * Does nothing for other state machines.
+ * The witness calls these functions between commands, when the state machine's state is complete. */
 #ifndef LOCKSTEP_KIT_SIM_AUDIT_H
 #define LOCKSTEP_KIT_SIM_AUDIT_H
 
@@ -25,7 +26,7 @@ struct audit {
     /* The command under way. */
     struct audit_command {
         bool is_open, is_first; /* is_first: no other replica has applied the command */
-        enum { AUDIT_TICK, AUDIT_MESSAGE, AUDIT_CONFIGURE, AUDIT_ANSWER, AUDIT_AGAIN, AUDIT_OTHER } kind;
+        enum audit_kind { AUDIT_TICK, AUDIT_MESSAGE, AUDIT_CONFIGURE, AUDIT_ANSWER, AUDIT_AGAIN, AUDIT_OTHER } kind;
         uint32_t method; /* enum pb_kind */
         log_position position;
         uint64_t time_ns;
@@ -39,30 +40,34 @@ struct audit {
     struct lockstep_command marked;
 };
 
-/* The machine gets this command next. Returns the money that the command deletes at an operator's request. A timer
- * or a job of the locks counts as a cent.
- * counts  the machine must agree with the truth */
+/* The state machine gets this command next. Returns the money that the command deletes at an operator's request. A
+ * timer or a job of the locks counts as a cent.
+ * counts  the state machine must agree with the truth */
 int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts);
-/* The command as the machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter is sent again.
- * The term is 0 if the locks may crash in this tick. A replay may lack that mark, so no state may depend on its field. */
+/* The command as the state machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter
+ * is sent again.
+ * The term is 0 if the locks may crash in this tick. A replay may lack that mark, so no state may depend on its
+ * field. */
 const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command);
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content);
 void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count);
 /* The command is applied. */
 void audit_end(struct audit *audit);
-/* Look at the whole state. dropped_cents: the sum of audit_begin() over all commands. is_converted: by an upgrade, just now. */
+/* Look at the whole state. dropped_cents: the sum of audit_begin() over all commands. is_converted: by an upgrade,
+ * just now. */
 void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted);
 
 /* --- for transfers.c, lists.c and notes.c --- */
 
-/* Tolerates no refusal. `request` and `ret` are the structs of the method's messages. The response is valid until the next query. */
+/* Tolerates no rejection. `request` and `ret` are the structs of the method's messages. The response is valid until
+ * the next query. */
 void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret);
 struct pb_usage audit_read_usage(const struct audit *audit);
 /* Whether the command under way has changed the state, or has had an event. */
 bool audit_has_effect(const struct audit *audit);
 
-/* Ask the machine under the clients' name, in the notation. The reply is valid until the next query.
- * audit_ask() tolerates no refusal. */
+/* Ask the state machine under the clients' name, in the notation. The reply is valid until the next query.
+ * audit_ask() tolerates no rejection. */
 char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code);
 char *audit_ask(const struct audit *audit, const char *query);
 /* The number after the label; 0 if the line has no such label. */
@@ -70,14 +75,15 @@ int64_t audit_number_after(const char *line, const char *label);
 bool audit_has_start(const char *text, const char *start);
 
 /* Both only for the first replica that applies a command.
- * pending  the machine's count of pending replies after the command
+ * pending  the state machine's count of pending replies after the command
  * due_ns   no pending reply may have an earlier deadline */
 void transfers_event(struct audit *audit, const char *name, const char *line);
 void transfers_end(const struct audit *audit, int64_t pending, uint64_t due_ns);
 
 void lists_check(const struct audit *audit, log_position position);
 
-/* For the locks, in place of the checks of the accounts. Only the first replica that applies a command reports its events. */
+/* For the locks, in place of the checks of the accounts. Only the first replica that applies a command reports its
+ * events. */
 void notes_check(const struct audit *audit, int64_t dropped_count);
 void notes_event(const struct audit *audit, const char *name, const char *line);
 void notes_end(struct audit *audit, const struct pb_usage *after);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* checks.c - the rules that must hold after every step, under any faults. README.md words them in full.
+/* checks.c - the rules that must hold after every step, under any faults. README.md defines them in full.
  *   A1        one leader a term
  *   A2 to A5  logs match, and committed entries stay committed
  *   A6, A7    votes, terms and durable entries survive crashes
@@ -74,6 +74,7 @@ struct map {
     uint64_t capacity, used;
 };
 
+/* Everything that any node has ever held, committed, applied or promised. Survives the nodes' crashes. */
 struct truth {
     struct array heads; /* uint32_t by index: newest entry_seen of the index, + 1 */
     struct array seen;  /* struct entry_seen */
@@ -111,9 +112,11 @@ static void *item(struct array *array, uint64_t i, size_t bytes)
 }
 #define ITEM(array, i, type) ((type *)item(&(array), (i), sizeof(type)))
 
+/* The value for a key, inserted as 0 if absent. The pointer is valid until the next call. */
 static uint64_t *map_find(struct map *map, uint64_t key)
 {
     if (key == 0) key = 1;
+
     if (2 * map->used >= map->capacity) {
         struct map old = *map;
         map->capacity = old.capacity == 0 ? 1024 : 2 * old.capacity;
@@ -124,6 +127,7 @@ static uint64_t *map_find(struct map *map, uint64_t key)
             if (old.pairs[i].key != 0) *map_find(map, old.pairs[i].key) = old.pairs[i].value;
         free(old.pairs);
     }
+
     uint64_t at = key & (map->capacity - 1);
     while (map->pairs[at].key != 0 && map->pairs[at].key != key) at = (at + 1) & (map->capacity - 1);
     if (map->pairs[at].key == 0) map->used++;
@@ -171,6 +175,7 @@ static bool entry_of(const struct member *m, raft_index index, raft_term *ret_te
         *ret_crc = slot.header_crc;
         return true;
     }
+
     size_t bytes;
     struct entry_header header;
     const uint8_t *stored = sim_kv_value(m->host.kv, TABLE_ENTRIES, index, &bytes);
@@ -180,25 +185,29 @@ static bool entry_of(const struct member *m, raft_index index, raft_term *ret_te
     return true;
 }
 
-/* Check A2 for one entry. Returns true if lower entries need no check: this entry is gone or was seen here before. */
+/* Check log matching for one entry (A2). Returns true if earlier entries need no check, because this entry is
+ * compacted or was seen on this node before: each checksum covers the previous entry. */
 static bool note_entry(struct member *m, raft_index index)
 {
     struct truth *truth = m->world->truth;
     raft_term term;
     uint32_t crc;
     if (!entry_of(m, index, &term, &crc)) return true;
+
     uint32_t *chain = ITEM(truth->chain[m->i], index, uint32_t);
     if (*chain == crc) return true;
     *chain = crc;
+
     uint32_t *head = ITEM(truth->heads, index, uint32_t);
     for (uint32_t at = *head; at != 0; at = ITEM(truth->seen, at - 1, struct entry_seen)->next) {
         const struct entry_seen *seen = ITEM(truth->seen, at - 1, struct entry_seen);
         if (seen->term != term) continue;
         if (seen->crc != crc)
-            world_violated(m->world, "A2: n%u holds entry %llu of term %llu as %08x, somebody else as %08x", m->i + 1,
+            world_violated(m->world, "A2: n%u holds entry %llu of term %llu as %08x, another node as %08x", m->i + 1,
                            (unsigned long long)index, (unsigned long long)term, crc, seen->crc);
         return false;
     }
+
     *ITEM(truth->seen, truth->seen_count, struct entry_seen) =
         (struct entry_seen){.term = term, .crc = crc, .next = *head};
     *head = ++truth->seen_count;
@@ -208,19 +217,21 @@ static bool note_entry(struct member *m, raft_index index)
 static void note_log(struct member *m)
 {
     raft_index last = raft_last_index(m->host.node->raft);
-    for (raft_index index = last; index > 0 && !note_entry(m, index); index--) {
-    }
+    for (raft_index index = last; index > 0; index--)
+        if (note_entry(m, index)) break;
+
     /* The entries above `last` are gone. Forget them, so that new entries at those indexes are checked again. */
     raft_index *chain_last = &m->world->truth->chain_last[m->i];
     for (; *chain_last > last; (*chain_last)--) *ITEM(m->world->truth->chain[m->i], *chain_last, uint32_t) = 0;
     *chain_last = last;
+
     if (last < m->seen.last) trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_TRUNCATE, last, m->seen.last);
     if (raft_is_leader(m->host.node->raft)) clocks_check_leader(m, last > m->seen.last);
     m->seen.last = last;
     m->seen.next_position = ring_last(m->host.node->ring).next_position;
 }
 
-/* A9: whether node m reports the committed entry `index` as durable. If the node is down, its last report counts. */
+/* Whether node m reports the committed entry `index` as durable (A9). If the node is down, its last report counts. */
 static bool holds_durably(const struct member *m, raft_index index, uint32_t crc)
 {
     bool is_up = m->host.node != NULL && m->host.node->raft != NULL;
@@ -252,12 +263,14 @@ static void note_machine_change(struct member *m, raft_index index)
     struct configuration configuration;
     const uint8_t *entry = checks_entry(m, index, &header);
     if (header.type != ENTRY_CONFIGURATION) return;
+
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
     machine_changes_check_level(m->world, &configuration);
     if (configuration.machine.newest.index == index) machine_changes_commit(m, &configuration.machine);
 }
 
+/* A node has committed this entry. All nodes must commit the same entry at an index (A3). */
 static void note_commit(struct member *m, raft_index index)
 {
     struct world *world = m->world;
@@ -267,6 +280,7 @@ static void note_commit(struct member *m, raft_index index)
     struct entry_committed *committed = ITEM(truth->committed, index, struct entry_committed);
     uint32_t *chain = ITEM(truth->chain[m->i], index, uint32_t);
     if (index <= truth->committed_last && *chain == committed->crc) return;
+
     if (!entry_of(m, index, &term, &crc)) {
         if (index > truth->committed_last || index > base_of(m))
             world_violated(world, "A3: n%u commits entry %llu and does not hold it", m->i + 1,
@@ -274,6 +288,7 @@ static void note_commit(struct member *m, raft_index index)
         *chain = committed->crc; /* the installed snapshot covers the entry */
         return;
     }
+
     if (index <= truth->committed_last) {
         if (committed->crc != crc || committed->term != term)
             world_violated(world,
@@ -282,12 +297,15 @@ static void note_commit(struct member *m, raft_index index)
                            (unsigned long long)committed->term, committed->crc);
         return;
     }
+
+    /* This node is the first to commit the entry, and so defines the truth. */
     lk_assert(index == truth->committed_last + 1);
     truth->committed_last = index;
     uint32_t observed = *ITEM(truth->observed, index, uint32_t);
     if (observed != 0 && observed != crc)
         world_violated(world, "A11: an observer was shown another entry %llu, %08x, than is committed, %08x",
                        (unsigned long long)index, observed, crc);
+
     *committed =
         (struct entry_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
     trace_event(&world->trace, world->now_ns, m->i, TRACE_COMMIT, index, term, crc);
@@ -315,6 +333,7 @@ static bool is_majority(const struct world *world, const struct raft_configurati
         bool gone = c->members[i].id == world->lost;
         bool lost = has == holds_durably && gone;
         bool yes = lost || (m != NULL && has(m, index, crc));
+
         uint8_t role = c->members[i].role;
         bool votes_before = role == RAFT_VOTER || role == RAFT_OUTGOING || role == RAFT_LEAVING;
         bool votes_after = role == RAFT_VOTER || role == RAFT_INCOMING;
@@ -331,6 +350,7 @@ static void check_majority(struct member *m, raft_index index)
     struct world *world = m->world;
     struct raft_configuration now, committed;
     if (!raft_is_leader(m->host.node->raft)) return; /* only a leader commits by counting acks */
+
     uint32_t crc = ITEM(world->truth->committed, index, struct entry_committed)->crc;
     raft_configuration_read(m->host.node->raft, false, &now);
     raft_configuration_read(m->host.node->raft, true, &committed); /* `now` may be newer than the commit */
@@ -379,6 +399,7 @@ static bool configuration_next(const struct world *world, unsigned *at, struct r
             *ret = world->truth->configuration;
             return true;
         }
+
         const struct member *m = &world->members[i - 1];
         if (checks_role(world, i - 1) == 0) continue;
         if (m->host.node != NULL && m->host.node->raft != NULL)
@@ -423,6 +444,7 @@ static void note_commits(struct member *m)
         world_violated(m->world, "A5: n%u's commit falls from %llu to %llu", m->i + 1,
                        (unsigned long long)m->seen.commit, (unsigned long long)commit);
     if (commit == m->seen.commit) return;
+
     bool news = commit > m->world->truth->committed_last;
     for (raft_index index = m->seen.commit + 1; index <= commit; index++) note_commit(m, index);
     m->seen.commit = commit;
@@ -431,6 +453,13 @@ static void note_commits(struct member *m)
 }
 
 /* --- roles ---------------------------------------------------------------------------------------------------- */
+
+/* Whether this entry of the member's log is corrupt now, and cannot be read. */
+static bool rot_hides_entry(const struct member *m, raft_index index)
+{
+    const struct rot *rot = &m->world->rot;
+    return rot->on && rot->i == m->i && rot->where == ROT_ENTRY && rot->number == index;
+}
 
 static void note_role(struct member *m)
 {
@@ -441,19 +470,25 @@ static void note_role(struct member *m)
         world_violated(world, "A6: n%u's term falls from %llu to %llu", m->i + 1, (unsigned long long)m->seen.term,
                        (unsigned long long)term);
     m->seen.term = term;
+
     if (!raft_is_leader(m->host.node->raft) || m->seen.role_term == term) return;
     m->seen.role_term = term;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ROLE, RAFT_LEADER, term);
+
     raft_member *leader = ITEM(truth->leaders, term, raft_member);
     if (*leader != 0 && *leader != m->id)
         world_violated(world, "A1: n%u leads term %llu, as %016llx does", m->i + 1, (unsigned long long)term,
                        (unsigned long long)*leader);
     *leader = m->id;
+
+    /* A new leader must hold every entry that was committed in an earlier term (A4). By log matching, checking the
+     * newest of those entries is enough. */
     raft_index index = truth->committed_last;
     while (index > 0 && ITEM(truth->committed, index, struct entry_committed)->leader_term >= term) index--;
     if (index == 0) return;
     raft_term held_term;
     uint32_t held;
+
     if (index <= base_of(m)) return;
     bool holds = raft_last_index(m->host.node->raft) >= index;
     if (holds && !rot_hides_entry(m, index))
@@ -472,13 +507,16 @@ void checks_dies(struct member *m)
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
     note_log(m); /* record the node's last entries in chain[] */
+
     m->died_term = status.term;
     m->lost_skip_promise |= m->host.node->skip_promise.at.index != 0;
     m->died_durable = status.durable_index;
     raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
+
     struct raft_configuration committed;
     raft_configuration_read(m->host.node->raft, true, &committed);
     m->died_alone_on_disk = committed.count < 2 && status.configuration_index > status.durable_index;
+
     /* A leader has promised all durable entries. A follower has promised only those that the leader validated. */
     m->died_promised = status.durable_index;
     if (status.role != RAFT_LEADER && status.validated_index < m->died_promised)
@@ -504,9 +542,11 @@ void checks_wiped(struct member *m)
         free(arrays[i]->items);
         *arrays[i] = (struct array){0};
     }
+
     truth->said[m->i] = 0;
     truth->chain_last[m->i] = 0;
     m->world->lease_promises[m->i] = (struct lease_promise){0};
+
     m->died_term = 0;
     m->died_durable = m->died_promised = 0;
     m->died_configuration.count = 0;
@@ -524,6 +564,7 @@ void checks_forget_from(struct world *world, log_position position)
             ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
         *applied = (struct command_applied){0};
     }
+
     transfers_forget_from(world, position);
     free(truth->queries.pairs);
     truth->queries = (struct map){0};
@@ -535,6 +576,7 @@ void checks_new_incarnation(struct member *m)
     struct truth *truth = m->world->truth;
     raft_index kept = committed_here(m);
     raft_index survivor_last = truth->chain_last[m->i];
+
     for (raft_index i = 1; i <= kept; i++) ITEM(truth->committed, i, struct entry_committed)->leader_term = 0;
     for (raft_index i = kept + 1; i < truth->heads.capacity; i++) *ITEM(truth->heads, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->observed_last; i++) *ITEM(truth->observed, i, uint32_t) = 0;
@@ -542,6 +584,7 @@ void checks_new_incarnation(struct member *m)
     truth->committed_last = kept;
     if (truth->observed_last > kept) truth->observed_last = kept;
     if (truth->chain_last[m->i] > kept) truth->chain_last[m->i] = kept;
+
     log_position last = truth->applied_last;
     for (; last > 0; last--) {
         const struct command_applied *applied = ITEM(truth->applied, last, struct command_applied);
@@ -549,6 +592,7 @@ void checks_new_incarnation(struct member *m)
     }
     checks_forget_from(m->world, last + 1);
     machine_changes_new_incarnation(m->world, kept, survivor_last);
+
     struct array *forgotten[] = {&truth->leaders, &truth->votes[m->i]};
     for (unsigned i = 0; i < 2; i++) {
         free(forgotten[i]->items);
@@ -559,6 +603,7 @@ void checks_new_incarnation(struct member *m)
     memset(m->world->lease_rounds, 0, sizeof m->world->lease_rounds);
     memset(m->world->lease_promises, 0, sizeof m->world->lease_promises);
     memset(m->world->transfer_terms, 0, sizeof m->world->transfer_terms);
+
     truth->said[m->i] = 0;
     truth->configuration = (struct raft_configuration){.count = 1, .members = {{.id = m->id, .role = RAFT_VOTER}}};
     m->died_configuration = truth->configuration;
@@ -568,7 +613,7 @@ void checks_new_incarnation(struct member *m)
 }
 
 /* Check A6 and A7 when the node's log opens: at a start, at bootstrap, or after peers have repaired corruption. */
-static void check_memory(struct member *m)
+static void check_persistent_state(struct member *m)
 {
     struct world *world = m->world;
     struct truth *truth = world->truth;
@@ -576,15 +621,18 @@ static void check_memory(struct member *m)
     raft_status_read(m->host.node->raft, &status);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_START, boot_counter(m->host.node->boot), status.term,
                 status.last_index, status.commit);
+
     if (status.term < truth->said[m->i])
         world_violated(world, "A6: n%u starts in term %llu and has spoken in term %llu", m->i + 1,
                        (unsigned long long)status.term, (unsigned long long)truth->said[m->i]);
     raft_member *vote = ITEM(truth->votes[m->i], status.term, raft_member);
     if (*vote != 0 && *vote != status.vote)
         world_violated(world, "A6: n%u has forgotten its vote of term %llu", m->i + 1, (unsigned long long)status.term);
+
     if (status.term == m->died_term && status.last_index < m->died_promised)
         world_violated(world, "A7: n%u starts with entry %llu as its last and had promised %llu", m->i + 1,
                        (unsigned long long)status.last_index, (unsigned long long)m->died_promised);
+
     raft_index index = committed_here(m);
     if (index <= status.base_index) index = 0; /* compacted */
     raft_term term;
@@ -605,19 +653,36 @@ static void check_cluster(struct member *m)
                        (unsigned long long)id, (unsigned long long)truth->cluster_id);
 }
 
-void checks_turned(struct member *m)
+/* The member's node is operational. If its files were corrupted before the start, the node has overcome that. */
+static void rot_survived(struct member *m)
+{
+    struct world *world = m->world;
+    if (!world->rot.on || world->rot.i != m->i) return;
+    if (world->rot.runs && world->rot.starts == m->starts) return; /* the corruption may still be unnoticed */
+
+    world->rot.on = false;
+    world->repaired += node_repair_count(&m->host.node->membership);
+}
+
+void checks_after_iteration(struct member *m)
 {
     struct truth *truth = m->world->truth;
     if (m->host.node->raft == NULL) return; /* the node is not bootstrapped, or the log is not open */
-    if (!m->seen.operational) check_cluster(m);
-    if (!m->seen.operational) check_memory(m);
+
+    if (!m->seen.operational) {
+        check_cluster(m);
+        check_persistent_state(m);
+    }
     m->seen.operational = true;
     rot_survived(m);
+
     note_log(m);
     note_role(m);
     note_commits(m);
+
     if (m->host.node->counters.state_differs != 0) machine_changes_check_alarm(m);
     machine_changes_check_replay(m);
+
     m->world->counts[COUNT_STATE_TRANSFERS] += m->host.node->counters.state_transfers - m->seen.state_transfers;
     m->seen.state_transfers = m->host.node->counters.state_transfers;
     if (truth->iterations++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
@@ -627,10 +692,10 @@ void checks_started(struct member *m)
 {
     struct world *world = m->world;
     if (m->id == 0) m->id = m->host.node->identity.member_id;
-    if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
+    if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has lost its member id", m->i + 1);
     if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(&m->host.node->membership))
         world_violated(world, "A7: n%u has forgotten its bootstrap record", m->i + 1);
-    checks_turned(m);
+    checks_after_iteration(m);
 }
 
 /* --- messages ------------------------------------------------------------------------------------------------- */
@@ -653,6 +718,7 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
                        (unsigned long long)*said);
     *said = message->term;
     leases_said(world, from, message);
+
     switch (message->type) {
     case RAFT_REQUEST_VOTE:
     case RAFT_PRE_VOTE:
@@ -687,6 +753,7 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
 
 void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send)
 {
+    /* Hash the whole message into the trace, so that any nondeterminism in the bytes changes the run's hash. */
     uint64_t hash = 0, bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->entries_bytes;
     if (send->body_bytes > 0) hash = trace_hash(hash, send->body, send->body_bytes);
     if (send->more_bytes > 0) hash = trace_hash(hash, send->more, send->more_bytes);
@@ -694,6 +761,7 @@ void checks_sent(struct world *world, unsigned from, unsigned to, const struct t
         hash = trace_hash(hash, ring_at(world->members[from].host.node->ring, send->ring_from), send->ring_bytes);
     for (size_t done = 0, i = 0; done < send->entries_bytes; done += send->entries[i++].iov_len)
         hash = trace_hash(hash, send->entries[i].iov_base, send->entries[i].iov_len);
+
     if (send->type == MESSAGE_RAFT)
         note_message(world, from, to, send->raft, hash);
     else
@@ -708,7 +776,7 @@ static struct said *said_between(struct world *world, raft_member from, raft_mem
     return a == NULL || b == NULL ? NULL : &world->truth->told[a->i][b->i]; /* NULL: a member's directory is gone */
 }
 
-static void raise(uint64_t *mark, uint64_t to)
+static void mark_raise(uint64_t *mark, uint64_t to)
 {
     if (*mark < to) *mark = to;
 }
@@ -718,7 +786,7 @@ static void note_round(struct member *m, const struct raft_message *message, uin
     struct asked *asked = &m->world->truth->asked[m->i];
     if (asked->from != message->from || asked->term != message->term)
         *asked = (struct asked){.from = message->from, .term = message->term};
-    raise(&asked->round, round);
+    mark_raise(&asked->round, round);
 }
 
 void checks_said(struct member *m, const struct raft_message *message)
@@ -727,21 +795,23 @@ void checks_said(struct member *m, const struct raft_message *message)
     leases_said(m->world, m->i, message);
     if (message->type == RAFT_APPEND_ENTRIES) note_round(m, message, message->as.append.round);
     if (message->type == RAFT_HEARTBEAT) note_round(m, message, message->as.heartbeat.round);
+
     if (message->type != RAFT_APPEND_ENTRIES_RESPONSE || said == NULL) return;
     if (said->from != message->from || said->to != message->to || said->term != message->term)
         *said = (struct said){.from = message->from, .to = message->to, .term = message->term};
-    raise(&said->durable, message->as.ack.durable_index);
-    raise(&said->validated, message->as.ack.validated_index);
-    raise(&said->round, message->as.ack.round);
+    mark_raise(&said->durable, message->as.ack.durable_index);
+    mark_raise(&said->validated, message->as.ack.validated_index);
+    mark_raise(&said->round, message->as.ack.round);
 }
 
-/* A10: a pulled entry must be whole, and must have been seen in a node's log. */
+/* A pulled entry must be whole, and must have been seen in a node's log (A10). */
 static void check_pulled_entry(struct member *m, const struct entry_header *header, const uint8_t *entry)
 {
     struct truth *truth = m->world->truth;
     if (entry_body_check(entry, header) != 0)
         world_violated(m->world, "A10: n%u pulls entry %llu, and its body is corrupt", m->i + 1,
                        (unsigned long long)header->index);
+
     for (uint32_t at = *ITEM(truth->heads, header->index, uint32_t); at != 0;) {
         const struct entry_seen *seen = ITEM(truth->seen, at - 1, struct entry_seen);
         if (seen->term == header->term && seen->crc == header->header_crc) return;
@@ -760,19 +830,21 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
         struct entry_header header;
         int rc = entry_header_read(message->body + at, message->body_bytes - at, &header);
         if (rc != 0 || header.bytes > message->body_bytes - at || header.index != index + 1)
-            world_violated(m->world, "A10: n%u pulls nonsense after entry %llu", m->i + 1, (unsigned long long)index);
+            world_violated(m->world, "A10: n%u pulls invalid data after entry %llu", m->i + 1,
+                           (unsigned long long)index);
         check_pulled_entry(m, &header, message->body + at);
         hash = header.header_crc;
         index = header.index;
         at += header.bytes;
     }
+
     if (index != append->last_index || index == append->prev_log_index)
         world_violated(m->world, "A10: n%u pulls entries up to %llu, and is told %llu", m->i + 1,
                        (unsigned long long)index, (unsigned long long)append->last_index);
     return hash;
 }
 
-/* A10: the ack must have been given to this leader in this term. An ack from an older term may still arrive, but the
+/* The ack must have been given to this leader in this term (A10). An ack from an older term may still arrive, but the
  * record of that term is gone, so the ack is not checked. */
 static void check_page_ack(struct member *m, const struct raft_message *message)
 {
@@ -781,6 +853,7 @@ static void check_page_ack(struct member *m, const struct raft_message *message)
     struct said said = {0};
     if (newest == NULL || newest->term > message->term) return;
     if (newest->from == message->from && newest->to == message->to && newest->term == message->term) said = *newest;
+
     if (ack->durable_index > said.durable || ack->validated_index > said.validated || ack->round > said.round)
         world_violated(m->world, "A10: n%u counts an ack of term %llu that was never given", m->i + 1,
                        (unsigned long long)message->term);
@@ -805,8 +878,10 @@ void checks_shared(struct member *m, const struct transport_message *received)
     const struct raft_append_entries_response *ack = &message->as.ack;
     const struct member *from = member_of(world, message->from);
     unsigned i = from == NULL ? TRACE_WORLD : from->i;
+
     if (message->to != m->id || message->from != received->member_id)
         world_violated(world, "A10: n%u finds a message in memory that is not for it", m->i + 1);
+
     bool is_up = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
     /* A running process's ring shows the current role. A dead process's ring keeps the old role, even after a
      * restart. */
@@ -814,12 +889,15 @@ void checks_shared(struct member *m, const struct transport_message *received)
         (!raft_is_leader(from->host.node->raft) || raft_current_term(from->host.node->raft) != message->term))
         world_violated(world, "A10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
                        (unsigned long long)message->term);
+
     if (*ITEM(world->truth->leaders, message->term, raft_member) !=
         (message->type == RAFT_APPEND_ENTRIES_RESPONSE ? message->to : message->from))
         world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
+
     /* A client's request can seal a full entry before the leader's iteration, so record the leader's log now. */
     if (is_up) note_log(&world->members[i]);
+
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:
         trace_event(&world->trace, world->now_ns, m->i, TRACE_PULL, i, message->term, append->prev_log_index,
@@ -854,17 +932,18 @@ uint64_t checks_command_hash(uint32_t kind, uint64_t session, uint64_t seq, cons
     return trace_hash(trace_hash(0, head, sizeof head), payload, payload_bytes);
 }
 
-/* A machine is not given session commands or repeats. Every node must skip the same positions. */
+/* A state machine is not given session commands or repeats. Every node must skip the same positions. */
 void checks_skipped(struct member *m, log_position last, log_position next)
 {
     struct truth *truth = m->world->truth;
     if (next <= last)
-        world_violated(m->world, "A8: n%u's machine is given position %llu after %llu", m->i + 1,
+        world_violated(m->world, "A8: n%u's state machine is given position %llu after %llu", m->i + 1,
                        (unsigned long long)next, (unsigned long long)last);
+
     for (log_position position = last + 1; position < next && position <= truth->applied_last; position++)
         if (ITEM(truth->applied, position, struct command_applied)->there)
-            world_violated(m->world, "A8: n%u's machine is not given position %llu, which others applied", m->i + 1,
-                           (unsigned long long)position);
+            world_violated(m->world, "A8: n%u's state machine is not given position %llu, which others applied",
+                           m->i + 1, (unsigned long long)position);
 }
 
 bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before)
@@ -883,23 +962,25 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change)
     *map_find(&world->truth->attempts, payload_hash) = (uint64_t)left;
 }
 
-/* A18, for a tick that no machine has applied before. */
+/* A tick may report a skip only if the previous tick was skipped (A18). Called for the first replica only. */
 static void check_tick(struct world *world, const struct lockstep_command *tick)
 {
     world->counts[tick->kind == LOCKSTEP_TICK ? COUNT_TICKS : COUNT_TICKS_AFTER_SKIP]++;
     if (tick->kind == LOCKSTEP_TICK) return;
+
     for (log_position position = tick->position - 1; !machine_changes_skip_position(world, position); position--)
         if (position == 0 || ITEM(world->truth->applied, position, struct command_applied)->is_tick)
             world_violated(world, "A18: the tick at position %llu tells of a skip, and the tick before was not skipped",
                            (unsigned long long)tick->position);
 }
 
-/* Y33: whether this is a very late copy of a message whose idempotency key the entities may have forgotten. */
+/* Whether this is a very late copy of a message whose idempotency key the entities may have forgotten (Y33). */
 static bool key_may_be_forgotten(const struct world *world, const struct lockstep_command *command,
                                  uint64_t payload_hash)
 {
     if (!workload_has_transfers(world->workload) || !session_is_key(command->session) || command->kind == COMMAND_CALL)
         return false;
+
     for (log_position position = command->position - 1; position > 0; position--) {
         const struct command_applied *first = ITEM(world->truth->applied, position, struct command_applied);
         if (first->there && first->payload_hash == payload_hash)
@@ -914,9 +995,10 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
     struct world *world = m->world;
     struct truth *truth = world->truth;
     if (outcome == LOCKSTEP_FATAL || outcome == LOCKSTEP_POISON)
-        world_violated(world, "n%u's machine says FATAL or POISON at position %llu: %.*s", m->i + 1,
+        world_violated(world, "n%u's state machine says FATAL or POISON at position %llu: %.*s", m->i + 1,
                        (unsigned long long)command->position, reply_bytes < 200 ? (int)reply_bytes : 200,
                        reply != NULL ? (const char *)reply : "");
+
     uint64_t payload_hash =
         checks_command_hash(command->kind, command->session, command->seq, command->payload, command->payload_bytes);
     uint64_t head[5] = {command->index, command->term, command->time_ns, command->session, command->seq};
@@ -929,6 +1011,7 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
         .there = true,
         .is_tick = command_is_tick(command->kind),
     };
+
     log_position position = command->position;
     struct command_applied *applied = ITEM(truth->applied, position, struct command_applied);
     if (position <= truth->applied_last) {
@@ -939,22 +1022,29 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
             world_violated(world, "A8: n%u applies another command at position %llu than others did", m->i + 1,
                            (unsigned long long)position);
         if (applied->reply_hash != here.reply_hash)
-            world_violated(world,
-                           "A8: n%u's machine replies otherwise at position %llu (entry %llu) than others did: is it "
-                           "deterministic? Its reply has %zu bytes: %.*s",
-                           m->i + 1, (unsigned long long)position, (unsigned long long)command->index, reply_bytes,
-                           reply_bytes < 200 ? (int)reply_bytes : 200, reply != NULL ? (const char *)reply : "");
+            world_violated(
+                world,
+                "A8: n%u's state machine replies differently at position %llu (entry %llu) than others did: is it "
+                "deterministic? Its reply has %zu bytes: %.*s",
+                m->i + 1, (unsigned long long)position, (unsigned long long)command->index, reply_bytes,
+                reply_bytes < 200 ? (int)reply_bytes : 200, reply != NULL ? (const char *)reply : "");
         return;
     }
+
+    /* The first replica to apply a position defines the truth for the others. */
     truth->applied_last = position;
     *applied = here;
     if (here.is_tick) check_tick(world, command);
-    int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash) - !here.is_tick; /* no client asks for a tick */
+
+    /* Each applied command uses up one client attempt. No client sends a tick. */
+    int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash);
+    if (!here.is_tick) left--;
     if (left < 0 && key_may_be_forgotten(world, command, payload_hash)) left = 0;
     if (left < 0)
         world_violated(world, "A8: the command at position %llu was never asked for, or is in the log too often",
                        (unsigned long long)position);
     *map_find(&truth->attempts, payload_hash) = (uint64_t)left;
+
     trace_event(&world->trace, world->now_ns, m->i, TRACE_APPLY, position, command->index, here.reply_hash);
 }
 
@@ -963,7 +1053,8 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
 static void check_observed_command(struct world *world, const struct lockstep_tail_record *record)
 {
     const struct command_applied *applied = ITEM(world->truth->applied, record->position, struct command_applied);
-    if (!applied->there) return; /* not applied yet, or not a command for the machine */
+    if (!applied->there) return; /* not applied yet, or not a command for the state machine */
+
     uint64_t hash =
         checks_command_hash(record->kind, record->session, record->seq, record->payload, record->payload_bytes);
     uint64_t head[5] = {record->index, record->term, record->time_ns, record->session, record->seq};
@@ -978,6 +1069,7 @@ void checks_observed(const struct member *m, struct world *world, const struct l
     struct truth *truth = world->truth;
     raft_index index = record->index;
     check_observed_command(world, record);
+
     if (index <= truth->committed_last) {
         const struct entry_committed *committed = ITEM(truth->committed, index, struct entry_committed);
         if (committed->crc != crc || committed->term != record->term)
@@ -985,6 +1077,9 @@ void checks_observed(const struct member *m, struct world *world, const struct l
                            (unsigned long long)index, (unsigned long long)record->term, crc, committed->crc);
         return;
     }
+
+    /* A node may have died just after committing, before the checks saw the commit. Remember the entry, which must
+     * be committed eventually. */
     if (m != NULL)
         world_violated(world, "A11: an observer of n%u is shown entry %llu, which is not committed", m->i + 1,
                        (unsigned long long)index);
@@ -998,6 +1093,7 @@ void checks_observer_gone(const struct member *m, struct world *world, log_posit
     struct storage_status storage = {.base = UINT64_MAX}; /* the core hears of a compaction a little later */
     if (m != NULL && m->host.node->raft != NULL) storage_status_read(m->host.node->storage, &storage);
     bool kept = applied->there && applied->index > storage.base;
+
     if (oldest <= wanted || kept)
         world_violated(world, "A11: an observer hears that position %llu is gone, and %llu the oldest one",
                        (unsigned long long)wanted, (unsigned long long)oldest);
@@ -1025,9 +1121,10 @@ void checks_events(struct member *m, log_position position, struct event_hashes 
 {
     struct command_applied *applied = ITEM(m->world->truth->applied, position, struct command_applied);
     if (applied->has_events && applied->events.of[0] != events.of[0])
-        world_violated(m->world,
-                       "A8: n%u's machine adds other events at position %llu than others did: is it deterministic?",
-                       m->i + 1, (unsigned long long)position);
+        world_violated(
+            m->world,
+            "A8: n%u's state machine adds other events at position %llu than others did: is it deterministic?",
+            m->i + 1, (unsigned long long)position);
     applied->has_events = true;
     applied->events = events;
 }
@@ -1047,7 +1144,7 @@ void checks_state(struct member *m, log_position position, struct lockstep_hash 
         applied->state = hash;
     } else if (applied->state.low != hash.low || applied->state.high != hash.high) {
         world_violated(m->world,
-                       "A8: n%u's machine has another state after position %llu than others had: is it "
+                       "A8: n%u's state machine has another state after position %llu than others had: is it "
                        "deterministic?",
                        m->i + 1, (unsigned long long)position);
     }
@@ -1063,8 +1160,8 @@ void checks_same(struct member *m, log_position position, uint64_t question_hash
 {
     uint64_t *seen = map_find(&m->world->truth->queries, trace_hash(question_hash, &position, sizeof position));
     if (*seen != 0 && *seen != result_hash)
-        world_violated(m->world, "A8: n%u's machine %s after position %llu otherwise than others did", m->i + 1, does,
-                       (unsigned long long)position);
+        world_violated(m->world, "A8: n%u's state machine %s after position %llu differently than others did", m->i + 1,
+                       does, (unsigned long long)position);
     *seen = result_hash;
 }
 
@@ -1074,6 +1171,7 @@ void checks_told(struct world *world, log_position position, raft_index index, u
     struct truth *truth = world->truth;
     if (position == 0 || position > truth->applied_last)
         world_violated(world, "a client is told position %llu, which nobody has applied", (unsigned long long)position);
+
     const struct command_applied *applied = ITEM(truth->applied, position, struct command_applied);
     if (!applied->there || applied->payload_hash != payload_hash || applied->index != index)
         world_violated(world, "a client is told position %llu, which another command has",

@@ -3,10 +3,10 @@
  * An operation is a client's request; a call is one attempt at one node. A call that was surely not appended is retried
  * elsewhere. A call with an unknown outcome ends the operation as unknown, unless the client has a session. Such a
  * client repeats the same seq, at any node, until the outcome is known. An idempotency key serves in the same way.
- * README.md words the rules that are checked here:
+ * README.md defines the rules that are checked here:
  *   L1  each call is answered once, unless the node dies
  *   L2  answers agree with the log
- *   L3  answers respect real-time order and min_index, with any machine
+ *   L3  answers respect real-time order and min_index, with any state machine
  *   L4  with kv, histories are linearizable (linearizable.h)
  *   L10 a session serves only its own client */
 #include <stdio.h>
@@ -35,6 +35,7 @@ struct call {
     uint64_t cluster_id;      /* sent beside min_index; 0 = none */
     unsigned min_incarnation; /* world.incarnations when the client was told of min_index */
     raft_index floor_index;   /* promised by a read's level */
+
     /* The call's result. */
     int error;
     int32_t code;
@@ -68,6 +69,7 @@ static void *grow(void *items, uint32_t count, uint32_t *capacity, size_t bytes)
     return items;
 }
 
+/* From this time on, every linearizable read must see this entry. */
 struct floor {
     uint64_t since_ns;
     raft_index index;
@@ -94,19 +96,14 @@ static raft_index floor_at(const struct world *world, uint64_t at_ns)
 static uint64_t oldest_ns(const struct world *world, const struct call *c)
 {
     uint64_t ns = world->operations[c->operation].what.max_staleness_ns;
-    ns += ns * world->plan.drift_ppm_max / (1000000 - world->plan.drift_ppm_max) + (ns > 0);
+    if (ns > 0) ns += ns * world->plan.drift_ppm_max / (1000000 - world->plan.drift_ppm_max) + 1; /* round up */
     return c->arrived_ns > ns ? c->arrived_ns - ns : 0;
 }
 
-static uint64_t travel(struct world *world)
+static uint64_t client_arrival_ns(struct world *world)
 {
     const struct sim_plan *plan = &world->plan;
     return world->now_ns + random_between(&world->random, plan->delay_ns_min, plan->delay_ns_max);
-}
-
-const char *clients_name(const struct world *world)
-{
-    return world->plan.clients % 2 == 0 ? "billing" : "";
 }
 
 void clients_open(struct world *world)
@@ -145,7 +142,7 @@ bool clients_idle(const struct world *world)
 
 /* --- the client's side ---------------------------------------------------------------------------------------- */
 
-static void rest(struct world *world, struct client *client)
+static void client_rest(struct world *world, struct client *client)
 {
     client->state = CLIENT_RESTS;
     client->due_ns = world->clients_rest
@@ -166,10 +163,11 @@ static bool operation_has_seq(const struct operation *operation)
 }
 
 /* Make one attempt at the node that the client has chosen. */
-static void call(struct world *world, struct client *client)
+static void client_attempt(struct world *world, struct client *client)
 {
     struct operation *operation = &world->operations[client->operation];
     struct member *m = &world->members[client->node];
+
     world->calls = grow(world->calls, world->call_count, &world->call_capacity, sizeof *world->calls);
     client->call = world->call_count++;
     struct call *c = &world->calls[client->call];
@@ -178,31 +176,35 @@ static void call(struct world *world, struct client *client)
     c->node = (uint8_t)client->node;
     c->operation = client->operation;
     c->timeout_ns = world->now_ns + world->plan.client_timeout_ns;
+
     if (operation->what.has_min_index) {
         bool is_old = client->told_incarnation != world->incarnations;
         c->min_index = (is_old ? client->told_index : world->floor_index) + operation->what.entries_ahead;
         c->cluster_id = client->told_cluster_id;
         c->min_incarnation = client->told_incarnation;
     }
+
     if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
         c->state = CALL_ENDED;
         back_off(world, client, true);
         return;
     }
+
     c->state = CALL_TRAVELS;
     operation->travelling++;
     m->calls[m->calls_tail % SIM_CALLS_WAITING_MAX].call = client->call;
-    m->calls[m->calls_tail % SIM_CALLS_WAITING_MAX].due_ns = travel(world);
+    m->calls[m->calls_tail % SIM_CALLS_WAITING_MAX].due_ns = client_arrival_ns(world);
     m->calls_tail++;
     client->state = CLIENT_WAITS;
     client->due_ns = c->timeout_ns;
 }
 
-/* SV11: a key is surely kept only as long as the runner's table has never been full. */
+/* A key is surely kept only as long as the runner's table has never been full (SV11). */
 static void operation_take_key(struct world *world, struct operation *operation)
 {
     uint64_t *count = &world->counts[COUNT_KEYS];
     if (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max) return;
+
     const struct key_id id = key_id_of(NULL, count, sizeof *count);
     ++*count;
     operation->session = id.session;
@@ -210,24 +212,27 @@ static void operation_take_key(struct world *world, struct operation *operation)
     operation->is_repeated = !world->plan.evicts_keys;
 }
 
-/* SV2: make the operation a call of the witness's service, if the command then still fits. */
+/* Make the operation a call of the witness's service, if the command then still fits (SV2). */
 static void operation_make_call(struct world *world, struct operation *operation)
 {
     struct workload_operation *what = &operation->what;
-    const uint32_t head_bytes = (uint32_t)sizeof SIM_APPLY_PATH + workload_has_entities(world->workload);
+    uint32_t head_bytes = (uint32_t)sizeof SIM_APPLY_PATH;
+    if (workload_has_entities(world->workload)) head_bytes++; /* for the kind */
     if (what->query || what->is_of_operator || head_bytes + what->payload_bytes > world->plan.command_bytes_max) return;
     if (what->kind != KIND_PLAIN && !workload_has_entities(world->workload)) return;
+
     what->payload = realloc(what->payload, head_bytes + what->payload_bytes);
     lk_assert(what->payload != NULL);
     memmove(what->payload + head_bytes, what->payload, what->payload_bytes);
     memcpy(what->payload, SIM_APPLY_PATH, sizeof SIM_APPLY_PATH);
     if (workload_has_entities(world->workload)) what->payload[sizeof SIM_APPLY_PATH] = (uint8_t)what->kind;
     what->payload_bytes += head_bytes;
+
     operation->kind = COMMAND_CALL;
     if (!random_chance(&world->random, 1, 4)) operation_take_key(world, operation);
 }
 
-/* Y34: half of the transfers, and a few other commands, have an idempotency key. */
+/* Half of the transfers, and a few other commands, have an idempotency key (Y34). */
 static bool operation_wants_key(struct world *world, const struct workload_operation *what)
 {
     return workload_has_transfers(world->workload) && !what->query && !what->is_of_operator &&
@@ -246,6 +251,7 @@ static void client_begin_operation(struct world *world, struct client *client)
     operation->session_incarnation = client->session_incarnation;
     operation->floor_position = world->floor_position;
     operation->floor_index = world->floor_index;
+
     if (client->has_sessions && client->session == 0) {
         operation->kind = COMMAND_SESSION_OPEN;
     } else if (client->has_sessions && random_chance(&world->random, 1, 16)) {
@@ -254,8 +260,8 @@ static void client_begin_operation(struct world *world, struct client *client)
     } else if (transfers_make_query(world, &operation->what)) {
         operation->kind = KIND_AWAIT_REPLY;
     } else {
-        uint32_t number =
-            client->operation + world->incarnations * WORKLOAD_WINDOW; /* no key of an older incarnation */
+        /* Skip a window in each incarnation, so that no key of an older incarnation is used again. */
+        uint32_t number = client->operation + world->incarnations * WORKLOAD_WINDOW;
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
         operation->kind = (uint16_t)operation->what.kind;
         if (world->plan.has_service && (client - world->clients) % 2 == 0) operation_make_call(world, operation);
@@ -268,10 +274,11 @@ static void client_begin_operation(struct world *world, struct client *client)
             operation->is_repeated = true;
         }
     }
+
     operation->command_hash = checks_command_hash(operation->kind, operation->session, operation->seq,
                                                   operation->what.payload, operation->what.payload_bytes);
     client->give_up_ns = world->now_ns + 3 * world->plan.client_timeout_ns;
-    call(world, client);
+    client_attempt(world, client);
 }
 
 static void payload_free(struct operation *operation)
@@ -287,21 +294,24 @@ static bool is_surely_none(const struct operation *operation)
 }
 
 /* End the client's operation. The effect is known, unknown, or surely none. */
-static void end(struct world *world, struct client *client, bool known, bool none)
+static void client_end_operation(struct world *world, struct client *client, bool known, bool none)
 {
     struct operation *operation = &world->operations[client->operation];
     unsigned number = (unsigned)(client - world->clients);
     trace_event(&world->trace, world->now_ns, TRACE_WORLD, TRACE_OUTCOME, number, client->operation, known);
+
     if (none) operation->what.has_history = false;
     operation->what.seen.called_ns = operation->called_ns;
     operation->what.seen.returned_ns = world->now_ns;
     operation->what.seen.known = false;
     if (operation->kind == COMMAND_SESSION_CLOSE && !none) client->session = 0;
+
     if (known) {
         const struct call *c = &world->calls[client->call];
         client->told_index = c->index;
         client->told_cluster_id = c->told_id;
         client->told_incarnation = c->incarnation;
+
         if (operation->kind == COMMAND_SESSION_OPEN) {
             client->session_incarnation = c->incarnation;
             if (c->reply_bytes != sizeof client->session)
@@ -309,52 +319,61 @@ static void end(struct world *world, struct client *client, bool known, bool non
             memcpy(&client->session, c->reply, sizeof client->session);
             client->seq = 0;
         }
-        world->counts[COUNT_OVER_QUOTA] += c->code == LOCKSTEP_OVER_QUOTA;
+
+        if (c->code == LOCKSTEP_OVER_QUOTA) world->counts[COUNT_OVER_QUOTA]++;
         if (c->code == LOCKSTEP_PENDING && operation->what.is_transfer) transfers_await(world, (const char *)c->reply);
         workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
+
         /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older
          * incarnation and ended in this one enters no history as known. */
         operation->what.seen.known = c->incarnation == operation->incarnation;
         if (operation->what.query && c->incarnation != operation->incarnation) operation->what.has_history = false;
         if (operation->what.consistency == NODE_BOUNDED_STALE) operation->what.seen.called_ns = oldest_ns(world, c);
+
         if (c->incarnation == world->incarnations && c->position > world->floor_position)
             world->floor_position = c->position;
         if (c->incarnation == world->incarnations) client_record_answer(world, c->index);
+
         world->applied_operations++;
-        world->counts[COUNT_CALLS] += operation->kind == COMMAND_CALL;
-        world->counts[COUNT_REPEATED_KEYS] += session_is_key(operation->session) && operation->possible > 1;
+        if (operation->kind == COMMAND_CALL) world->counts[COUNT_CALLS]++;
+        if (session_is_key(operation->session) && operation->possible > 1) world->counts[COUNT_REPEATED_KEYS]++;
+
         /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
         if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
             world->newest_known_call_ns = operation->called_ns;
     }
+
     if (operation->travelling == 0) payload_free(operation);
-    rest(world, client);
+    client_rest(world, client);
 }
 
-static void hear(struct world *world, struct client *client)
+/* An answer has reached the client: finish the operation, or retry. */
+static void client_handle_answer(struct world *world, struct client *client)
 {
     const struct call *c = &world->calls[client->call];
     const struct operation *operation = &world->operations[c->operation];
     bool late = world->now_ns >= client->give_up_ns;
     bool again = operation->what.query || operation->is_repeated;
-    /* A session that was refused for lack of space shows progress too, because the command was applied. */
+
+    /* A session that was rejected for lack of space shows progress too, because the command was applied. */
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
+
     if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
         random_chance(&world->random, 1, 3)) {
         back_off(world, client, true); /* the answer is lost on its way */
     } else if (c->error == 0) {
-        end(world, client, true, false);
+        client_end_operation(world, client, true, false);
     } else if (c->error == LOCKSTEP_ESKIPPED || c->error == LOCKSTEP_EMACHINE) {
-        end(world, client, false, true);
+        client_end_operation(world, client, false, true);
     } else if (c->error == LOCKSTEP_ENOTFOUND && operation->what.query) {
         client->told_cluster_id = client->told_index = 0;
-        end(world, client, false, true);
+        client_end_operation(world, client, false, true);
     } else if (c->error == LOCKSTEP_ENOTFOUND || c->error == LOCKSTEP_EWINDOW || c->error == LOCKSTEP_EREPLIED) {
         /* The session or the reply is gone, so the client cannot learn whether an earlier call was applied. */
         if (c->error == LOCKSTEP_ENOTFOUND) client->session = 0;
-        end(world, client, false, false);
+        client_end_operation(world, client, false, false);
     } else if (late || (c->error == LOCKSTEP_EUNKNOWN && !again)) {
-        end(world, client, false, is_surely_none(operation));
+        client_end_operation(world, client, false, is_surely_none(operation));
     } else {
         unsigned leader = SIM_NODES_MAX;
         struct member *m = &world->members[c->node];
@@ -374,9 +393,9 @@ static void no_answer(struct world *world, struct client *client)
     struct operation *operation = &world->operations[client->operation];
     client->node = (unsigned)random_below(&world->random, world->plan.nodes);
     if (operation->is_repeated && world->now_ns < client->give_up_ns)
-        call(world, client);
+        client_attempt(world, client);
     else
-        end(world, client, false, operation->what.query);
+        client_end_operation(world, client, false, operation->what.query);
 }
 
 void clients_work(struct world *world)
@@ -392,12 +411,12 @@ void clients_work(struct world *world)
                 client_begin_operation(world, client);
             break;
         case CLIENT_WAITS: no_answer(world, client); break;
-        case CLIENT_HEARS: hear(world, client); break;
+        case CLIENT_HEARS: client_handle_answer(world, client); break;
         case CLIENT_BACKS_OFF:
             if (world->now_ns >= client->give_up_ns)
-                end(world, client, false, is_surely_none(&world->operations[client->operation]));
+                client_end_operation(world, client, false, is_surely_none(&world->operations[client->operation]));
             else
-                call(world, client);
+                client_attempt(world, client);
             break;
         }
     }
@@ -405,13 +424,14 @@ void clients_work(struct world *world)
 
 /* --- the node's side ------------------------------------------------------------------------------------------ */
 
-static void answered(struct world *world, uint32_t number, int error, int32_t code, raft_index index,
-                     log_position position, const uint8_t *reply, uint32_t reply_bytes)
+static void call_record_result(struct world *world, uint32_t number, int error, int32_t code, raft_index index,
+                               log_position position, const uint8_t *reply, uint32_t reply_bytes)
 {
     struct call *c = &world->calls[number];
     if (c->state != CALL_WAITS) world_violated(world, "L1: call %u is answered twice", number);
     trace_event(&world->trace, world->now_ns, c->node, TRACE_ANSWER, c->client, number, (uint64_t)(int64_t)error, index,
                 position, (uint64_t)(int64_t)code);
+
     c->state = CALL_ENDED;
     c->incarnation = world->incarnations;
     c->told_id = node_cluster_id(world->members[c->node].host.node);
@@ -419,38 +439,40 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
     c->code = code;
     c->index = index;
     c->position = position;
+
     const struct workload_operation *what = &world->operations[c->operation].what;
     c->reply_bytes =
         (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, word_of_bytes(reply, reply_bytes),
                                       (char *)c->reply, sizeof c->reply);
     uint64_t reply_number = what->reply_number;
     if (error == 0 && reply_number != 0) transfers_answered(world, reply_number, code, (const char *)c->reply);
+
     struct client *client = &world->clients[c->client];
     if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
     client->state = CLIENT_HEARS;
-    client->due_ns = travel(world);
+    client->due_ns = client_arrival_ns(world);
 }
 
 /* Count the calls that may put the command into the log. However many there are, the command may appear only once. */
-static void perhaps(struct world *world, struct operation *operation)
+static void operation_may_be_appended(struct world *world, struct operation *operation)
 {
     if (operation->possible++ == 0 && command_is_for_machine(operation->kind))
         checks_attempt(world, operation->command_hash, 1);
 }
 
-static void surely_not(struct world *world, struct operation *operation)
+static void operation_was_not_appended(struct world *world, struct operation *operation)
 {
     lk_assert(operation->possible > 0);
     if (--operation->possible == 0 && command_is_for_machine(operation->kind))
         checks_attempt(world, operation->command_hash, -1);
 }
 
-static bool leaves(const struct member *m)
+static bool member_can_answer(const struct member *m)
 {
     return sim_disk_powered(m->host.disk); /* after a power cut in this iteration, no answer leaves the node */
 }
 
-/* L2: a session works only in the incarnation of the cluster in which it was opened. */
+/* A session works only in the incarnation of the cluster in which it was opened (L2). */
 static void check_session(struct world *world, const struct operation *operation, uint64_t call)
 {
     if (operation->session != 0 && !session_is_key(operation->session) &&
@@ -460,7 +482,7 @@ static void check_session(struct world *world, const struct operation *operation
                        (unsigned long long)call, (unsigned long long)operation->session);
 }
 
-/* L3. A min_index of an older incarnation is refused, and no other min_index is. */
+/* A min_index must be rejected if and only if it comes from an older incarnation (L3). */
 static void check_incarnation(struct world *world, const struct call *c, uint64_t call, int error)
 {
     bool is_old = c->min_index != 0 && c->cluster_id != 0 && c->min_incarnation != world->incarnations;
@@ -470,6 +492,7 @@ static void check_incarnation(struct world *world, const struct call *c, uint64_
                        error == 0 ? "answered" : "refused");
 }
 
+/* Each of these results shows that the runner has accepted the thief's use of the session (L10). */
 static void thief_answered(struct world *world, const struct reply *answer)
 {
     if (answer->error == 0 || answer->error == LOCKSTEP_EREPLIED || answer->error == LOCKSTEP_EWINDOW ||
@@ -477,7 +500,7 @@ static void thief_answered(struct world *world, const struct reply *answer)
         world_violated(world, "L10: a client has used the session of another client");
 }
 
-/* A node's counters end with its process, so each count is moved at once. */
+/* A node's counters die with its process, so move each count out immediately. */
 static uint64_t take_count(uint64_t *counter)
 {
     const uint64_t count = *counter;
@@ -489,7 +512,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
 {
     struct member *m = context;
     struct world *world = m->world;
-    if (!leaves(m)) return;
+    if (!member_can_answer(m)) return;
+
     if (tag == SIM_THIEF) {
         thief_answered(world, outcome);
         return;
@@ -500,13 +524,16 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         keeper_answered(world, tag, outcome);
         return;
     }
+
     struct operation *operation = &world->operations[world->calls[tag].operation];
     world->counts[COUNT_TRACED_ANSWERED] += take_count(&m->host.node->counters.doubts_answered);
     world->counts[COUNT_TRACED_NOT_APPENDED] += take_count(&m->host.node->counters.doubts_not_appended);
+
     machine_changes_check_answer(world, operation->session, operation->seq, outcome);
     if (outcome->error != 0 && outcome->code == SESSIONS_CODE_KEY && outcome->error != LOCKSTEP_EREPLIED &&
         (outcome->error != LOCKSTEP_EFULL || !world->plan.evicts_keys))
-        world_violated(world, "L2: call %llu is refused for its key without a reason", (unsigned long long)tag);
+        world_violated(world, "L2: call %llu is rejected for its key without a reason", (unsigned long long)tag);
+
     if (outcome->error == 0) {
         if (command_is_for_machine(operation->kind))
             checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
@@ -520,25 +547,28 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
                            (unsigned long long)outcome->index);
         check_session(world, operation, tag);
     } else if (outcome->error != LOCKSTEP_EUNKNOWN && outcome->error != LOCKSTEP_ESKIPPED) {
-        surely_not(world, operation);
+        operation_was_not_appended(world, operation);
     }
-    answered(world, (uint32_t)tag, outcome->error, outcome->code, outcome->index, outcome->position, outcome->body,
-             (uint32_t)outcome->body_bytes);
+
+    call_record_result(world, (uint32_t)tag, outcome->error, outcome->code, outcome->index, outcome->position,
+                       outcome->body, (uint32_t)outcome->body_bytes);
 }
 
 static void owner_queried(void *context, uint64_t tag, const struct reply *answer)
 {
     struct member *m = context;
     struct world *world = m->world;
-    if (!leaves(m)) return;
+    if (!member_can_answer(m)) return;
     if ((tag & SIM_STREAM) != 0) {
         streams_answered(world, tag, answer);
         return;
     }
+
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
     static const char *const levels[] = {"linearizable", "local", "follower's", "bounded-stale"};
     const char *level = levels[operation->what.consistency];
+
     if (answer->error == 0 && answer->index < c->floor_index)
         world_violated(world, "L3: query %llu, a %s one, has to see entry %llu, and is answered after entry %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->floor_index,
@@ -547,13 +577,15 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         world_violated(world, "L3: query %llu, a %s one, asked for entry %llu, and is answered after entry %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
-    /* X5: a skip promise is not stored. So a member that restarts before it has the machine change may apply the
+
+    /* A skip promise is not stored (X5). So a member that restarts before it has the machine change may apply the
      * command, and show that to a LOCAL read, which asks no leader. */
     bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_skip_promise;
     if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;
+
     check_incarnation(world, c, tag, answer->error);
-    answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
-             (uint32_t)answer->body_bytes);
+    call_record_result(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
+                       (uint32_t)answer->body_bytes);
 }
 
 static void owner_transferred(void *context, uint64_t tag, int error)
@@ -585,7 +617,7 @@ struct node_owner clients_owner(struct member *m)
                                .changed = owner_changed};
 }
 
-/* L10: another client uses the operation's session and seq just before their owner does. */
+/* Another client uses the operation's session and seq just before their owner does (L10). */
 static void thief_arrive(struct member *m, const struct operation *operation, uint32_t call)
 {
     static const uint16_t kinds[] = {COMMAND_MACHINE, COMMAND_SESSION_KEEP, COMMAND_SESSION_CLOSE};
@@ -602,13 +634,16 @@ void clients_arrive(struct world *world, struct member *m)
     const struct workload_operation *what = &operation->what;
     lk_assert(c->state == CALL_TRAVELS);
     lk_assert(operation->travelling > 0);
+
     operation->travelling--;
     c->state = CALL_WAITS;
     c->arrived_ns = world->now_ns;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ASK, c->client, number, what->query, operation->command_hash);
+
     bool forward = random_chance(&world->random, world->plan.forward_per_1000, 1000);
-    const char *name = clients_name(world)[0] != 0 ? clients_name(world) : NULL;
+    const char *name = world_client_name(world)[0] != 0 ? world_client_name(world) : NULL;
     if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
+
     int rc;
     if (what->query) {
         struct node_query query = {.kind = operation->kind,
@@ -631,19 +666,22 @@ void clients_arrive(struct world *world, struct member *m)
                                        .payload_bytes = what->payload_bytes,
                                        .is_traced = command_is_for_machine(operation->kind) &&
                                                     operation->session == 0 && number % 4 != 0};
-        perhaps(world, operation);
+        operation_may_be_appended(world, operation);
         rc = node_propose(m->host.node, &command, forward, number);
-        if (rc != 0) surely_not(world, operation);
+        if (rc != 0) operation_was_not_appended(world, operation);
     }
+
     sim_host_wake(&m->host, NODE_LOOP);
+
     const struct client *client = &world->clients[c->client];
     /* Free the payload if the client has ended the operation and no other call is travelling. */
     bool ended = client->state == CLIENT_RESTS || client->operation != c->operation;
     if (ended && operation->travelling == 0) payload_free(&world->operations[c->operation]);
+
     if (rc == 0) return;
     c = &world->calls[number];
     trace_event(&world->trace, world->now_ns, m->i, TRACE_REFUSED, c->client, number, (uint64_t)(int64_t)rc);
-    answered(world, number, rc, 0, 0, 0, NULL, 0);
+    call_record_result(world, number, rc, 0, 0, 0, NULL, 0);
 }
 
 void clients_node_died(struct world *world, struct member *m)
@@ -652,6 +690,8 @@ void clients_node_died(struct world *world, struct member *m)
         const struct call *c = &world->calls[m->calls[m->calls_head % SIM_CALLS_WAITING_MAX].call];
         world->operations[c->operation].travelling--;
     }
+
+    /* The broken connections tell the waiting clients that the outcome is unknown. */
     for (unsigned i = 0; i < world->plan.clients; i++) {
         struct client *client = &world->clients[i];
         if (client->state != CLIENT_WAITS) continue;
@@ -660,7 +700,7 @@ void clients_node_died(struct world *world, struct member *m)
         c->state = CALL_ENDED;
         c->error = LOCKSTEP_EUNKNOWN;
         client->state = CLIENT_HEARS;
-        client->due_ns = travel(world);
+        client->due_ns = client_arrival_ns(world);
         client->node = (unsigned)random_below(&world->random, world->plan.nodes);
     }
 }
@@ -670,6 +710,8 @@ void clients_new_incarnation(struct world *world)
     world->incarnations++;
     world->ticks.may_crash_last = world->ticks.crashed = 0; /* positions are used again */
     keeper_forget(world);
+
+    /* Acknowledged commands may have been lost, so later reads need not see them. */
     while (world->floor_count > 0 && world->floors[world->floor_count - 1].index > checks_committed(world))
         world->floor_count--;
     world->floor_index = world->floor_count > 0 ? world->floors[world->floor_count - 1].index : 0;
@@ -687,7 +729,7 @@ void clients_start_anew(struct world *world, unsigned half)
     for (unsigned i = 0; i < world->plan.clients; i++) {
         struct client *client = &world->clients[i];
         if (client->has_sessions && i % 2 == half) {
-            if (client->state != CLIENT_RESTS) end(world, client, false, false);
+            if (client->state != CLIENT_RESTS) client_end_operation(world, client, false, false);
             client->session = client->told_index = client->told_cluster_id = 0;
         } else if (client->due_ns != SIM_NEVER) {
             client->due_ns += random_below(&world->random, 5 * SIM_S);
@@ -695,7 +737,7 @@ void clients_start_anew(struct world *world, unsigned half)
     }
 }
 
-/* --- judgement ------------------------------------------------------------------------------------------------ */
+/* --- checking the histories --- */
 
 static int by_key(const void *left, const void *right)
 {
@@ -711,12 +753,14 @@ static void judge_key(struct world *world, struct operation **list, uint32_t cou
         world->undecided++;
         return;
     }
+
     for (uint32_t i = 0; i < count; i++) history[i] = list[i]->what.seen;
     switch (linearizable(history, count, LINEARIZABLE_STEPS_MAX)) {
     case LINEARIZABLE_YES: return;
     case LINEARIZABLE_UNDECIDED: world->undecided++; return;
     case LINEARIZABLE_NO: break;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         static const char *const kinds[] = {"get", "put", "del", "cas", "incr"};
         const struct linearizable_operation *op = &history[i];
@@ -729,8 +773,7 @@ static void judge_key(struct world *world, struct operation **list, uint32_t cou
         else
             fprintf(stderr, "unknown\n");
     }
-    world_violated(world, "L4: what clients saw of key %llu cannot have happened one after the other",
-                   (unsigned long long)list[0]->what.key);
+    world_violated(world, "L4: the history of key %llu is not linearizable", (unsigned long long)list[0]->what.key);
 }
 
 void clients_judge(struct world *world)
@@ -738,9 +781,12 @@ void clients_judge(struct world *world)
     struct operation **list = calloc(world->operation_count + 1, sizeof(struct operation *));
     uint32_t count = 0;
     lk_assert(list != NULL);
+
     for (uint32_t i = 0; i < world->operation_count; i++)
         if (world->operations[i].what.has_history) list[count++] = &world->operations[i];
     qsort(list, count, sizeof(struct operation *), by_key);
+
+    /* Linearizability composes, so each key can be checked separately. */
     for (uint32_t first = 0, last; first < count; first = last) {
         for (last = first; last < count && list[last]->what.key == list[first]->what.key;) last++;
         judge_key(world, list + first, last - first);

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* copies.c - see copies.h. */
 #include "kit/sim/copies.h"
 
 #include <link.h>
@@ -56,20 +57,26 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
     struct copy *copy = context;
     (void)size;
     if (!contains(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
+
     uintptr_t fixed_end = 0;
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
         const ElfW(Phdr) *header = &info->dlpi_phdr[i];
         if (header->p_type == PT_GNU_RELRO) fixed_end = info->dlpi_addr + header->p_vaddr + header->p_memsz;
     }
+
+    /* The loader protects only whole pages, so the tail of the RELRO segment stays writable. */
     uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE);
     fixed_end = fixed_end & ~(page - 1);
+
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
         const ElfW(Phdr) *header = &info->dlpi_phdr[i];
         if (header->p_type != PT_LOAD || !(header->p_flags & PF_W)) continue;
+
         uintptr_t from = info->dlpi_addr + header->p_vaddr, to = from + header->p_memsz;
         if (from < fixed_end) from = fixed_end;
         from = (from + 7) & ~(uintptr_t)7;
         if (to <= from) continue;
+
         lk_assert(copy->segment_count < SEGMENTS_MAX);
         struct segment *segment = &copy->segments[copy->segment_count++];
         segment->at = (uint8_t *)from;
@@ -87,6 +94,7 @@ static int copies_load(const char *path, const char *name, unsigned count, struc
     struct copies *copies = calloc(1, sizeof *copies + count * sizeof copies->list[0]);
     struct version_file file = {.bytes = NULL};
     lk_assert(copies != NULL);
+
     int rc = plugin_read(path, &file, why, why_capacity);
     for (; rc == 0 && copies->count < count; copies->count++) {
         struct copy *copy = &copies->list[copies->count];
@@ -94,6 +102,7 @@ static int copies_load(const char *path, const char *name, unsigned count, struc
         if (rc == 0) dl_iterate_phdr(note_segments, copy);
     }
     free(file.bytes);
+
     if (rc != 0) {
         free(copies);
         return rc;
@@ -112,8 +121,9 @@ int copies_open_second(struct copies *copies, const char *path, char *why, size_
     const struct lockstep_machine *a = &copies->list[0].plugin.machine;
     int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_capacity);
     if (rc != 0) return rc;
+
     const struct lockstep_machine *b = &copies->second->list[0].plugin.machine;
-    if (!a->query == !b->query && !a->due_ns == !b->due_ns) return 0;
+    if ((a->query != NULL) == (b->query != NULL) && (a->due_ns != NULL) == (b->due_ns != NULL)) return 0;
     snprintf(why, why_capacity, "%s: both versions must offer the same functions", path);
     return LOCKSTEP_EINVAL;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* copies.h - a copy of the machine's shared object for each simulated process.
- * A process loads a shared object only once, so replicas would share a machine's static variables. Here each replica
- * maps its own copy of the file (M7). A start resets the copy's writable memory to its contents at load time, as a new
- * process would find it. */
+/* copies.h - a copy of the state machine's shared object for each simulated process.
+ * A process loads a shared object only once, so replicas would share a state machine's static variables. Here each
+ * replica maps its own copy of the file (M7). A start resets the copy's writable memory to its contents at load
+ * time, as a new process would find it. */
 #ifndef LOCKSTEP_KIT_SIM_COPIES_H
 #define LOCKSTEP_KIT_SIM_COPIES_H
 
@@ -19,7 +19,7 @@ int copies_open_second(struct copies *copies, const char *path, char *why, size_
 /* The copies of the second version; NULL = there is none. */
 struct copies *copies_second(const struct copies *copies);
 const char *copies_version(const struct copies *copies);
-/* Reset copy i to its state at load time, and return it. No machine of that copy may be open. */
+/* Reset copy i to its state at load time, and return it. No state machine of that copy may be open. */
 const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i);
 
 #endif

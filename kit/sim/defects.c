@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* defects.c - decides which calls of the machine fail. witness.c asks before each call, and carries the failure out.
+/* defects.c - decides which calls of the state machine fail. witness.c asks before each call, and carries the
+ * failure out.
  * Most defects end with the faults. Two kinds last, because the cluster must get past them:
  *   - a command that no replica can apply, until it is skipped or a fixed version applies it;
  *   - a command that one replica cannot apply, as long as another member can give its state. */
@@ -10,11 +11,13 @@
 
 enum { EVERY = 0xff }; /* as a set of nodes or of versions */
 
+/* Choose how the defect fails, and store the defect in an expired slot. Does nothing if all slots are in use. */
 static void defect_add(struct world *world, struct defect defect)
 {
     defect.failure = FAILURE_CRASH;
     if (random_chance(&world->random, 1, 2))
         defect.failure = (enum failure)random_between(&world->random, FAILURE_HANG, FAILURES - 1);
+
     for (struct defect *place = world->defects; place < world->defects + SIM_DEFECTS_MAX; place++) {
         if (place->until_ns > world->now_ns) continue;
         *place = defect;
@@ -31,6 +34,7 @@ void defects_break_call(struct member *m, uint64_t until_ns)
     defect.once = random_chance(r, 1, 2);
     defect.at_replay = defect.call == CALL_APPLY && random_chance(r, 1, 2);
     defect.until_ns = defect.once ? until_ns + 10 * SIM_S : until_ns;
+
     if (defect.call <= CALL_RESTORE && random_chance(r, 1, 2)) { /* the next version will not start */
         defect.versions &= ~(1u << machine_changes_version(m->world, UINT64_MAX));
         defect.spares_dry_runs = true;
@@ -59,17 +63,20 @@ void defects_break_command(struct member *m, uint64_t until_ns)
     struct world *world = m->world;
     struct defect defect = {
         .call = CALL_APPLY, .awaits_command = true, .nodes = EVERY, .versions = EVERY, .until_ns = SIM_NEVER};
+
+    /* At most one defect waits for a command at a time. */
     for (unsigned i = 0; i < SIM_DEFECTS_MAX; i++)
         if (world->defects[i].awaits_command && world->defects[i].until_ns > world->now_ns) return;
+
     defect.awaits_tick = world->tables[0].due_ns != NULL && random_chance(&world->random, 1, 2);
     switch (random_below(&world->random, 8)) {
-    case 0: defect.nodes = 1u << m->i; break;
-    case 1: defect.nodes &= ~(1u << m->i); break;
+    case 0: defect.nodes = 1u << m->i; break;     /* only this replica fails */
+    case 1: defect.nodes &= ~(1u << m->i); break; /* only this replica survives */
     case 2:
         defect.versions = 1u << machine_changes_version(world, UINT64_MAX);
         /* Without snapshots this version may come back and meet the command again, after it was answered. */
         break;
-    case 3: defect.until_ns = until_ns + SIM_S; break;
+    case 3: defect.until_ns = until_ns + SIM_S; break; /* a transient failure */
     case 4:
         defect.at_replay = true;
         defect.until_ns = until_ns + 5 * SIM_S;
@@ -103,10 +110,12 @@ void defects_break_file(struct member *m)
     char directory[16];
     if (random_chance(&world->random, 1, 3)) version = (unsigned)random_below(&world->random, SIM_VERSIONS);
     if (!defects_file_is_intact(m, version) || m->flush_failed_ns != 0) return;
+
     bool lost = random_chance(&world->random, 1, 2);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_VERSION_FILE, version + 1, lost);
     defects_version_bytes(m, version, &count)[0] = 0;
     if (!lost) return;
+
     world_disarm(m);
     snprintf(directory, sizeof directory, "n%u", m->i + 1);
     (void)version_file_remove(sim_disk(m->host.disk), directory, &world->files[version].file.id);
@@ -118,24 +127,31 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_d
     log_position position = command != NULL ? command->position : 0;
     struct world *world = m->world;
     if (version == SIM_VERSION_BROKEN || (version == SIM_VERSION_PASSES_DRY_RUNS && !is_dry_run)) return FAILURE_CRASH;
+
     enum failure failure = FAILURE_NONE;
     bool is_new = position > world->given_last;
     if (is_new) world->given_last = position;
     if (world->faults_on && position > world->ticks.may_crash_last) world->ticks.may_crash_last = position;
+
     for (struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++) {
         if (d->call != call || d->until_ns <= world->now_ns || (d->awaits_command && !is_new)) continue;
         if (d->awaits_tick && !command_is_tick(command->kind)) continue;
+
+        /* Bind a waiting defect to this position, so that the other replicas and all replays meet the same one. */
         if (d->awaits_command) d->position = position;
         d->awaits_command = false;
+
         if ((d->nodes >> m->i & 1) == 0 || (d->versions >> version & 1) == 0 || (is_dry_run && d->spares_dry_runs))
             continue;
         if ((d->position != 0 && !defect_meets(d, position)) || (d->at_replay && position > m->applied_last)) continue;
+
         /* A snapshot has three calls, and each of them must get its turn. */
         if (call == CALL_SNAPSHOT && random_chance(&world->random, 1, 2)) continue;
         if (d->once || d->failure == FAILURE_SLOW) d->until_ns = 0;
         failure = d->failure;
         if (failure != FAILURE_SLOW) break; /* a slow call works, so it must not hide another defect */
     }
+
     world->ticks.has_failure |=
         failure != FAILURE_NONE && failure != FAILURE_SLOW && command != NULL && command_is_tick(command->kind);
     return failure;
@@ -150,7 +166,7 @@ bool defects_stop_everybody(const struct world *world, log_position position)
     return position == world->ticks.crashed;
 }
 
-/* D3: whether a member without this defect can give a state that contains the command. */
+/* Whether a member without this defect can give a state that contains the command (D3). */
 static bool defect_has_donor(const struct world *world, const struct defect *d)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* divergence.c - A35: makes one follower of a healthy cluster wrong, where the cluster finds it hardest to notice.
- * The follower hears only the leader, and the replicas may already disagree about a reply. run.c gives the order. */
+/* divergence.c - corrupts the state of one follower in a healthy cluster, under the conditions that make detection
+ * hardest: the follower hears only the leader, and the replicas may already disagree about a reply (A35). */
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
 
@@ -17,9 +17,11 @@ static struct member *divergence_choose(struct world *world)
         if (checks_role(world, m->i) == 0) continue;
         if (m->given_up || m->host.node == NULL || !node_machine_status(&m->host.node->apply)->has_state_hash)
             return NULL;
-        voters += checks_role(world, m->i) != RAFT_LEARNER;
+
+        if (checks_role(world, m->i) != RAFT_LEARNER) voters++;
         if (!raft_is_leader(m->host.node->raft) && (chosen == NULL || random_chance(&world->random, 1, 2))) chosen = m;
     }
+
     return voters > checks_voters(world) / 2 + 1 ? chosen : NULL;
 }
 
@@ -68,5 +70,6 @@ void divergence_expect_outvoted(struct world *world)
            !node_machine_refuses(node))
         if (!world_step(world, end_ns))
             world_violated(world, "A35: n%u has a wrong state, and still answers", wrong->i + 1);
+
     divergence_partition(world, wrong, false);
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* earlier.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
  * The copy is made while the member runs. Later the process dies, and a node starts on the copy. That node gets no
- * iteration, and the usual checks do not see it. The copy must be refused:
+ * iteration, and the usual checks do not see it. The copy must be rejected:
  *   one file    by the start, if another start has completed since the copy. A journal with a corrupt frame is
  *               exempt: that frame may be the newest, so an older journal looks the same as a corrupt journal.
  *   all files   by a peer's answer to the handshake, if the peer has seen a newer start or an ack of an entry that
  *               the copy lacks. If the node reaches no such peer, the copy cannot be detected and need not be.
- * Then the newest files are put back, and the member goes on. */
+ * Then the newest files are put back, and the member continues. */
 #include <stdio.h>
 
 #include "base/ids.h"
@@ -43,10 +43,11 @@ void earlier_forget(struct world *world)
 }
 
 /* Copy the member's directory. Usually restart the member too, so that the copy is not from the newest start. */
-static void keep(struct world *world, struct member *m)
+static void earlier_make_copy(struct world *world, struct member *m)
 {
     bool complete = false;
     if (m->host.node == NULL || !m->seen.operational || !m->was_member) return;
+
     struct earlier *earlier = &world->earlier;
     *earlier = (struct earlier){
         .i = m->i, .id = m->id, .incarnations = world->incarnations, .disk = sim_disk_copy(m->host.disk)};
@@ -54,11 +55,12 @@ static void keep(struct world *world, struct member *m)
     earlier->start = newest_start(earlier->disk, m->i, &complete);
     earlier->last = raft_last_index(m->host.node->raft);
     if (!complete) earlier_forget(world);
+
     if (random_chance(&world->random, 2, 3)) world_crash(world, m->i, false, restart_soon_ns(world));
 }
 
 /* Put back the file with the given index in files[], or all files for ALL_FILES. */
-static void put(struct member *m, const struct sim_disk *disk, const struct sim_kv *kv, unsigned what)
+static void earlier_put_back(struct member *m, const struct sim_disk *disk, const struct sim_kv *kv, unsigned what)
 {
     char path[32];
     if (what == ALL_FILES) {
@@ -79,6 +81,7 @@ static bool has_corrupt_frame(struct member *m)
     struct frame_header header;
     snprintf(path, sizeof path, "n%u", m->i + 1);
     if (boot_read(sim_disk(m->host.disk), path, &boot) != 0) return false;
+
     snprintf(path, sizeof path, "n%u/journal", m->i + 1);
     const uint8_t *journal = sim_disk_bytes(m->host.disk, path, &bytes);
     for (uint64_t at = FRAME_PAGE_BYTES; at + FRAME_PAGE_BYTES <= bytes; at += FRAME_PAGE_BYTES)
@@ -88,13 +91,14 @@ static bool has_corrupt_frame(struct member *m)
     return false;
 }
 
-static void one_file(struct world *world, struct member *m, unsigned what)
+static void earlier_try_one_file(struct world *world, struct member *m, unsigned what)
 {
     char why[NODE_WHY_BYTES_MAX] = "";
-    put(m, world->earlier.disk, world->earlier.kv, what);
+    earlier_put_back(m, world->earlier.disk, world->earlier.kv, what);
     bool excused = what == JOURNAL && has_corrupt_frame(m);
     int rc = world_try(world, m->i, why);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EARLIER, what, (uint64_t)(int64_t)rc);
+
     if (rc != LOCKSTEP_ECORRUPT && !excused)
         world_violated(world, "I3: n%u starts with the file %s of an earlier start: error %d: %s", m->i + 1,
                        files[what], rc, why);
@@ -107,6 +111,7 @@ static uint64_t handshakes(const struct world *world, unsigned i)
     const struct earlier *earlier = &world->earlier;
     const struct member *peer = &world->members[i];
     if (i == earlier->i || peer->host.node == NULL || !peer->seen.operational) return 0;
+
     unsigned number = node_peer_of(&peer->host.node->replication, earlier->id);
     if (number == RAFT_MEMBERS_MAX) return 0;
     const struct node_peer *known = node_peer_at(&peer->host.node->replication, number);
@@ -114,19 +119,21 @@ static uint64_t handshakes(const struct world *world, unsigned i)
     return knows ? known->handshake_number : 0;
 }
 
-static void all_files(struct world *world, struct member *m)
+static void earlier_try_all_files(struct world *world, struct member *m)
 {
     uint64_t before[SIM_NODES_MAX];
     char why[NODE_WHY_BYTES_MAX] = "";
     for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = handshakes(world, i);
-    put(m, world->earlier.disk, world->earlier.kv, ALL_FILES);
+
+    earlier_put_back(m, world->earlier.disk, world->earlier.kv, ALL_FILES);
     int rc = world_try(world, m->i, why);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EARLIER, ALL_FILES, (uint64_t)(int64_t)rc);
+
     if (rc != 0 && rc != LOCKSTEP_ECORRUPT)
         world_violated(world, "n%u cannot be started on a copy: error %d: %s", m->i + 1, rc, why);
     for (unsigned i = 0; i < world->plan.nodes; i++)
         if (rc == 0 && handshakes(world, i) > before[i])
-            world_violated(world, "I1: n%u goes on in an older copy of its directory, though n%u knows what it lacks",
+            world_violated(world, "I1: n%u continues in an older copy of its directory, though n%u knows what it lacks",
                            m->i + 1, i + 1);
     if (rc != 0) world->put_back++;
 }
@@ -140,24 +147,32 @@ void earlier_happen(struct world *world, struct member *m)
     if (earlier->disk != NULL) m = &world->members[earlier->i];
     if (m == world->survivor.m || m->full_until_ns != 0 || (world->rot.on && world->rot.i == m->i)) return;
     if (checks_role(world, m->i) == 0) return;
+
     if (earlier->disk == NULL) {
-        keep(world, m);
+        earlier_make_copy(world, m);
         return;
     }
+
     bool power = random_chance(&world->random, 1, 2); /* drawn first: compilers differ in argument order */
     if (m->host.node != NULL) world_crash(world, m->i, power, restart_soon_ns(world));
+
+    /* Save the current files, to put them back after each experiment. */
     uint64_t restart_ns = m->restart_ns;
     struct sim_disk *disk = sim_disk_copy(m->host.disk);
     struct sim_kv *kv = sim_kv_copy(m->host.kv, disk);
     world_disarm(m);
-    bool complete = false, started = newest_start(disk, m->i, &complete) > earlier->start;
+
+    /* A single old file is detectable only if another start has completed since the copy. */
+    bool complete = false;
+    const bool started = newest_start(disk, m->i, &complete) > earlier->start;
     for (unsigned what = started && complete ? 0 : ALL_FILES; what <= ALL_FILES; what++) {
         if (what == ALL_FILES)
-            all_files(world, m);
+            earlier_try_all_files(world, m);
         else
-            one_file(world, m, what);
-        put(m, disk, kv, ALL_FILES);
+            earlier_try_one_file(world, m, what);
+        earlier_put_back(m, disk, kv, ALL_FILES);
     }
+
     sim_kv_close(kv);
     sim_disk_close(disk);
     m->restart_ns = restart_ns;

@@ -12,25 +12,26 @@ static uint64_t length_of_outage(struct world *world)
     return random_between(&world->random, expiry_ns, 2 * expiry_ns);
 }
 
-static uint64_t length(struct world *world)
+static uint64_t fault_duration_ns(struct world *world)
 {
     return random_between(&world->random, SIM_MS, world->plan.fault_length_ns_max);
 }
 
-static void schedule(struct world *world, unsigned kind)
+static void fault_schedule(struct world *world, unsigned kind)
 {
     uint64_t mean = world->plan.fault_ns[kind];
     world->fault_due_ns[kind] = mean == 0 ? SIM_NEVER : world->now_ns + random_between(&world->random, 1, 2 * mean);
 }
 
 /* Cache the earliest time at which a fault begins or ends, because every step needs that time. */
-static void look(struct world *world)
+static void faults_update_next(struct world *world)
 {
     uint64_t next = world->admin.due_ns;
     for (unsigned kind = 0; kind < FAULTS; kind++)
         if (world->fault_due_ns[kind] < next) next = world->fault_due_ns[kind];
     if (world->rot.on && world->rot.undo_ns < next) next = world->rot.undo_ns;
     if (world->survivor.m != NULL && world->survivor.due_ns < next) next = world->survivor.due_ns;
+
     for (unsigned from = 0; from < world->plan.nodes; from++) {
         const struct member *m = &world->members[from];
         if (m->full_until_ns != 0 && m->full_until_ns < next) next = m->full_until_ns;
@@ -40,6 +41,7 @@ static void look(struct world *world)
             if (until_ns != 0 && until_ns < next) next = until_ns;
         }
     }
+
     world->faults_next_ns = next;
 }
 
@@ -47,6 +49,7 @@ void faults_begin(struct world *world)
 {
     const struct sim_plan *plan = &world->plan;
     world->faults_on = true;
+
     sim_net_faults_set(world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min,
                                                             .delay_ns_max = plan->delay_ns_max,
                                                             .loss_per_1000 = plan->loss_per_1000,
@@ -56,8 +59,9 @@ void faults_begin(struct world *world)
                                                                  .refused_per_1000 = plan->refused_per_1000,
                                                                  .late_per_1000 = plan->late_per_1000,
                                                                  .hang_up_per_1000 = plan->broken_per_1000});
-    for (unsigned kind = 0; kind < FAULTS; kind++) schedule(world, kind);
-    look(world);
+
+    for (unsigned kind = 0; kind < FAULTS; kind++) fault_schedule(world, kind);
+    faults_update_next(world);
 }
 
 /* --- links ---------------------------------------------------------------------------------------------------- */
@@ -72,7 +76,7 @@ static void partition_link(struct world *world, unsigned from, unsigned to, uint
     world->partitions[from][to].until_ns = until_ns;
 }
 
-static void heal(struct world *world, unsigned from, unsigned to)
+static void partition_heal(struct world *world, unsigned from, unsigned to)
 {
     trace_event(&world->trace, world->now_ns, from, TRACE_LINK_HEALED, to);
     world->partitions[from][to].until_ns = 0;
@@ -88,9 +92,9 @@ static void isolate(struct world *world, unsigned i, unsigned ways, uint64_t unt
     }
 }
 
-static void split(struct world *world, uint64_t until_ns)
+static void partition_split(struct world *world, uint64_t until_ns)
 {
-    uint64_t side = random_u64(&world->random);
+    uint64_t side = random_u64(&world->random); /* bit i: the side of node i */
     for (unsigned from = 0; from < world->plan.nodes; from++)
         for (unsigned to = 0; to < world->plan.nodes; to++)
             if ((side >> from & 1) != (side >> to & 1)) partition_link(world, from, to, until_ns);
@@ -104,7 +108,7 @@ static void pause_node(struct world *world, unsigned i, uint64_t ns)
     world_pause(world, i, ns);
 }
 
-/* A busy host stops one process, or all but one: a leader may go on while its voters are stopped. */
+/* A busy host stops one process, or all but one: a leader may continue while its voters are stopped. */
 static void stop_iterations(struct world *world, unsigned i, uint64_t ns)
 {
     bool all_others = random_chance(&world->random, 1, 2);
@@ -119,9 +123,9 @@ static bool anybody_is_paused(const struct world *world)
     return false;
 }
 
-static void slow(struct world *world, unsigned i, enum node_thread thread)
+static void fault_slow_thread(struct world *world, unsigned i, enum node_thread thread)
 {
-    uint64_t ns = length(world);
+    uint64_t ns = fault_duration_ns(world);
     trace_event(&world->trace, world->now_ns, i, TRACE_SLOW, thread, ns / SIM_MS);
     if (thread == NODE_MACHINE && world->plan.troubles_machine && random_chance(&world->random, 1, 2))
         world->members[i].slow_until_ns = world->now_ns + 4 * ns;
@@ -183,7 +187,7 @@ static void memory_back(struct world *world, struct member *m)
 static void all_down(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (world->members[i].host.node != NULL) world_crash(world, i, true, world->now_ns + length(world));
+        if (world->members[i].host.node != NULL) world_crash(world, i, true, world->now_ns + fault_duration_ns(world));
 }
 
 static void all_asleep(struct world *world, uint64_t ns)
@@ -215,6 +219,8 @@ static void inject_divergence(struct world *world, struct member *m)
         world->to_diverge = m;
         return;
     }
+
+    /* Killing the processes forces the replays. */
     for (struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
         if (other == m && random_chance(&world->random, 3, 4)) continue;
         trace_event(&world->trace, world->now_ns, other->i, TRACE_CHILDREN, 0);
@@ -222,7 +228,7 @@ static void inject_divergence(struct world *world, struct member *m)
     }
 }
 
-static void transfer(struct world *world, struct member *m)
+static void fault_transfer_leadership(struct world *world, struct member *m)
 {
     unsigned target = (unsigned)random_below(&world->random, world->plan.nodes + 1);
     char name[8] = "";
@@ -230,23 +236,30 @@ static void transfer(struct world *world, struct member *m)
         name[0] = 'n';
         name[1] = (char)('1' + target);
     }
+
     int rc = node_transfer(m->host.node, name, 0);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_TRANSFER, target, (uint64_t)(int64_t)rc);
 }
 
-static void happen(struct world *world, enum plan_fault kind)
+static void fault_inject(struct world *world, enum plan_fault kind)
 {
     unsigned i = (unsigned)random_below(&world->random, world->plan.nodes);
     struct member *m = &world->members[i];
+
     /* Half of the faults aim at the leader, because a fault matters most there. */
     if (random_chance(&world->random, 1, 2) && m->host.node != NULL) {
         unsigned leader = world_leader(m);
-        if (leader < world->plan.nodes) m = &world->members[i = leader];
+        if (leader < world->plan.nodes) {
+            i = leader;
+            m = &world->members[i];
+        }
     }
     if (m == world->survivor.m) return; /* incarnation.c controls the survivor */
+
     unsigned other = (unsigned)random_below(&world->random, world->plan.nodes);
-    uint64_t until_ns = world->now_ns + length(world);
+    uint64_t until_ns = world->now_ns + fault_duration_ns(world);
     bool runs = m->host.node != NULL;
+
     switch (kind) {
     case FAULT_POWER_CUT: power_cut_soon(world, m); break; /* also during a start */
     case FAULT_KILL:
@@ -263,7 +276,7 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_FLUSH: flush_fails_soon(world, m); break;
     case FAULT_FULL: disk_full(world, m, until_ns); break;
     case FAULT_ISOLATE: isolate(world, i, 1 + (unsigned)random_below(&world->random, 3), until_ns); break;
-    case FAULT_SPLIT: split(world, until_ns); break;
+    case FAULT_SPLIT: partition_split(world, until_ns); break;
     case FAULT_LINK: partition_link(world, i, other, until_ns); break;
     case FAULT_HANG_UP:
         if (i != other && runs) {
@@ -273,13 +286,15 @@ static void happen(struct world *world, enum plan_fault kind)
         break;
     case FAULT_PAUSE:
         if (!world->plan.laps)
-            pause_node(world, i, length(world));
+            pause_node(world, i, fault_duration_ns(world));
         else if (!anybody_is_paused(world)) /* a second pause could stop progress, and so prevent a lap */
-            pause_node(world, other, length(world));
+            pause_node(world, other, fault_duration_ns(world));
         break;
-    case FAULT_ITERATION: stop_iterations(world, i, length(world)); break;
-    case FAULT_SLOW_DISK: slow(world, i, NODE_JOURNAL); break;
-    case FAULT_SLOW_THREAD: slow(world, i, NODE_LOG + (enum node_thread)random_below(&world->random, 3)); break;
+    case FAULT_ITERATION: stop_iterations(world, i, fault_duration_ns(world)); break;
+    case FAULT_SLOW_DISK: fault_slow_thread(world, i, NODE_JOURNAL); break;
+    case FAULT_SLOW_THREAD:
+        fault_slow_thread(world, i, NODE_LOG + (enum node_thread)random_below(&world->random, 3));
+        break;
     case FAULT_WALL_CLOCK: {
         int64_t jump = (int64_t)random_below(&world->random, 20 * SIM_S) - (int64_t)(10 * SIM_S);
         if (random_chance(&world->random, 1, 16)) jump = INT64_C(10000) * 3600 * (int64_t)SIM_S; /* more than a year */
@@ -289,7 +304,7 @@ static void happen(struct world *world, enum plan_fault kind)
         break;
     }
     case FAULT_TRANSFER:
-        if (runs && !world_paused(m)) transfer(world, m);
+        if (runs && !world_paused(m)) fault_transfer_leadership(world, m);
         break;
     case FAULT_MEMBERS: members_operate(world); break;
     case FAULT_ROT: rot_happen(world, m, until_ns); break;
@@ -315,24 +330,29 @@ static void happen(struct world *world, enum plan_fault kind)
 
 void faults_work(struct world *world)
 {
+    /* End the faults that have expired, before starting new ones. */
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         struct member *m = &world->members[i];
         if (m->full_until_ns != 0 && m->full_until_ns <= world->now_ns) disk_freed(world, m);
         if (m->away_until_ns != 0 && m->away_until_ns <= world->now_ns) memory_back(world, m);
     }
+
     for (unsigned from = 0; from < world->plan.nodes; from++)
         for (unsigned to = 0; to < world->plan.nodes; to++)
             if (world->partitions[from][to].until_ns != 0 && world->partitions[from][to].until_ns <= world->now_ns)
-                heal(world, from, to);
+                partition_heal(world, from, to);
+
     rot_work(world);
     incarnation_work(world);
     admin_work(world);
+
     for (unsigned kind = 0; kind < FAULTS; kind++) {
         if (world->fault_due_ns[kind] > world->now_ns) continue;
-        schedule(world, kind);
-        happen(world, (enum plan_fault)kind);
+        fault_schedule(world, kind);
+        fault_inject(world, (enum plan_fault)kind);
     }
-    look(world);
+
+    faults_update_next(world);
 }
 
 /* Choose a lasting fault for a node that is given up. */
@@ -349,19 +369,22 @@ static void give_up(struct world *world, struct member *m)
         pause_node(world, m->i, 1000 * SIM_S);
         m->restart_ns = SIM_NEVER; /* a start would end the pause */
         break;
-    default: /* disconnect shared memory too, or the node could go on leading its host's nodes and leave the rest behind */
+    default:
+        /* Cut shared memory, too. Otherwise the node could keep leading the nodes of its host, and starve the rest. */
         isolate(world, m->i, 1 + (unsigned)random_below(&world->random, 3), SIM_NEVER - 1);
         if (world->plan.shares_memory) memory_away(world, m, SIM_NEVER - 1);
     }
 }
 
-static void mend(struct world *world, struct member *m)
+static void fault_repair_member(struct world *world, struct member *m)
 {
     m->given_up = false;
     if (m->full_until_ns != 0) disk_freed(world, m);
     if (m->away_until_ns != 0) memory_back(world, m);
+
     sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
     if (m->flush_failed_ns == 0) sim_disk_fail_flush_after(m->host.disk, UINT64_MAX);
+
     m->iteration_stops_ns = 0;
     for (unsigned thread = 0; thread < NODE_THREADS; thread++) m->host.blocked_ns[thread] = world->now_ns;
     if (m->host.node == NULL && m->restart_ns > world->now_ns + SIM_S)
@@ -371,38 +394,47 @@ static void mend(struct world *world, struct member *m)
 void faults_end(struct world *world)
 {
     const struct sim_plan *plan = &world->plan;
+
+    /* The first call leaves a minority broken for the liveness phase. Later calls repair everything. */
     bool first = world->faults_on;
     world->faults_on = false;
     for (unsigned kind = 0; kind < FAULTS; kind++) world->fault_due_ns[kind] = SIM_NEVER;
+
     sim_net_faults_set(
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
     sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->doorbell_ns_min,
                                                                  .delay_ns_max = plan->doorbell_ns_max});
+
     bool all_bootstrapped = true;
     rot_end(world);
-    if (world->survivor.m != NULL) mend(world, world->survivor.m); /* `recover` needs space */
+    if (world->survivor.m != NULL) fault_repair_member(world, world->survivor.m); /* `recover` needs space */
     incarnation_end(world);
     defects_end(world);
     world->to_diverge = NULL;
     world->diverges_replays = false;
+
     for (unsigned from = 0; from < plan->nodes; from++) {
-        mend(world, &world->members[from]);
+        fault_repair_member(world, &world->members[from]);
         world->members[from].slow_until_ns = 0;
         if (from < plan->listed && world->members[from].starts > 0 && !world->members[from].was_member)
             all_bootstrapped = false;
         for (unsigned to = 0; to < plan->nodes; to++)
-            if (world->partitions[from][to].until_ns != 0) heal(world, from, to);
+            if (world->partitions[from][to].until_ns != 0) partition_heal(world, from, to);
     }
+
     /* Give up no node during a change of members: the leader relies on the members that answered a heartbeat ago. */
     bool may_lose = first && all_bootstrapped && !members_change_runs(world);
     unsigned lost = may_lose ? (unsigned)random_below(&world->random, (plan->listed + 1) / 2) : 0;
     for (unsigned k = 0; k < lost; k++) {
         struct member *m = &world->members[random_below(&world->random, plan->nodes)];
+
+        /* Set the flag tentatively, to ask whether a majority would remain. */
         m->given_up = true;
         if (checks_majority_left(world))
             give_up(world, m);
         else
             m->given_up = false;
     }
-    look(world);
+
+    faults_update_next(world);
 }

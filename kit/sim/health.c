@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.c - A22, A23: compares the cluster health that the nodes report (O2) with the world, and takes voters away.
- * run.c gives the order. */
+/* health.c - compares the cluster health that the nodes report (O2) with the real condition of the cluster, and
+ * removes voters to test the reported fault tolerance (A22, A23). */
 #include "server/node/layers.h"
 #include "server/node/health/overview.h"
 #include "kit/sim/world.h"
@@ -41,23 +41,26 @@ static bool member_serves(const struct world *world, raft_member id)
     return false;
 }
 
-/* What is wrong with the cluster health at this node while nothing is broken but the members that are gone; NULL =
- * nothing. */
+/* Describes how this node's reported health is wrong, or returns NULL. Nothing may be broken except the members that
+ * are gone. `works` says whether the remaining members should be able to commit. */
 static const char *health_flaw(const struct member *m, bool works)
 {
     static struct node_status status;
     const struct overview *o = node_overview(m->host.node);
     node_status_read(m->host.node, &status);
-    /* U14: a node cannot tell a difference that the world has planted from one that its new build has caused. */
+
+    /* A node cannot tell a difference that the world has planted from one that its new build has caused (U14). */
     const bool is_held_back = m->world->diverged != 0 && status.counters.state_differs != 0 &&
                               node_reports_await_agreement(&m->host.node->apply);
     if (status.ready != (works && !is_held_back)) return works ? status.not_ready : "ready";
     if ((o->level != LEVEL_BAD) != works) return o->headline;
+
     for (const struct overview_node *n = o->nodes; n < o->nodes + o->node_count; n++) {
         bool serves = member_serves(m->world, n->id);
         if (n->is_present != (serves && n->member != CONFIGURATION_LEARNER)) return "the wrong voters are present";
         if (!serves && n->level < LEVEL_WARN) return "a member that is gone has no problem";
     }
+
     for (const struct overview_problem *p = o->problems; works && p < o->problems + o->problem_count; p++)
         if (!problem_may_last(m->world, p) &&
             (p->node == OVERVIEW_NOBODY || member_serves(m->world, o->nodes[p->node].id)))
@@ -67,23 +70,27 @@ static const char *health_flaw(const struct member *m, bool works)
 
 static void health_pass(struct world *world, uint64_t ns)
 {
-    for (uint64_t end_ns = world->now_ns + ns; world_step(world, end_ns);) {
-    }
+    world_run_until(world, world->now_ns + ns);
 }
 
 unsigned health_settle(struct world *world, bool works, uint64_t bound_ns)
 {
     uint64_t end_ns = world->now_ns + bound_ns;
     unsigned may_fail = 0;
+
     /* A node that the operator is restarting would count as gone, and then come back. */
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         while (!m->given_up && checks_role(world, m->i) != 0 && !world_serves(m) && world->now_ns < end_ns)
             health_pass(world, 100 * SIM_MS);
+
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
-        for (const char *flaw; member_is_left(m) && (flaw = health_flaw(m, works)) != NULL;) {
+        while (member_is_left(m)) {
+            const char *flaw = health_flaw(m, works);
+            if (flaw == NULL) break;
             if (world->now_ns >= end_ns) world_violated(world, "A22: n%u still says: %s", m->i + 1, flaw);
             health_pass(world, 100 * SIM_MS);
         }
+
         if (member_is_left(m) && node_overview(m->host.node)->may_fail > may_fail)
             may_fail = node_overview(m->host.node)->may_fail;
     }
@@ -97,6 +104,7 @@ void health_take_voters(struct world *world, unsigned count)
         for (unsigned i = 0; i < world->plan.nodes; i++)
             if (is_serving_voter(&world->members[i])) voters[left++] = i;
         if (left == 0) world_violated(world, "A22: may_fail has promised that all voters may fail");
+
         unsigned i = voters[random_below(&world->random, left)];
         world->members[i].given_up = true;
         if (random_chance(&world->random, 1, 2))
@@ -108,12 +116,14 @@ void health_take_voters(struct world *world, unsigned count)
 
 void health_expect_refusal(struct world *world, uint64_t bound_ns)
 {
+    /* Entries that are already in some log may still commit. Only a later entry proves progress. */
     raft_index last = checks_committed(world);
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if (member_is_left(m) && raft_last_index(m->host.node->raft) > last) last = raft_last_index(m->host.node->raft);
+
     health_pass(world, SIM_S);
     if (health_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
-        world_violated(world, "A22: the cluster goes on, although one voter more than may_fail is gone");
+        world_violated(world, "A22: the cluster continues, although one voter more than may_fail is gone");
     world->counts[COUNT_PROMISES]++;
 }
 
@@ -138,10 +148,12 @@ void health_slow_follower(struct world *world)
             (slow == NULL || random_chance(&world->random, 1, 2)))
             slow = m;
     if (slow == NULL) return;
+
     slow->slow_until_ns = SIM_NEVER;
     health_pass(world, 4 * SIM_S);
     raft_index committed = checks_committed(world);
     health_pass(world, 4 * SIM_S); /* a second for the news of the commit, two of lag, and one for the report */
+
     struct member *leader = NULL;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         if (!member_is_left(m) || !member_is_left(slow) || member_has_applied(slow, committed)) continue;
@@ -149,6 +161,8 @@ void health_slow_follower(struct world *world)
             world_violated(world, "A23: n%u sees no problem, and n%u is 4 s behind", m->i + 1, slow->i + 1);
         if (m != slow && raft_is_leader(m->host.node->raft) && member_has_applied(m, committed)) leader = m;
     }
+
+    /* A leadership transfer must pass over the lagging follower, whether that follower is named or not. */
     if (leader != NULL) {
         uint64_t elections = slow->host.node->counters.elections;
         const char name[] = {'n', (char)('1' + slow->i), 0};
@@ -158,5 +172,6 @@ void health_slow_follower(struct world *world)
             world_violated(world, "A23: n%u is 4 s behind, and is made the leader", slow->i + 1);
         world->counts[COUNT_LAGS]++;
     }
+
     slow->slow_until_ns = 0;
 }

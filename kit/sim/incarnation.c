@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* incarnation.c - a majority is lost for good, and a survivor begins a new incarnation of the cluster
+/* incarnation.c - a majority is lost permanently, and a survivor begins a new incarnation of the cluster
  * (storage/directory/incarnation.h).
- *   majority_lost     the survivor stops, and falls behind while the other nodes go on
+ *   majority_lost     the survivor stops, and falls behind while the other nodes continue
  *   incarnation_work  the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
  *                     the power may fail at any disk operation
  *   then              the survivor starts, and members.c admits the emptied nodes
@@ -27,13 +27,16 @@ static void directory_look(struct member *m, struct inspect_view *ret)
     snprintf(directory, sizeof directory, "n%u", m->i + 1);
     const struct inspect_options options = {
         .directory = directory, .disk = sim_disk(m->host.disk), .kv = sim_kv(m->host.kv)};
+
     sim_disk_full_at(m->host.disk, SIM_DISK_FULL_NOWHERE); /* an operator would retry after ENOSPC */
     int rc = inspect_open(&options, &inspection, why, sizeof why);
-    if (rc != 0) world_violated(m->world, "n%u cannot be looked at: error %d: %s", m->i + 1, rc, why);
+    if (rc != 0) world_violated(m->world, "n%u cannot be inspected: error %d: %s", m->i + 1, rc, why);
+
     const struct inspect_issue *issues = inspect_issues(inspection, &count);
     if (count != 0)
         world_violated(m->world, "n%u is corrupt after its process died: %s: %s", m->i + 1, issues[0].file,
                        issues[0].text);
+
     *ret = *inspect_view(inspection);
     inspect_close(inspection);
 }
@@ -46,6 +49,9 @@ static int recover(struct member *m)
     snprintf(name, sizeof name, "n%u", m->i + 1);
     snprintf(client, sizeof client, "n%u:1", m->i + 1);
     snprintf(peer, sizeof peer, "%u:2", m->i); /* sim_net's address format */
+
+    const uint64_t cluster_id = random_u64(&m->world->random);
+    const uint64_t random_id = random_u64(&m->world->random);
     const struct restore_options options = {.storage = {.directory = name,
                                                         .ring_bytes = world_growth(m->world) * plan->ring_bytes,
                                                         .journal_bytes = world_growth(m->world) * plan->journal_bytes,
@@ -58,12 +64,13 @@ static int recover(struct member *m)
                                             .node = name,
                                             .client = client,
                                             .peer = peer,
-                                            .cluster_id = random_u64(&m->world->random),
-                                            .random_id = random_u64(&m->world->random)};
+                                            .cluster_id = cluster_id,
+                                            .random_id = random_id};
+
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
     bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* the operator frees space and tries again */
     if (rc != 0 && !full && sim_disk_powered(m->host.disk))
-        world_violated(m->world, "n%u cannot go on alone: error %d: %s", m->i + 1, rc, why);
+        world_violated(m->world, "n%u cannot continue alone: error %d: %s", m->i + 1, rc, why);
     return rc;
 }
 
@@ -74,19 +81,24 @@ static bool incarnation_begins(struct member *m)
     struct world *world = m->world;
     world_disarm(m);
     directory_look(m, &before);
+
     if (random_chance(&world->random, 3, 4))
         sim_disk_power_cut_after(m->host.disk, random_below(&world->random, OPERATIONS_MAX));
     int rc = recover(m);
     bool power_cut = !sim_disk_powered(m->host.disk);
     if (power_cut) sim_disk_power_on(m->host.disk);
+
     world_disarm(m);
     directory_look(m, &after);
     bool begun = after.configuration.configuration.incarnation > before.configuration.configuration.incarnation;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_INCARNATION, begun, power_cut, after.last,
                 after.hard_state.term);
-    if (rc == 0 && !begun) world_violated(world, "n%u is told that it goes on alone, and does not", m->i + 1);
+
+    if (rc == 0 && !begun) world_violated(world, "n%u is told that it continues alone, and does not", m->i + 1);
     if (after.identity.bootstrap.cluster_id != before.identity.bootstrap.cluster_id)
         world_violated(world, "n%u has another bootstrap record after a recovery", m->i + 1);
+
+    /* Recovery must be atomic: the directory is either unchanged, or completely that of the new incarnation. */
     if (!begun && (after.last != before.last || after.commit != before.commit ||
                    after.hard_state.term != before.hard_state.term || after.hard_state.vote != before.hard_state.vote))
         world_violated(world, "n%u is changed by a recovery that was interrupted", m->i + 1);
@@ -102,8 +114,10 @@ void majority_lost(struct world *world, struct member *m)
     /* The survivor must be a listed node. Otherwise the emptied nodes would bootstrap a cluster of their own. */
     if (survivor->m != NULL || m->i >= world->plan.listed || !m->was_member || m->id == 0) return;
     if (world->rot.on || m->full_until_ns != 0) return;
+
     if (m->host.node != NULL) world_crash(world, m->i, random_chance(&world->random, 1, 2), SIM_NEVER);
     if (m->died_term == 0) return; /* the node never reached a term */
+
     m->restart_ns = SIM_NEVER;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MAJORITY_LOST, m->died_term, m->died_durable);
     *survivor = (struct survivor){.m = m, .due_ns = world->now_ns + random_below(&world->random, 10 * SIM_S)};
@@ -118,6 +132,7 @@ static void others_lost(struct world *world)
         world_wipe(world, i);
         world->members[i].restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 5 * SIM_S);
     }
+
     world->lost = 0;
     world->changes = 0;
     world->survivor.is_alone = true;
@@ -129,11 +144,13 @@ void incarnation_work(struct world *world)
     struct survivor *survivor = &world->survivor;
     struct member *m = survivor->m;
     if (m == NULL || survivor->due_ns > world->now_ns) return;
+
     survivor->due_ns = world->now_ns + random_between(&world->random, SIM_MS, SIM_S);
     if (!survivor->is_alone) {
         if (!world->rot.on) others_lost(world);
         return;
     }
+
     if (!incarnation_begins(m)) return;
     survivor->m = NULL;
     checks_new_incarnation(m);

@@ -31,17 +31,21 @@ void keeper_work(struct world *world)
         keeper_forget(world);
         return;
     }
+
     /* Accept only a prompt answer to an open. A slow machine's answer may arrive after the session has expired. */
     if (keeper->session == 0) keeper->number++;
     struct node_command command = {.kind = keeper->session == 0 ? COMMAND_SESSION_OPEN : COMMAND_SESSION_KEEP,
                                    .session = keeper->session};
+
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         struct member *m = &world->members[i];
         if (m->host.node == NULL || world_leader(m) != i) continue;
         if (world_paused(m)) {
+            /* Retry the moment that the process resumes, like a request that has waited in the socket. */
             if (m->host.blocked_ns[NODE_LOOP] < keeper->due_ns) keeper->due_ns = m->host.blocked_ns[NODE_LOOP];
             continue;
         }
+
         (void)node_propose(m->host.node, &command, false, SIM_KEEPER | keeper->number);
         sim_host_wake(&m->host, NODE_LOOP);
     }
@@ -51,6 +55,7 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 {
     struct keeper *keeper = &world->keeper;
     if ((tag & ~SIM_KEEPER) != keeper->number) return;
+
     if (keeper->session == 0 && outcome->error == 0) {
         memcpy(&keeper->session, outcome->body, sizeof keeper->session);
         keeper->number++;

@@ -4,16 +4,19 @@
  * timeouts from the start of the round (R5). */
 #include "kit/sim/world.h"
 
+/* Record when a round was first sent. The leader's lease counts from that moment. */
 static void leases_note_round(struct world *world, unsigned from, const struct raft_message *message, uint64_t round)
 {
     struct lease_rounds *rounds = &world->lease_rounds[from];
     if (rounds->leader != message->from || rounds->term != message->term)
         *rounds = (struct lease_rounds){.leader = message->from, .term = message->term};
+
     if (round <= rounds->newest) return;
     rounds->newest = round;
     rounds->sent_ns[round % SIM_LEASE_ROUNDS] = world->now_ns;
 }
 
+/* An acknowledgement renews the voter's promise. */
 static void note_answer(struct world *world, unsigned from, const struct raft_message *message)
 {
     uint64_t round = message->as.ack.round;
@@ -21,6 +24,7 @@ static void note_answer(struct world *world, unsigned from, const struct raft_me
         const struct lease_rounds *rounds = &world->lease_rounds[i];
         if (rounds->leader != message->to || rounds->term != message->term) continue;
         if (round == 0 || round + SIM_LEASE_ROUNDS <= rounds->newest) continue;
+
         uint64_t until_ns = rounds->sent_ns[round % SIM_LEASE_ROUNDS] + world->plan.election_timeout_ns / 10 * 9;
         world->lease_promises[from] = (struct lease_promise){.leader = message->to, .until_ns = until_ns};
     }
@@ -44,6 +48,7 @@ static bool is_transfer(const struct world *world, raft_term term)
 void leases_said(struct world *world, unsigned from, const struct raft_message *message)
 {
     if (!world->plan.lease_reads || world->plan.seeks_stale_read) return;
+
     switch (message->type) {
     case RAFT_APPEND_ENTRIES: leases_note_round(world, from, message, message->as.append.round); break;
     case RAFT_HEARTBEAT: leases_note_round(world, from, message, message->as.heartbeat.round); break;

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* linearizable.c - see linearizable.h. */
 #include "kit/sim/linearizable.h"
 
 #include <stdlib.h>
@@ -94,6 +95,7 @@ static void table_grow(struct search *s)
     s->table_capacity = old_capacity == 0 ? 1024 : 2 * old_capacity;
     s->table = calloc(s->table_capacity, sizeof *s->table);
     lk_assert(s->table != NULL);
+
     for (uint64_t i = 0; i < old_capacity; i++) {
         if (!old[i].used) continue;
         uint64_t at = hash_of(old[i].done, &old[i].state) & (s->table_capacity - 1);
@@ -104,18 +106,21 @@ static void table_grow(struct search *s)
 }
 
 /* Record the current combination as tried. Returns false if it was tried before. */
-static bool note(struct search *s, const struct state *state)
+static bool search_mark_tried(struct search *s, const struct state *state)
 {
     if (2 * s->table_used >= s->table_capacity) table_grow(s);
+
     uint64_t at = hash_of(s->done, state) & (s->table_capacity - 1);
     for (; s->table[at].used; at = (at + 1) & (s->table_capacity - 1))
         if (same(&s->table[at], s->done, state)) return false;
+
     s->table[at] = (struct tried){.state = *state, .used = true};
     memcpy(s->table[at].done, s->done, sizeof s->done);
     s->table_used++;
     return true;
 }
 
+/* Unlink a moment. The moment keeps its own links, so undoing in reverse order restores the list. */
 static void take_out(struct moment *moment)
 {
     moment->before->after = moment->after;
@@ -144,6 +149,7 @@ static void list_build(struct search *s, uint32_t *ret_known)
     static struct moment a_return; /* marks calls while the list is being sorted */
     uint32_t used = 0;
     *ret_known = 0;
+
     for (uint32_t i = 0; i < s->count; i++) {
         const struct linearizable_operation *op = &s->operations[i];
         s->moments[used++] = (struct moment){.operation = i, .at_ns = op->called_ns, .end = &a_return};
@@ -151,9 +157,11 @@ static void list_build(struct search *s, uint32_t *ret_known)
         (*ret_known)++;
         s->moments[used++] = (struct moment){.operation = i, .at_ns = op->returned_ns};
     }
+
     qsort(s->moments, used, sizeof *s->moments, by_time);
     struct moment **calls = calloc(s->count + 1, sizeof(struct moment *));
     lk_assert(calls != NULL);
+
     struct moment *last = &s->head;
     for (uint32_t i = 0; i < used; i++) {
         struct moment *moment = &s->moments[i];
@@ -167,6 +175,7 @@ static void list_build(struct search *s, uint32_t *ret_known)
         last = moment;
     }
     free(calls);
+
     for (uint32_t i = 0; i < used; i++)
         if (s->moments[i].end == &a_return) s->moments[i].end = NULL;
     /* From here on `end` is NULL for a return, and also for the call of an unknown operation. */
@@ -180,22 +189,26 @@ enum linearizable_result linearizable(const struct linearizable_operation *opera
     uint32_t known, depth = 0;
     struct state state = {.there = false};
     enum linearizable_result result = LINEARIZABLE_YES;
+
     s.moments = calloc(2 * (size_t)count + 1, sizeof *s.moments);
     s.stack = calloc((size_t)count + 1, sizeof *s.stack);
     lk_assert(s.moments != NULL && s.stack != NULL);
     list_build(&s, &known);
+
     struct moment *at = s.head.after;
     while (known > 0) {
         if (steps_max-- == 0) {
             result = LINEARIZABLE_UNDECIDED;
             break;
         }
+
         bool is_return = at == NULL || (at->end == NULL && s.operations[at->operation].known);
         if (!is_return) {
+            /* Try to place this call next. After a success, search again from the start of the remaining list. */
             uint32_t i = at->operation;
             struct state next = state;
             s.done[i / 64] |= UINT64_C(1) << i % 64;
-            if (apply(&operations[i], &next) && note(&s, &next)) {
+            if (apply(&operations[i], &next) && search_mark_tried(&s, &next)) {
                 s.stack[depth].call = at;
                 s.stack[depth++].before = state;
                 state = next;
@@ -205,10 +218,12 @@ enum linearizable_result linearizable(const struct linearizable_operation *opera
                 at = s.head.after;
                 continue;
             }
+
             s.done[i / 64] &= ~(UINT64_C(1) << i % 64);
             at = at->after;
             continue;
         }
+
         /* A known operation returned and cannot be placed here. Undo the last placed operation and try it later.
          * Placing a read later allows no new order, so undo reads until another kind of operation is undone. */
         bool is_choice = false;
@@ -227,6 +242,7 @@ enum linearizable_result linearizable(const struct linearizable_operation *opera
             break;
         }
     }
+
     free(s.moments);
     free(s.stack);
     free(s.table);

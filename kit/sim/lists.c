@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lists.c - compares each index of machines/accounts.c with a full scan. The position chooses the direction, the bounds and the size
- * of the pages. Rule, worded in README.md: A30 indexes-equal-a-scan. */
+/* lists.c - compares each index of tests/model/sim/machines/accounts.c with a full scan. The position chooses the
+ * direction, the bounds and the size of the pages. Rule, defined in README.md: A30 indexes-equal-a-scan. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,7 +30,9 @@ struct comparison {
 static int row_compare(const void *left, const void *right)
 {
     const struct row *a = left, *b = right;
-    return a->value != b->value ? (a->value > b->value) - (a->value < b->value) : (a->key > b->key) - (a->key < b->key);
+    if (a->value != b->value) return a->value < b->value ? -1 : 1;
+    if (a->key != b->key) return a->key < b->key ? -1 : 1;
+    return 0;
 }
 
 /* Take the entities of a type from the scan, in the order of `by`. phase: NULL = any. */
@@ -39,6 +41,7 @@ static void comparison_sort(struct comparison *c, const char *type, const char *
     char start[64], label[64];
     snprintf(start, sizeof start, "%s/", type);
     snprintf(label, sizeof label, "\"%s\":", by);
+
     c->count = 0;
     for (size_t i = 0; i < c->scan_count; i++) {
         const char *line = c->scan[i];
@@ -54,12 +57,15 @@ static void comparison_sort(struct comparison *c, const char *type, const char *
 static void comparison_bound(struct comparison *c)
 {
     if (c->count == 0 || random_chance(&c->random, 1, 2)) return;
+
     size_t first = random_below(&c->random, c->count), kept = 0;
     int64_t from = c->rows[first].value, to = c->rows[random_between(&c->random, first, c->count - 1)].value;
     if (from == to)
-        text_append(c->arguments, ARGUMENTS_BYTES, ",\"equal\":%" PRId64, to++);
+        text_append(c->arguments, ARGUMENTS_BYTES, ",\"equal\":%" PRId64, to);
     else
         text_append(c->arguments, ARGUMENTS_BYTES, ",\"from\":%" PRId64 ",\"to\":%" PRId64, from, to);
+
+    if (from == to) to++; /* the upper bound is exclusive */
     for (size_t i = 0; i < c->count; i++)
         if (c->rows[i].value >= from && c->rows[i].value < to) c->rows[kept++] = c->rows[i];
     c->count = kept;
@@ -77,10 +83,12 @@ static void comparison_run(struct comparison *c, const char *type, const char *p
     const bool is_reverse = random_chance(&c->random, 1, 2);
     char query[2 * ARGUMENTS_BYTES], page[128] = "";
     size_t seen = 0;
+
     snprintf(c->arguments, ARGUMENTS_BYTES, "\"by\":\"%s\",\"reverse\":%s", by, is_reverse ? "true" : "false");
     if (phase != NULL) text_append(c->arguments, ARGUMENTS_BYTES, ",\"phase\":\"%s\"", phase);
     comparison_sort(c, type, phase, by);
     comparison_bound(c);
+
     do {
         snprintf(query, sizeof query, ".list %s {%s,\"count\":%" PRIu64 ",\"page\":\"%s\"}", type, c->arguments,
                  random_between(&c->random, 1, PAGE_ROWS_MAX), page);
@@ -92,6 +100,7 @@ static void comparison_run(struct comparison *c, const char *type, const char *p
         }
         if (sscanf(rest, "{\"next\":\"%127[^\"]", page) != 1) page[0] = 0;
     } while (page[0] != 0);
+
     if (seen < c->count) comparison_violated(c, query, "", c->rows[is_reverse ? c->count - 1 - seen : seen].line);
     c->audit->m->world->counts[COUNT_INDEXED_ROWS] += seen;
 }
@@ -111,11 +120,15 @@ static void comparison_of_index(struct comparison *c, const struct lockstep_beha
 void lists_check(const struct audit *audit, log_position position)
 {
     struct comparison c = {.audit = audit};
+
+    /* Seed with the position, so that every replica asks the same queries. */
     random_seed(&c.random, position);
+
     char *scan = strdup(audit_ask(audit, ".list")), *rest = scan;
     lk_assert(scan != NULL);
     while (*rest != '{' && c.scan_count < ROWS_MAX) c.scan[c.scan_count++] = strsep(&rest, "\n");
     lk_assert(strcmp(rest, "{\"next\":\"\"}") == 0); /* the accounts are few */
+
     const struct lockstep_entities *entities = audit->table->definition;
     for (const struct lockstep_behaviour *const *b = entities->behaviours; *b != NULL; b++) {
         char indexes[128];

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_changes.c - the committed machine changes, as read from the entries, and the checks that depend on them (A14
- * to A17, A24, L7). A machine change may be about a command that a replica has applied already, as long as no client
- * has seen a result. The truth then forgets the commands from there on. A machine is outdated until its node knows that
- * machine change: the checks ignore what such a machine applies, but not what its node tells clients. */
+/* machine_changes.c - the committed machine changes, as read from the entries, and the checks that depend on them
+ * (A14 to A17, A24, L7). A machine change may be about a command that a replica has applied already, as long as no
+ * client has seen a result. The truth then forgets the commands from there on. A state machine is outdated until its
+ * node knows that machine change: the checks ignore what such a state machine applies, but not what its node tells
+ * clients. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,12 +21,13 @@ struct known_change {
     uint64_t copy_hash;       /* not 0: the checks_command_hash() of a later command with the same bytes (X7) */
 };
 
-/* U10 */
+/* No running member may be unable to read the committed format level (U10). */
 void machine_changes_check_level(struct world *world, const struct configuration *committed)
 {
     bool is_raised = committed->format_level > world->plan.format_level;
-    world->counts[COUNT_FORMAT_RAISES] += is_raised && !world->admin.is_raised;
+    if (is_raised && !world->admin.is_raised) world->counts[COUNT_FORMAT_RAISES]++;
     world->admin.is_raised = is_raised;
+
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if (m->host.node != NULL && configuration_find(committed, m->id) != NULL &&
             m->host.node->options.build.levels.max < committed->format_level)
@@ -61,11 +63,13 @@ bool machine_changes_skip_position(const struct world *world, log_position posit
     return d != NULL && (d->copy_hash == 0 || d->mark.session == 0); /* the session of a copy may have ended */
 }
 
-/* U2, in the seeds that take no file and no member away. */
+/* A majority must have stored a version before the log names that version (U2). Checked only in seeds that take away
+ * neither files nor members. */
 static void machine_changes_check_stored(struct world *world, unsigned version)
 {
     unsigned stored = 0;
     if (world->plan.fault_ns[FAULT_VERSION_FILE] != 0 || world->plan.fault_ns[FAULT_MEMBERS] != 0) return;
+
     for (unsigned i = 0; i < world->plan.listed; i++) stored += defects_file_is_intact(&world->members[i], version);
     if (stored <= world->plan.listed / 2)
         world_violated(world, "U2: the log names version %u, which no majority has stored", version + 1);
@@ -78,15 +82,18 @@ static void machine_changes_add(struct world *world, struct known_change d)
     world->machine_changes[world->machine_change_count++] = d;
 }
 
-/* X7: add the later commands with the bytes of the skipped command, up to the machine change or to the next version. */
+/* Add the later commands with the bytes of the skipped command, up to the machine change or to the next version
+ * (X7). */
 static void machine_changes_add_copies(struct member *m, const struct machine_record *record, struct known_change d)
 {
     struct command_view skipped = {.position = 0}, view;
     d.reaches_back = false;
+
     for (raft_index index = d.is.at.index; index < d.is.index; index++) {
         struct entry_header header;
         const uint8_t *entry = checks_entry(m, index, &header);
         if (header.type != ENTRY_COMMANDS) continue;
+
         for (struct entry_cursor cursor = entry_cursor(entry, &header); entry_cursor_next(&cursor, &view);) {
             if (view.position == d.is.at.position) skipped = view;
             if (view.position <= d.is.at.position) continue;
@@ -95,6 +102,7 @@ static void machine_changes_add_copies(struct member *m, const struct machine_re
                 strcmp(view.client, skipped.client) != 0 ||
                 memcmp(view.payload, skipped.payload, view.header.bytes) != 0)
                 continue;
+
             d.position = view.position;
             d.mark = (struct command_mark){.session = view.header.session, .seq = view.header.seq};
             d.copy_hash =
@@ -104,6 +112,7 @@ static void machine_changes_add_copies(struct member *m, const struct machine_re
     }
 }
 
+/* Whether the change alters a result that a client has seen. */
 static bool change_revokes(const struct known_change *change, struct log_point shown)
 {
     return shown.position >= change->position || shown.index >= change->is.at.index;
@@ -115,9 +124,10 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
     bool skips = record->newest.kind == MACHINE_CHANGE_SKIP;
     struct known_change d = {.is = record->newest,
                              .position = skips ? record->newest.at.position : record->active_from,
-                             .version = witness_version(world, &record->active.id),
+                             .version = world_version_number(world, &record->active.id),
                              .mark = record->skipped[0].mark};
-    /* U6: the versions of a machine without snapshots give the same answers, so they change no result. */
+
+    /* The versions of a state machine without snapshots give the same answers, so they change no result (U6). */
     d.reaches_back = d.is.at.index < d.is.index;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MACHINE_CHANGE, d.is.kind, d.is.index, d.is.at.index,
                 d.position, d.version + 1);
@@ -135,17 +145,21 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
                        "A15: entry %" PRIu64 " changes the log from position %" PRIu64
                        " on, and a client has seen a result",
                        d.is.index, d.position);
+
     if (d.reaches_back) {
         struct log_point *earlier = &world->shown_before_recovery;
         earlier->index = MIN(earlier->index, d.is.at.index - 1);
         earlier->position = MIN(earlier->position, d.position - 1);
         checks_forget_from(world, d.position);
     }
+
     if (d.is.kind == MACHINE_CHANGE_VERSION) machine_changes_check_stored(world, d.version);
-    world->counts[skips                                  ? COUNT_SKIPS
-                  : d.is.kind == MACHINE_CHANGE_ROLLBACK ? COUNT_VERSION_ROLLBACKS
-                  : d.reaches_back                       ? COUNT_REPAIRS
-                                                         : COUNT_UPGRADES]++;
+
+    enum count count = d.reaches_back ? COUNT_REPAIRS : COUNT_UPGRADES;
+    if (d.is.kind == MACHINE_CHANGE_ROLLBACK) count = COUNT_VERSION_ROLLBACKS;
+    if (skips) count = COUNT_SKIPS;
+    world->counts[count]++;
+
     machine_changes_add(world, d);
     if (skips) machine_changes_add_copies(m, record, d);
 }
@@ -173,6 +187,7 @@ bool machine_changes_outdate(const struct member *m, log_position position)
     for (unsigned i = m->world->machine_change_count; i-- > 0;) {
         const struct known_change *d = &m->world->machine_changes[i];
         if (!d->reaches_back || d->position > position) continue;
+
         const struct child *child = m->host.node->machine->child;
         return node_machine_change_index(&m->host.node->apply) < d->is.index || child == NULL ||
                child_has_ended(child) || child->process != sim_process_self();
@@ -195,15 +210,17 @@ void machine_changes_check_given(const struct member *m, unsigned version, const
 void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     const struct known_change *d = machine_changes_find_skip(world, answer->position, session, seq);
-    if (answer->error == LOCKSTEP_ESKIPPED &&
-        (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session ||
-         (session != 0 && d->mark.seq != seq)))
+    const bool has_position = d != NULL && (answer->position == 0 || d->position == answer->position);
+    const bool is_skipped = has_position && d->mark.session == session && (session == 0 || d->mark.seq == seq);
+    if (answer->error == LOCKSTEP_ESKIPPED && !is_skipped)
         world_violated(world,
                        "L7: a client is told that its command was skipped at position %" PRIu64
                        ", and no machine change says so",
                        answer->position);
+
     if (d != NULL && (answer->error == LOCKSTEP_EREPLIED || (answer->error == 0 && answer->position != 0)))
         world_violated(world, "L7: a client is told that the skipped command %" PRIu64 " was applied", d->position);
+
     if (answer->error == 0 && world->shown.position < answer->position) world->shown.position = answer->position;
 }
 
@@ -212,6 +229,7 @@ void machine_changes_check_alarm(struct member *m)
     struct world *world = m->world;
     if (world->diverged == 0 && world->changed_reply == 0)
         world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
+
     /* A snapshot can carry the divergence to other members, and so to a majority. */
     bool is_minority = (world->diverged & (world->diverged - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
     bool only_replays =
@@ -224,9 +242,13 @@ void machine_changes_check_replay(struct member *m)
 {
     const struct node *node = m->host.node;
     const struct diverged_replay *replay = &m->replay;
-    if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
-        replay->change_index == node_machine_change_index(&node->apply) &&
-        node_machine_status(&node->apply)->hash_index >= replay->goal &&
-        node->machine->child->base.index == replay->base && node->counters.state_differs == 0)
+    if (replay->goal == 0) return;
+
+    /* The expectation applies only to the very process and replay that diverged. */
+    if (replay->starts != m->starts || replay->machine_starts != node->counters.machine_starts) return;
+    if (replay->change_index != node_machine_change_index(&node->apply)) return;
+
+    const bool has_reached_goal = node_machine_status(&node->apply)->hash_index >= replay->goal;
+    if (has_reached_goal && node->machine->child->base.index == replay->base && node->counters.state_differs == 0)
         world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
 }

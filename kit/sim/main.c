@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* main.c - the program lockstep-sim: runs a machine on whole simulated clusters, seed after seed.
- * Seeds run in worker processes. If a worker dies, even by a node's assertion, that seed fails and other workers go on.
+/* main.c - lockstep-sim: runs a state machine on simulated clusters, one seed after another.
+ * Seeds run in worker processes, so a failed assertion fails only that seed.
  * A canary runs first, on disks that ignore flushes. If the checks miss that fault, their results mean nothing. */
 #include <errno.h>
 #include <getopt.h>
@@ -57,24 +57,23 @@ static uint64_t seed_now;
 
 static void usage(FILE *to)
 {
-    fputs(
-        "usage: lockstep-sim --machine FILE.so [OPTIONS]\n"
-        "  runs the machine on whole clusters, with everything around it simulated, and breaks what can break\n"
-        "  --seed N           this one, with what it chose\n"
-        "  --seeds N          so many (default 100)\n"
-        "  --first-seed S     from this one on (default 1)\n"
-        "  --minutes M        no new seed begins after so many minutes\n"
-        "  --second FILE.so   another version, to upgrade to and back from; each must restore the other's state\n"
-        "  --commands FILE    lines, one of which is a command's payload; {1..9} becomes a number, {id} an unused one\n"
-        "                     for entities, lines as for `lockstep propose`, and \"! \" before those of an operator\n"
-        "  --queries FILE     the same for queries\n"
-        "  --slow             with kv: no faults, but slow disks, CPUs or links in every seed\n"
-        "  --jobs N           processes (default: as many as there are processors)\n"
-        "  --keep-going       after a failure too\n"
-        "  --trace            print everything that happens\n"
-        "  --verbose          a line for each seed\n"
-        "Exit: 0 all held, 1 something did not (the seed and how to replay it are printed), 2 usage or machine.\n",
-        to);
+    fputs("usage: lockstep-sim --machine FILE.so [OPTIONS]\n"
+          "  runs a state machine on simulated clusters, and injects disk, network and process faults\n"
+          "  --seed N           run this seed only, and print its plan\n"
+          "  --seeds N          the number of seeds to run (default 100)\n"
+          "  --first-seed S     the seed to start with (default 1)\n"
+          "  --minutes M        start no new seed after this many minutes\n"
+          "  --second FILE.so   another version, to upgrade to and back from; each must restore the other's state\n"
+          "  --commands FILE    commands to send, one per line; {1..9} becomes a number, {id} a unique one\n"
+          "                     for entities, lines as for `lockstep propose`, and \"! \" before those of an operator\n"
+          "  --queries FILE     the same for queries\n"
+          "  --slow             with kv: no faults, but slow disks, CPUs or links in every seed\n"
+          "  --jobs N           the number of worker processes (default: the number of CPUs)\n"
+          "  --keep-going       continue after a failed seed\n"
+          "  --trace            print every event\n"
+          "  --verbose          print a line for each seed\n"
+          "Exit: 0 all checks passed, 1 a check failed (the replay command is printed), 2 invalid usage or plugin.\n",
+          to);
 }
 
 static uint64_t now_us(clockid_t clock)
@@ -93,7 +92,7 @@ static const char *death_reason(int signal_number)
     case SIGXCPU: return "timeout: the simulation exceeded its limit of CPU time\n";
     case SIGALRM: return "timeout: the simulation is blocked\n";
     case SIGABRT: return ""; /* the failed check has printed its own reason */
-    default: return "a fault of memory\n";
+    default: return "the simulation crashed\n";
     }
 }
 
@@ -103,6 +102,7 @@ static void died(int number)
     char text[4096];
     signal(number, SIG_DFL);
     trace_tail(run_trace(), STDERR_FILENO);
+
     int used = snprintf(text, sizeof text,
                         "%sseed 0x%" PRIx64
                         " failed. To replay it: lockstep-sim --machine %s%s%s%s%s%s%s%s --seed 0x%" PRIx64 " --trace\n",
@@ -110,6 +110,7 @@ static void died(int number)
                         options.second != NULL ? options.second : "", options.commands != NULL ? " --commands " : "",
                         options.commands != NULL ? options.commands : "", options.queries != NULL ? " --queries " : "",
                         options.queries != NULL ? options.queries : "", options.only_slow ? " --slow" : "", seed_now);
+
     ssize_t written = write(STDERR_FILENO, text, (size_t)used);
     (void)written;
     raise(number);
@@ -140,11 +141,13 @@ static void seed_run(uint64_t seed)
         plan_print(&plan, stdout);
         fflush(stdout);
     }
+
     seed_limit_time(SEED_CPU_SECONDS_MAX, SEED_WALL_SECONDS_MAX);
     uint64_t begin_us = now_us(CLOCK_PROCESS_CPUTIME_ID);
     run_seed(&plan, copies, workload, options.trace, &result);
     uint64_t cpu_us = now_us(CLOCK_PROCESS_CPUTIME_ID) - begin_us;
     seed_limit_time(0, 0);
+
     if (options.one_seed || options.verbose)
         printf("seed 0x%" PRIx64 ": hash %016" PRIx64 " %" PRIu64 " s in %" PRIu64 " ms; %u nodes, %" PRIu64
                " starts, %" PRIu64 " steps, %" PRIu64 " entries committed, %" PRIu64 " operations, recovery %" PRIu64
@@ -152,6 +155,7 @@ static void seed_run(uint64_t seed)
                seed, result.hash, result.simulated_ns / SIM_S, cpu_us / 1000, plan.nodes, result.starts, result.steps,
                result.committed, result.operations, result.recovery_ns / SIM_MS, result.memory.entries,
                result.undecided > 0 ? ", a history too hard to judge" : "");
+
     uint64_t pair[2] = {seed, result.hash};
     shared->hash += trace_hash(0, pair, sizeof pair);
     shared->undecided += result.undecided;
@@ -165,31 +169,33 @@ static void seed_run(uint64_t seed)
     shared->steps += result.steps;
     shared->simulated_us += result.simulated_ns / 1000;
     shared->cpu_us += cpu_us;
+
     shared->sharing += plan.shares_memory;
     shared->pulled += result.memory.entries;
     shared->beats += result.memory.beats;
     shared->page_acks += result.memory.acks;
     shared->lapped += result.memory.lapped;
     shared->falls += result.memory.falls;
-    shared->observing += plan.observers > 0;
+    if (plan.observers > 0) shared->observing++;
     shared->observed += result.memory.observed;
     shared->observers_told += result.memory.observers_told;
     shared->observers_lapped += result.memory.observers_lapped;
     for (unsigned i = 0; i < COUNTS; i++) shared->counts[i] += result.counts[i];
+
     uint64_t recovery_us = result.recovery_ns / 1000, most = shared->recovery_us_max;
-    while (recovery_us > most && !atomic_compare_exchange_weak(&shared->recovery_us_max, &most, recovery_us)) {
-    }
+    while (recovery_us > most && !atomic_compare_exchange_weak(&shared->recovery_us_max, &most, recovery_us)) continue;
     shared->done++;
 }
 
 static uint64_t end_us; /* no seed begins later */
 
-static _Noreturn void work(unsigned job)
+static _Noreturn void sim_worker_run(unsigned job)
 {
     catch_death();
     for (;;) {
         if (shared->failed > 0 && !options.keep_going) break;
         if (now_us(CLOCK_MONOTONIC) >= end_us) break;
+
         uint64_t i = shared->next++;
         if (i >= options.seeds) break;
         shared->running[job] = options.first_seed + i;
@@ -226,8 +232,11 @@ static uint64_t canary(void)
             run_seed(&plan, copies, workload, false, &result);
             _exit(0);
         }
+
         int status = 0;
         if (child < 0 || waitpid(child, &status, 0) != child) return 0;
+
+        /* A failed check aborts. Any other way of dying proves nothing. */
         if (WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT) return seed;
     }
     return 0;
@@ -235,11 +244,11 @@ static uint64_t canary(void)
 
 /* --- all seeds ------------------------------------------------------------------------------------------------ */
 
-static pid_t spawn(unsigned job)
+static pid_t sim_worker_spawn(unsigned job)
 {
     fflush(stdout);
     pid_t child = fork();
-    if (child == 0) work(job);
+    if (child == 0) sim_worker_run(job);
     if (child < 0) perror("lockstep-sim: fork");
     return child;
 }
@@ -249,10 +258,11 @@ static void run_all(void)
     pid_t jobs[JOBS_MAX];
     unsigned alive = 0;
     for (unsigned job = 0; job < options.jobs; job++) {
-        jobs[job] = spawn(job);
+        jobs[job] = sim_worker_spawn(job);
         if (jobs[job] > 0) alive++;
     }
     if (alive == 0) shared->failed++;
+
     while (alive > 0) {
         int status;
         pid_t child = waitpid(-1, &status, 0);
@@ -261,10 +271,11 @@ static void run_all(void)
             if (jobs[job] != child) continue;
             alive--;
             if (WIFEXITED(status) && WEXITSTATUS(status) == 0) break;
+
             shared->failed++;
             printf("failed: seed 0x%" PRIx64 "\n", (uint64_t)shared->running[job]);
             if (!options.keep_going) break;
-            jobs[job] = spawn(job);
+            jobs[job] = sim_worker_spawn(job);
             if (jobs[job] > 0) alive++;
             break;
         }
@@ -281,11 +292,23 @@ static bool machine_has_count(unsigned count)
     return count < COUNT_WAITED || runs_machine(count < COUNT_FIRED ? AUDIT_ACCOUNTS : AUDIT_LOCKS);
 }
 
-static void summary(uint64_t real_us)
+/* The text before a count: the heading of a new line, or a comma. */
+static const char *summary_separator(unsigned count)
+{
+    switch (count) {
+    case 0: return "machines:";
+    case COUNT_WAITED: return "\naccounts:";
+    case COUNT_REPLIES_AT_ONCE: return "\ntransfers:";
+    case COUNT_FIRED: return "\nlocks:";
+    default: return ",";
+    }
+}
+
+static void summary_print(uint64_t real_us)
 {
     uint64_t simulated_s = shared->simulated_us / 1000000;
     printf("%" PRIu64 " seeds, %" PRIu64 " failed; %" PRIu64 " simulated s in %" PRIu64 ".%" PRIu64 " s, %" PRIu64
-           " a second and core; %" PRIu64 " starts, %" PRIu64 " entries, %" PRIu64 " repaired, %" PRIu64
+           " per CPU second; %" PRIu64 " starts, %" PRIu64 " entries, %" PRIu64 " repaired, %" PRIu64
            " healed, %" PRIu64 " earlier files refused, %" PRIu64 " new incarnations, %" PRIu64
            " operations; slowest recovery %" PRIu64 " ms; %" PRIu64 " histories undecided; hash %016" PRIx64 "\n",
            shared->done + shared->failed, (uint64_t)shared->failed, simulated_s, real_us / 1000000,
@@ -293,6 +316,7 @@ static void summary(uint64_t real_us)
            (uint64_t)shared->starts, (uint64_t)shared->committed, (uint64_t)shared->repaired, (uint64_t)shared->healed,
            (uint64_t)shared->put_back, (uint64_t)shared->incarnations, (uint64_t)shared->operations,
            shared->recovery_us_max / 1000, (uint64_t)shared->undecided, (uint64_t)shared->hash);
+
     printf("shared memory: %" PRIu64 " seeds; %" PRIu64 " entries pulled, %" PRIu64 " heartbeats, %" PRIu64
            " acks by slot; lapped %" PRIu64 " times, fell to TCP %" PRIu64 " times\n",
            (uint64_t)shared->sharing, (uint64_t)shared->pulled, (uint64_t)shared->beats, (uint64_t)shared->page_acks,
@@ -301,6 +325,7 @@ static void summary(uint64_t real_us)
            " answers out of the log\n",
            (uint64_t)shared->observing, (uint64_t)shared->observed, (uint64_t)shared->observers_lapped,
            (uint64_t)shared->observers_told);
+
     static const char *const names[] = {
         [COUNT_FAILURES] = "failed calls",
         [COUNT_FORMAT_RAISES] = "format raises",
@@ -363,15 +388,10 @@ static void summary(uint64_t real_us)
         [COUNT_RESENT] = "sent again",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
+
     for (unsigned i = 0; i < COUNTS; i++)
         if (machine_has_count(i))
-            printf("%s %" PRIu64 " %s",
-                   i == 0                       ? "machines:"
-                   : i == COUNT_WAITED          ? "\naccounts:"
-                   : i == COUNT_REPLIES_AT_ONCE ? "\ntransfers:"
-                   : i == COUNT_FIRED           ? "\nlocks:"
-                                                : ",",
-                   (uint64_t)shared->counts[i], names[i]);
+            printf("%s %" PRIu64 " %s", summary_separator(i), (uint64_t)shared->counts[i], names[i]);
     printf("\n");
 }
 
@@ -380,7 +400,7 @@ static bool memory_is_idle(void)
 {
     bool idle = (shared->sharing >= SHARING_SEEDS_MIN && (shared->pulled == 0 || shared->page_acks == 0)) ||
                 (shared->observing >= SHARING_SEEDS_MIN && (shared->observed == 0 || shared->observers_told == 0));
-    if (idle) printf("nobody followed through shared memory: nothing can be said of it\n");
+    if (idle) printf("no traffic went through shared memory, so that path is untested\n");
     return idle;
 }
 
@@ -392,12 +412,15 @@ static bool limits_are_idle(void)
     if (!(runs_machine(AUDIT_ACCOUNTS) || runs_machine(AUDIT_LOCKS)) || options.second == NULL ||
         shared->done < SEEDS_MIN)
         return false;
+
     for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++) {
         const bool is_rare = i == COUNT_CONVERTED_WAITING || i >= COUNT_REPLIES_AT_ONCE;
-        const unsigned seeds_min = i >= COUNT_FIRED ? LOCKS_SEEDS_MIN : is_rare ? RARE_SEEDS_MIN : SEEDS_MIN;
+        unsigned seeds_min = is_rare ? RARE_SEEDS_MIN : SEEDS_MIN;
+        if (i >= COUNT_FIRED) seeds_min = LOCKS_SEEDS_MIN;
         idle |= machine_has_count(i) && shared->counts[i] == 0 && shared->done >= seeds_min;
     }
-    if (idle) printf("a count of the machine is 0: nothing can be said of that case\n");
+
+    if (idle) printf("a count of the machine is 0: that case is untested\n");
     return idle;
 }
 
@@ -408,7 +431,7 @@ static bool service_is_idle(void)
     bool idle = false;
     if (strcmp(copies_fresh(copies, 0)->name, "kv") != 0 || shared->done < SEEDS_MIN) return false;
     for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) idle |= shared->counts[i] == 0;
-    if (idle) printf("a count of the service is 0: nothing can be said of that case\n");
+    if (idle) printf("a count of the service is 0: that case is untested\n");
     return idle;
 }
 
@@ -419,11 +442,11 @@ static bool slowness_is_idle(void)
     bool idle = false;
     if (shared->done < SEEDS_MIN) return false;
     for (unsigned i = COUNT_SLOW_ELECTIONS; i <= COUNT_SLOW_BACKLOGS; i++) idle |= shared->counts[i] == 0;
-    if (idle) printf("a count of the slow phase is 0: nothing can be said of that case\n");
+    if (idle) printf("a count of the slow phase is 0: that case is untested\n");
     return idle;
 }
 
-static bool number(const char *text, uint64_t *ret)
+static bool sim_parse_number(const char *text, uint64_t *ret)
 {
     char *end;
     errno = 0;
@@ -450,9 +473,11 @@ static bool sim_read_options(int argc, char **argv)
         {"help", no_argument, NULL, 'h'},
         {NULL, 0, NULL, 0},
     };
+
     long processors = sysconf(_SC_NPROCESSORS_ONLN);
     uint64_t jobs = processors > 0 ? (uint64_t)processors : 1;
     options = (struct options){.first_seed = 1, .seeds = 100};
+
     int option;
     bool good = true;
     while (good && (option = getopt_long(argc, argv, "", longs, NULL)) != -1) {
@@ -460,15 +485,15 @@ static bool sim_read_options(int argc, char **argv)
         case 'm': options.machine = optarg; break;
         case '2': options.second = optarg; break;
         case 's':
-            good = number(optarg, &options.first_seed);
+            good = sim_parse_number(optarg, &options.first_seed);
             options.one_seed = true;
             break;
-        case 'n': good = number(optarg, &options.seeds); break;
-        case 'f': good = number(optarg, &options.first_seed); break;
-        case 't': good = number(optarg, &options.minutes); break;
+        case 'n': good = sim_parse_number(optarg, &options.seeds); break;
+        case 'f': good = sim_parse_number(optarg, &options.first_seed); break;
+        case 't': good = sim_parse_number(optarg, &options.minutes); break;
         case 'c': options.commands = optarg; break;
         case 'q': options.queries = optarg; break;
-        case 'j': good = number(optarg, &jobs); break;
+        case 'j': good = sim_parse_number(optarg, &jobs); break;
         case 'k': options.keep_going = true; break;
         case 'S': options.only_slow = true; break;
         case 'T':
@@ -479,12 +504,15 @@ static bool sim_read_options(int argc, char **argv)
         case 'h': usage(stdout); exit(0);
         default: good = false;
         }
-        if (!good && option != '?') fprintf(stderr, "lockstep-sim: --%s: a number is wanted\n", argv[optind - 2] + 2);
+        if (!good && option != '?') fprintf(stderr, "lockstep-sim: '%s' is not a number\n", optarg);
     }
+
     if (options.one_seed) options.seeds = 1;
     if (jobs > options.seeds) jobs = options.seeds;
-    options.jobs = (unsigned)(jobs < 1 ? 1 : jobs > JOBS_MAX ? JOBS_MAX : jobs);
-    if (good && optind < argc) fprintf(stderr, "lockstep-sim: %s: what is this?\n", argv[optind]);
+    if (jobs > JOBS_MAX) jobs = JOBS_MAX;
+    options.jobs = jobs > 0 ? (unsigned)jobs : 1;
+
+    if (good && optind < argc) fprintf(stderr, "lockstep-sim: %s: unexpected argument\n", argv[optind]);
     if (good && options.machine == NULL) fprintf(stderr, "lockstep-sim: --machine FILE.so is missing\n");
     return good && optind == argc && options.machine != NULL;
 }
@@ -496,6 +524,7 @@ int main(int argc, char **argv)
         usage(stderr);
         return 2;
     }
+
     if (copies_open(options.machine, SIM_COPIES, &copies, why, sizeof why) != 0 ||
         (options.second != NULL && copies_open_second(copies, options.second, why, sizeof why) != 0)) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
@@ -505,35 +534,44 @@ int main(int argc, char **argv)
         fprintf(stderr, "lockstep-sim: --slow sets the load itself, so it needs --machine kv.so and no --commands\n");
         return 2;
     }
+
     workload = workload_open(copies_fresh(copies, 0), options.commands, options.queries, why, sizeof why);
     if (workload == NULL) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }
+
     /* Keep freed memory, so that the next world needs no fresh pages from the kernel. */
     mallopt(M_MMAP_THRESHOLD, 1 << 30);
     mallopt(M_TRIM_THRESHOLD, 1 << 30);
+
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED) {
         perror("lockstep-sim: mmap");
         return 2;
     }
+
     uint64_t begin_us = now_us(CLOCK_MONOTONIC);
     end_us = options.minutes > 0 ? begin_us + options.minutes * 60000000 : UINT64_MAX;
+
+    /* A single seed runs in this process, so that gdb works. */
     if (options.one_seed) {
         catch_death();
         seed_run(options.first_seed);
         return 0;
     }
+
     uint64_t found = canary();
     if (found == 0) {
-        printf("the canary was not found: with disks that lie %d seeds held. Nothing can be said\n", CANARY_SEEDS);
+        printf("the canary was not found: %d seeds passed on disks that ignore flushes, so the checks are broken\n",
+               CANARY_SEEDS);
         return 1;
     }
     printf("machine %s %s; the canary (disks that lie) was found at its seed %" PRIu64 "\n",
            copies_fresh(copies, 0)->name, copies_fresh(copies, 0)->version, found);
+
     run_all();
-    summary(now_us(CLOCK_MONOTONIC) - begin_us);
+    summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
     if (options.only_slow) return shared->failed == 0 && !slowness_is_idle() ? 0 : 1;
     return shared->failed == 0 && !memory_is_idle() && !limits_are_idle() && !service_is_idle() ? 0 : 1;
 }

@@ -4,7 +4,7 @@
 set -eu
 help=$("$1" --help)
 printf '.TH LOCKSTEP-SIM 1 "" "lockstep %s"\n.nh\n.ad l\n' "$2"
-printf '.SH NAME\nlockstep-sim \\- try a machine on simulated clusters with faults\n'
+printf '.SH NAME\nlockstep-sim \\- test a state machine on simulated clusters with faults\n'
 printf '%s\n' "$help" | sed -E -e 's/-/\\-/g' \
     -e 's/^usage: /.SH SYNOPSIS\n/' \
     -e 's/^  runs /.SH DESCRIPTION\nlockstep\\-sim runs /' \

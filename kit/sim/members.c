@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* members.c - an operator that adds, promotes, moves, removes and replaces members at any time, sometimes because a
- * directory is gone for good.
+ * directory is gone permanently.
  * The operator stays within Raft's limits. In any configuration in use, at most one voter has lost its directory. No
- * other member is taken away until that voter is replaced. A leader refuses a change that loses the quorum, but cannot
+ * other member is taken away until that voter is replaced. A leader rejects a change that loses the quorum, but cannot
  * know that a member that answered a moment ago will never return. */
 #include <stdio.h>
 #include <string.h>
@@ -11,13 +11,15 @@
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
 
-static void ask(struct world *world, enum node_change_kind kind, unsigned i)
+/* Request a membership change for node i, at the leader that a random node knows. */
+static void members_request_change(struct world *world, enum node_change_kind kind, unsigned i)
 {
     struct member *m = &world->members[random_below(&world->random, world->plan.nodes)];
     if (m->host.node == NULL) return;
     unsigned leader = world_leader(m);
     if (leader < world->plan.nodes) m = &world->members[leader];
     if (m->host.node == NULL || world_paused(m)) return;
+
     struct node_change_request request = {.kind = kind};
     snprintf(request.name, sizeof request.name, "n%u", i + 1);
     if (kind == NODE_CHANGE_REPLACE) snprintf(request.old_name, sizeof request.old_name, "n%u", i + 1);
@@ -32,6 +34,7 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
     request.force = kind == NODE_CHANGE_REMOVE && random_chance(&world->random, 1, 3);
     request.priority = (uint8_t)random_below(&world->random, 3);
     request.sets_priority = kind == NODE_CHANGE_ADD || (kind == NODE_CHANGE_REPLACE && request.priority != 0);
+
     uint64_t length_ns = random_between(&world->random, 100 * SIM_MS, 10 * SIM_S);
     uint64_t until_ns = world->now_ns + length_ns + SIM_S; /* clocks differ */
     request.timeout_ns = length_ns;
@@ -40,6 +43,7 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
         world->changes++;
         if (until_ns > world->changes_until_ns) world->changes_until_ns = until_ns;
     }
+
     sim_host_wake(&m->host, NODE_LOOP);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MEMBERS, kind, i, (uint64_t)(int64_t)rc, request.force);
 }
@@ -66,26 +70,28 @@ void members_operate(struct world *world)
     if (world->lost != 0 && !checks_in_use(world, world->lost)) world->lost = 0;
     uint8_t role = checks_role(world, i);
     if (m->id == 0 || world->survivor.m != NULL) return; /* the directory is still empty, or no node leads */
+
     if (role == 0 && m->was_member) {
         take_directory(world, i); /* a removed member's directory is of no more use */
     } else if (role == 0 && world->lost != 0 && i == world->lost_i) {
-        ask(world, NODE_CHANGE_REPLACE, i);
+        members_request_change(world, NODE_CHANGE_REPLACE, i);
     } else if (role == 0) {
-        ask(world, NODE_CHANGE_ADD, i);
+        members_request_change(world, NODE_CHANGE_ADD, i);
     } else if (role == RAFT_LEARNER && !random_chance(&world->random, 1, 4)) {
-        ask(world, NODE_CHANGE_PROMOTE, i);
+        members_request_change(world, NODE_CHANGE_PROMOTE, i);
     } else if (role == RAFT_VOTER && world->lost == 0 && random_chance(&world->random, 1, 2)) {
         m->given_up = true; /* only for the check below */
         bool may = checks_majority_left(world);
         m->given_up = false;
         if (!may || members_change_runs(world)) return;
+
         world->lost = m->id;
         world->lost_i = i;
         take_directory(world, i);
     } else if (random_chance(&world->random, 1, 3)) {
-        ask(world, NODE_CHANGE_MOVE, i);
+        members_request_change(world, NODE_CHANGE_MOVE, i);
     } else if (world->lost == 0) {
-        ask(world, NODE_CHANGE_REMOVE, i);
+        members_request_change(world, NODE_CHANGE_REMOVE, i);
     }
 }
 
@@ -95,6 +101,7 @@ void members_trust(struct member *m)
     static struct node_status status;
     if (m->world->now_ns < m->trust_look_ns) return;
     m->trust_look_ns = m->world->now_ns + 100 * SIM_MS;
+
     node_status_read(m->host.node, &status);
     char *trusted = m->host.node->options.trusted_peers;
     for (uint32_t k = 0; k < status.warning_count; k++) {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* memory.c - nodes of one host share memory. The real filter (transport/shm/local.c) runs over the simulated network and
- * local links. A watch between the filter and the node passes the messages to the checks.
+/* memory.c - nodes of one host share memory. The real filter (transport/shm/local.c) runs over the simulated network
+ * and local links. A watch between the filter and the node passes the messages to the checks.
  *
  *   node <-- watch, here <-- transport/shm/local.c <-- sim_net
  *                                    ^-- sim_link, and the rings of the other nodes
@@ -50,6 +50,7 @@ static void from_memory(struct watch *watch, const struct transport_message *rec
     const struct raft_message *message = &received->raft;
     if (received->type != MESSAGE_RAFT) world_violated(world, "a frame of type %u comes from memory", received->type);
     checks_shared(watch->m, received);
+
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:
         world->memory.entries += message->as.append.last_index - message->as.append.prev_log_index;
@@ -60,11 +61,13 @@ static void from_memory(struct watch *watch, const struct transport_message *rec
     }
 }
 
-static void fell(struct watch *watch, unsigned peer)
+/* Entries that came from a peer's ring earlier in this term now come over TCP. */
+static void watch_count_fallback(struct watch *watch, unsigned peer)
 {
     struct memory_counts *counts = &watch->m->world->memory;
     struct transport_peer_status status;
     watch->inner->ops->peer_status(watch->inner, peer, &status);
+
     if (status.lapped > watch->lapped[peer]) counts->lapped++;
     counts->falls++;
     watch->lapped[peer] = status.lapped;
@@ -75,11 +78,13 @@ static bool watch_next(struct transport *t, struct transport_message *ret)
 {
     struct watch *watch = watch_of(t);
     if (!watch->inner->ops->next(watch->inner, ret)) return false;
+
+    /* A message that the simulated network has not delivered must have come from shared memory. */
     if (!sim_net_hands(watch->m->world->net, watch->m->i)) {
         from_memory(watch, ret);
     } else if (ret->type == MESSAGE_RAFT && ret->raft.type == RAFT_APPEND_ENTRIES && ret->body_bytes > 0 &&
                ret->raft.term == watch->pulled_in[ret->peer]) {
-        fell(watch, ret->peer);
+        watch_count_fallback(watch, ret->peer);
     }
     return true;
 }
@@ -177,6 +182,7 @@ struct transport *sim_memory_open(struct member *m, struct transport *beneath, c
     struct world *world = m->world;
     struct watch *watch = calloc(1, sizeof *watch);
     lk_assert(watch != NULL);
+
     const struct local_options options = {
         .owner = *owner,
         .inner = beneath,
@@ -188,6 +194,7 @@ struct transport *sim_memory_open(struct member *m, struct transport *beneath, c
     };
     int rc = local_open(&options, &watch->inner);
     lk_assert(rc == 0);
+
     watch->base.ops = &watch_ops;
     watch->m = m;
     return &watch->base;

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* notes.c - compares the notes of machines/locks.c with the timers, the jobs and the dead letters that its runtime lists.
- * The machine itself finds a call that comes twice or early. This file finds the work that is lost, is left over, or is late.
- * Rules, worded in README.md: A32 timers-fire-once; A33 jobs-end-once. */
+/* notes.c - compares the notes of tests/model/sim/machines/locks.c with the timers, the jobs and the dead letters
+ * that its runtime lists.
+ * The state machine itself finds a call that comes twice or early. This file finds the work that is lost, is left
+ * over, or is late.
+ * Rules, defined in README.md: A32 timers-fire-once; A33 jobs-end-once. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,6 +38,7 @@ static struct pb_list notes_list_pairs(const struct audit *audit, const char *pr
     audit_call(audit, KIND_LIST_KEYS, &(struct pb_list_keys_request){.prefix = word_of(prefix), .timers = timers},
                &page);
     lk_assert(page.left == 0);
+
     *ret_count = 0;
     for (struct pb_list rest = page.pairs; pb_next(&rest, &pair);) ++*ret_count;
     return page.pairs;
@@ -47,6 +50,7 @@ static struct notes notes_read(const struct audit *audit, const char *rule, cons
     struct pb_list pairs = notes_list_pairs(audit, prefix, false, &notes.count);
     struct note *note = notes.list = calloc(notes.count + 1, sizeof *note);
     lk_assert(note != NULL);
+
     for (struct pb_stored_pair pair; pb_next(&pairs, &pair); note++) {
         memcpy(note->key, pair.key.text + strlen(prefix), pair.key.bytes - strlen(prefix));
         note->time_ns = word_to_number(pair.value);
@@ -75,6 +79,7 @@ static const struct note *notes_match(struct notes *notes, struct word key)
     struct note *note = bsearch(text, notes->list, notes->count, sizeof *note, notes_compare);
     notes_expect(notes, note != NULL, key, "is listed, though the machine has ended it");
     notes_expect(notes, !note->is_listed, key, "is listed twice");
+
     note->is_listed = true;
     notes->listed_count++;
     return note;
@@ -102,7 +107,7 @@ static uint64_t notes_match_jobs(struct notes *jobs, bool failed)
     return jobs->listed_count - before;
 }
 
-/* Y12: a timer that does no harm is blamed only if the witness has failed a tick. */
+/* A timer that does no harm is blamed only if the witness has failed a tick (Y12). */
 static bool notes_excuse_timer(const struct world *world, const struct pb_kept_message *timer)
 {
     if (timer->code != LOCKSTEP_FAULTED)
@@ -116,6 +121,7 @@ static uint64_t notes_match_dead_letters(struct notes *timers, struct notes *job
     struct pb_list_dead_letters_response page;
     audit_call(jobs->audit, KIND_LIST_DEAD_LETTERS, &(struct pb_page_request){0}, &page);
     lk_assert(page.next == 0);
+
     for (struct pb_dead_letter letter; pb_next(&page.dead_letters, &letter); copies += letter.copies) {
         const struct pb_kept_message *message = &letter.message;
         const bool is_timer = word_is(message->kind, "timer");
@@ -129,10 +135,17 @@ static uint64_t notes_match_dead_letters(struct notes *timers, struct notes *job
 void notes_check(const struct audit *audit, int64_t dropped_count)
 {
     const struct member *m = audit->m;
-    struct notes timers = notes_read(audit, "A32", LOCKS_TIMER_NOTE), jobs = notes_read(audit, "A33", LOCKS_JOB_NOTE);
+    struct notes timers = notes_read(audit, "A32", LOCKS_TIMER_NOTE);
+    struct notes jobs = notes_read(audit, "A33", LOCKS_JOB_NOTE);
+
     notes_match_timers(&timers);
-    const uint64_t timer_count = timers.listed_count, open_jobs = notes_match_jobs(&jobs, false),
-                   failed_jobs = notes_match_jobs(&jobs, true), dead_letters = notes_match_dead_letters(&timers, &jobs);
+    const uint64_t timer_count = timers.listed_count;
+    const uint64_t open_jobs = notes_match_jobs(&jobs, false);
+    const uint64_t failed_jobs = notes_match_jobs(&jobs, true);
+    const uint64_t dead_letters = notes_match_dead_letters(&timers, &jobs);
+
+    /* A note without a listed timer or job is lost work, unless its answer is waiting or an operator has deleted the
+     * work. */
     const struct pb_usage usage = audit_read_usage(audit);
     const size_t unlisted_timers = timers.count - timers.listed_count, unlisted_jobs = jobs.count - jobs.listed_count;
     if (unlisted_timers + unlisted_jobs != usage.waiting_messages + (uint64_t)dropped_count)
@@ -140,10 +153,12 @@ void notes_check(const struct audit *audit, int64_t dropped_count)
                        "A32, A33: n%u lacks %zu timers and %zu jobs, but %" PRIu64
                        " answers wait, and operators have deleted %" PRId64,
                        m->i + 1, unlisted_timers, unlisted_jobs, usage.waiting_messages, dropped_count);
+
     if (timer_count != usage.timers || open_jobs != usage.jobs || failed_jobs != usage.failed_jobs ||
         dead_letters != usage.dead_letters)
-        world_violated(m->world, "A32, A33: n%u counts otherwise than it lists: %s", m->i + 1,
+        world_violated(m->world, "A32, A33: n%u counts differently than it lists: %s", m->i + 1,
                        audit_ask(audit, ".usage"));
+
     free(timers.list);
     free(jobs.list);
 }
@@ -153,9 +168,9 @@ void notes_check(const struct audit *audit, int64_t dropped_count)
 void notes_event(const struct audit *audit, const char *name, const char *line)
 {
     uint64_t *counts = audit->m->world->counts;
-    counts[COUNT_FIRED] += strcmp(name, "fired") == 0;
-    counts[COUNT_ANSWERED] += strcmp(name, "answered") == 0;
-    counts[COUNT_GIVEN_UP] += strcmp(name, "given up") == 0;
+    if (strcmp(name, "fired") == 0) counts[COUNT_FIRED]++;
+    if (strcmp(name, "answered") == 0) counts[COUNT_ANSWERED]++;
+    if (strcmp(name, "given up") == 0) counts[COUNT_GIVEN_UP]++;
     if (strcmp(name, EVENT_DEAD_LETTER) == 0)
         counts[strstr(line, "broke the machine") != NULL ? COUNT_BLAMED : COUNT_REFUSED]++;
 }
@@ -174,16 +189,19 @@ void notes_end(struct audit *audit, const struct pb_usage *after)
     const struct audit_command *c = &audit->command;
     struct world *world = audit->m->world;
     if (c->code != 0 && audit_has_effect(audit))
-        world_violated(world, "A33: a command on n%u is refused with the code %d, and has had an effect",
+        world_violated(world, "A33: a command on n%u is rejected with the code %d, and has had an effect",
                        audit->m->i + 1, c->code);
-    /* Y12: after a skipped tick, a tick does a single piece of work. */
+
+    /* After a skipped tick, a tick does a single piece of work (Y12). */
     if (c->kind == AUDIT_TICK && world->counts[COUNT_TICKS_AFTER_SKIP] == 0) audit->tick_ns = c->time_ns;
+
     if (!c->is_first) return;
-    world->counts[COUNT_RENEWED] += c->method == KIND_RENEW && c->code == 0;
-    world->counts[COUNT_ANSWERED_AGAIN] += c->kind == AUDIT_ANSWER && c->code == LOCKSTEP_ABSENT;
-    world->counts[COUNT_ANSWERS_WAITED] += after->waiting_messages > c->usage.waiting_messages;
-    world->counts[COUNT_JOBS_LEFT_FAILED] += after->failed_jobs > c->usage.failed_jobs;
-    world->counts[COUNT_RESENT] += c->kind == AUDIT_AGAIN && c->code == 0;
+    if (c->method == KIND_RENEW && c->code == 0) world->counts[COUNT_RENEWED]++;
+    if (c->kind == AUDIT_ANSWER && c->code == LOCKSTEP_ABSENT) world->counts[COUNT_ANSWERED_AGAIN]++;
+    if (after->waiting_messages > c->usage.waiting_messages) world->counts[COUNT_ANSWERS_WAITED]++;
+    if (after->failed_jobs > c->usage.failed_jobs) world->counts[COUNT_JOBS_LEFT_FAILED]++;
+    if (c->kind == AUDIT_AGAIN && c->code == 0) world->counts[COUNT_RESENT]++;
+
     world->audit.has_locks = true;
     world->audit.is_drained |= notes_are_drained(audit, after);
 }

@@ -50,7 +50,7 @@ static unsigned observer_end_of(const struct observer *o)
     return SIM_NODES_MAX + o->k;
 }
 
-static struct member *whom(const struct observer *o)
+static struct member *observer_member(const struct observer *o)
 {
     return &o->world->members[o->node];
 }
@@ -58,7 +58,7 @@ static struct member *whom(const struct observer *o)
 /* Whether the dialled process still runs. */
 static bool is_alive(const struct observer *o)
 {
-    return whom(o)->host.node != NULL && whom(o)->starts == o->starts;
+    return observer_member(o)->host.node != NULL && observer_member(o)->starts == o->starts;
 }
 
 static void observer_note(struct observer *o, enum trace_kind what, uint64_t number)
@@ -89,6 +89,7 @@ static int granted(void *context, unsigned connection, const struct local_reply 
     close(grant->page_fd);
     if (rc != 0 || reply->member_id != o->member || reply->cluster_id != o->cluster_id)
         world_violated(o->world, "A11: an observer is granted what is not n%u's ring: error %d", o->node + 1, rc);
+
     o->state = FOLLOWING;
     o->next_id = o->cluster_id;
     return 0;
@@ -99,6 +100,7 @@ static int packet(void *context, unsigned connection, const uint8_t *bytes, size
     struct observer *o = context;
     if (!o->asking || o->packet_bytes != 0)
         world_violated(o->world, "A11: n%u tells an observer what it did not ask for", o->node + 1);
+
     lk_assert(connection == o->connection && count <= sizeof o->packet);
     memcpy(o->packet, bytes, count);
     o->packet_bytes = count;
@@ -127,7 +129,8 @@ static uint64_t clock_of(const void *context)
     return ((const struct observer *)context)->world->now_ns;
 }
 
-/* --- a process -------------------------------------------------------------------------------------------------------- */
+/* --- a process
+ * -------------------------------------------------------------------------------------------------------- */
 
 /* Start a new process. from = 0: begin with the next committed command. cluster_id = 0: follow any cluster. */
 static void observer_start(struct observer *o, log_position from, uint64_t cluster_id)
@@ -135,10 +138,12 @@ static void observer_start(struct observer *o, log_position from, uint64_t clust
     struct world *world = o->world;
     int rc = tail_reader_open(&o->reader, from);
     lk_assert(rc == 0);
+
     o->link = sim_link_open(world->links, observer_end_of(o), o->host, clock_of, o);
     const struct local_link_owner owner = {
         .context = o, .wake = woken, .judge = judge, .granted = granted, .packet = packet, .ended = observer_ended};
     o->link->ops->attach(o->link, &owner);
+
     o->lapped = 0;
     o->next = from;
     o->next_id = cluster_id;
@@ -152,20 +157,31 @@ static void observer_exit(struct observer *o)
 }
 
 /* Kill the observer. The next process continues from the saved position, which may lag, or begins elsewhere. */
-static void die(struct observer *o)
+static void observer_kill(struct observer *o)
 {
     struct random *random = &o->world->random;
     log_position applied = checks_applied_last(o->world), from = o->next;
     uint64_t cluster_id = o->next_id;
     observer_note(o, TRACE_OBSERVER_KILL, from);
     observer_exit(o);
+
     switch (random_below(random, 8)) {
-    case 0: from = LOCKSTEP_TAIL_NOW, cluster_id = 0; break;
-    case 1: from = 1, cluster_id = 0; break;
-    case 2: from = 1 + random_below(random, applied + 4), cluster_id = 0; break; /* may be a future position */
-    case 3: from -= random_below(random, from < 16 ? from + 1 : 16); break;
+    case 0:
+        from = LOCKSTEP_TAIL_NOW;
+        cluster_id = 0;
+        break;
+    case 1:
+        from = 1;
+        cluster_id = 0;
+        break;
+    case 2:
+        from = 1 + random_below(random, applied + 4); /* may be a future position */
+        cluster_id = 0;
+        break;
+    case 3: from -= random_below(random, from < 16 ? from + 1 : 16); break; /* the saved position lags */
     default: break;
     }
+
     observer_start(o, from, cluster_id);
     o->due_ns = o->world->now_ns + random_below(random, SIM_S);
 }
@@ -178,12 +194,12 @@ static void observer_pause(struct observer *o)
 }
 
 /* Sometimes inject a fault. Returns true if the observer was killed or paused. */
-static bool something_happens(struct observer *o)
+static bool observer_inject_fault(struct observer *o)
 {
     struct world *world = o->world;
     if (!world->faults_on || !random_chance(&world->random, 1, FAULT_ONE_IN)) return false;
     switch (random_below(&world->random, 4)) {
-    case 0: die(o); return true;
+    case 0: observer_kill(o); return true;
     case 1: sim_link_hang_up(world->links, observer_end_of(o), o->node); return false;
     default: observer_pause(o); return true;
     }
@@ -202,9 +218,11 @@ static void dial(struct observer *o)
     struct world *world = o->world;
     unsigned first = (unsigned)random_below(&world->random, world->plan.nodes);
     o->due_ns = world->now_ns + RETRY_MS * SIM_MS;
+
     for (unsigned n = 0; n < world->plan.nodes; n++) {
         struct member *m = &world->members[(first + n) % world->plan.nodes];
         if (!may_be_found(o, m)) continue;
+
         o->node = m->i;
         o->starts = m->starts;
         o->cluster_id = node_cluster_id(m->host.node);
@@ -215,6 +233,7 @@ static void dial(struct observer *o)
             observer_start(o, 1, 0);
             return;
         }
+
         o->member = m->host.node->identity.member_id;
         const struct local_handshake handshake = {
             .kind = LOCAL_OBSERVER, .cluster_id = o->cluster_id, .wanted_id = o->member};
@@ -225,16 +244,19 @@ static void dial(struct observer *o)
     }
 }
 
-/* --- reading ---------------------------------------------------------------------------------------------------------- */
+/* --- reading
+ * ---------------------------------------------------------------------------------------------------------- */
 
+/* The reader has failed. The only acceptable reason is that the wanted position was compacted. */
 static void observer_stopped(struct observer *o)
 {
     struct world *world = o->world;
     log_position oldest = o->reader.oldest_position;
     if (o->reader.error != LOCKSTEP_EGONE)
-        world_violated(world, "A11: an observer of n%u cannot go on: error %d: %s", o->node + 1, o->reader.error,
+        world_violated(world, "A11: an observer of n%u cannot continue: error %d: %s", o->node + 1, o->reader.error,
                        o->reader.why);
-    checks_observer_gone(is_alive(o) ? whom(o) : NULL, world, o->next, oldest);
+
+    checks_observer_gone(is_alive(o) ? observer_member(o) : NULL, world, o->next, oldest);
     observer_note(o, TRACE_OBSERVER_GONE, oldest);
     observer_exit(o);
     observer_start(o, oldest, o->next_id); /* like an observer that has loaded a snapshot */
@@ -249,14 +271,17 @@ static void hand_out(struct observer *o)
         if (o->next != 0 && record.position != o->next)
             world_violated(world, "A11: an observer of n%u is handed position %llu instead of %llu", o->node + 1,
                            (unsigned long long)record.position, (unsigned long long)o->next);
+
         /* A dead process's ring may still show an older incarnation, which the checks have forgotten. */
         if (o->cluster_incarnation == world->incarnations)
-            checks_observed(is_alive(o) ? whom(o) : NULL, world, &record, o->reader.base.crc);
+            checks_observed(is_alive(o) ? observer_member(o) : NULL, world, &record, o->reader.base.crc);
+
         if (o->handed[0] == 0) o->handed[0] = record.position;
         o->handed[1] = record.position;
         o->next = record.position + 1;
         world->memory.observed++;
     }
+
     if (o->handed[0] != 0)
         trace_event(&world->trace, world->now_ns, o->node, TRACE_OBSERVED, o->k, o->handed[0], o->handed[1],
                     o->reader.base.index, o->reader.base.crc);
@@ -270,6 +295,7 @@ static void follow(struct observer *o)
     struct world *world = o->world;
     struct local_ask question;
     enum tail_move move;
+
     tail_reader_wake(&o->reader);
     if (!o->asking) {
         move = tail_reader_pull(&o->reader, &question);
@@ -282,11 +308,13 @@ static void follow(struct observer *o)
         o->due_ns = SIM_NEVER;
         return;
     }
+
     if (move == TAIL_MOVED) hand_out(o);
     if (o->reader.error != 0) {
         observer_stopped(o);
         return;
     }
+
     o->due_ns = world->now_ns + random_between(&world->random, SIM_US, o->slow_ns_max);
     if (move == TAIL_ASK) {
         uint8_t bytes[LOCAL_ASK_BYTES];
@@ -295,7 +323,7 @@ static void follow(struct observer *o)
         (void)o->link->ops->send(o->link, o->connection, bytes, sizeof bytes); /* on failure, a hang-up follows */
         o->due_ns = SIM_NEVER;
     }
-    if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* S7: sleep until a doorbell */
+    if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* sleep until a doorbell (S7) */
 }
 
 static void step(struct observer *o)
@@ -303,7 +331,8 @@ static void step(struct observer *o)
     struct world *world = o->world;
     o->due_ns = SIM_NEVER;
     sim_link_work(world->links, observer_end_of(o));
-    if (something_happens(o)) return;
+    if (observer_inject_fault(o)) return;
+
     switch (o->state) {
     case LOOKING:
         if (o->due_ns == SIM_NEVER) dial(o); /* otherwise the connection has just ended */
@@ -358,9 +387,9 @@ void observers_work(struct world *world)
         if (next_ns(&world->observers->all[k]) <= world->now_ns) step(&world->observers->all[k]);
 }
 
-static bool is_level(const struct observer *o)
+static bool observer_is_caught_up(const struct observer *o)
 {
-    const struct member *m = whom(o);
+    const struct member *m = observer_member(o);
     if (o->state == FOLLOWING && is_alive(o)) {
         bool excused = m->given_up || checks_role(o->world, m->i) == 0;
         return excused || o->reader.next_index > checks_committed(o->world);
@@ -370,9 +399,9 @@ static bool is_level(const struct observer *o)
     return true; /* the observer has no node to follow */
 }
 
-bool observers_level(const struct world *world)
+bool observers_are_caught_up(const struct world *world)
 {
     for (unsigned k = 0; k < world->plan.observers; k++)
-        if (!is_level(&world->observers->all[k])) return false;
+        if (!observer_is_caught_up(&world->observers->all[k])) return false;
     return true;
 }

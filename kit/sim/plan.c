@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* plan.c - see plan.h. */
 #include "kit/sim/plan.h"
 
 #include <inttypes.h>
@@ -41,11 +42,12 @@ static const struct {
     [FAULT_UPGRADE] = {"upgrade", 70, 500, 8000},
 };
 
-/* Small numbers are likelier: each power of two as likely as the next. */
+/* A roughly log-uniform number: each power of two is as likely as the next. */
 static uint64_t spread(struct random *r, uint64_t min, uint64_t max)
 {
     unsigned doublings = 0;
     while (doublings < 40 && min << (doublings + 1) <= max) doublings++;
+
     uint64_t top = min << random_below(r, doublings + 1u);
     if (top > max) top = max;
     uint64_t end = 2 * top < max ? 2 * top : max;
@@ -55,8 +57,17 @@ static uint64_t spread(struct random *r, uint64_t min, uint64_t max)
 static void plan_sizes(struct sim_plan *plan, struct random *r)
 {
     uint64_t pick = random_below(r, 100);
-    plan->nodes = pick < 8 ? 1 : pick < 62 ? 3 : pick < 94 ? 5 : 7;
+    if (pick < 8)
+        plan->nodes = 1;
+    else if (pick < 62)
+        plan->nodes = 3;
+    else if (pick < 94)
+        plan->nodes = 5;
+    else
+        plan->nodes = 7;
     plan->listed = plan->nodes;
+
+    /* The AND of two draws favours small rings, which wrap around more often. */
     plan->ring_bytes = UINT64_C(65536) << (random_below(r, 4) & random_below(r, 4));
     plan->journal_bytes = plan->ring_bytes * random_between(r, 4, 8);
     plan->entry_bytes_max = (uint32_t)(plan->ring_bytes / 4 >> random_below(r, 3));
@@ -69,10 +80,12 @@ static void plan_delays(struct sim_plan *plan, struct random *r)
 {
     plan->election_timeout_ns = random_between(r, 2, 10) * 100 * SIM_MS;
     plan->heartbeat_ns = plan->election_timeout_ns / random_between(r, 3, 6);
+
     plan->delay_ns_min = spread(r, 10 * SIM_US, 2 * SIM_MS);
     plan->delay_ns_max = plan->delay_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
     if (random_chance(r, 1, 2)) plan->loss_per_1000 = (uint32_t)spread(r, 1, 100);
     if (random_chance(r, 1, 2)) plan->duplicate_per_1000 = (uint32_t)spread(r, 1, 100);
+
     for (unsigned thread = 0; thread < NODE_THREADS; thread++) {
         plan->work_ns_min[thread] = spread(r, SIM_US, 50 * SIM_US);
         plan->work_ns_max[thread] = plan->work_ns_min[thread] + spread(r, SIM_US, 500 * SIM_US);
@@ -81,12 +94,14 @@ static void plan_delays(struct sim_plan *plan, struct random *r)
     plan->work_ns_max[NODE_JOURNAL] += spread(r, 50 * SIM_US, 20 * SIM_MS);
     if (random_chance(r, 1, 3)) plan->work_ns_max[NODE_MACHINE] += spread(r, 1 * SIM_MS, 200 * SIM_MS);
     plan->work_ns_max[NODE_LOG] += spread(r, 50 * SIM_US, 50 * SIM_MS);
+
     plan->lease_reads = random_chance(r, 1, 3);
     plan->drift_ppm_max = random_chance(r, 1, 2) ? 0 : (uint32_t)spread(r, 10, plan->lease_reads ? 49000 : 1000);
 }
 
 static void plan_fault(struct sim_plan *plan, struct random *r, enum plan_fault kind)
 {
+    /* Draw the mean in either case, so that changing one fault's probability leaves the later draws alone. */
     uint64_t mean_ns = spread(r, faults[kind].mean_ms_min, faults[kind].mean_ms_max) * SIM_MS;
     if (random_below(r, 100) < faults[kind].in_of_100) plan->fault_ns[kind] = mean_ns;
 }
@@ -98,6 +113,7 @@ static void plan_faults(struct sim_plan *plan, struct random *r)
         plan->nodes += (unsigned)random_below(r, 4);
         if (plan->nodes > SIM_NODES_MAX) plan->nodes = SIM_NODES_MAX;
     }
+
     plan->fault_length_ns_max = spread(r, 50 * SIM_MS, 8 * SIM_S);
     plan->faults_from_bootstrap = random_chance(r, 1, 4);
     plan->safety_ns = random_between(r, 8, 40) * SIM_S;
@@ -109,9 +125,11 @@ static void plan_clients(struct sim_plan *plan, struct random *r)
     bool busy = random_chance(r, 1, 10); /* a short run under heavy load */
     plan->think_ns_max = busy ? spread(r, 1 * SIM_MS, 20 * SIM_MS) : spread(r, 200 * SIM_MS, 5 * SIM_S);
     if (busy) plan->safety_ns /= 4;
+
     if (random_chance(r, 1, 4)) plan->large_per_1000 = (uint32_t)spread(r, 1, 400);
     plan->query_per_1000 = (uint32_t)random_between(r, 0, 600);
     plan->forward_per_1000 = (uint32_t)random_between(r, 0, 500);
+
     plan->sessions_per_100 = (uint32_t)random_below(r, 3) * 50;
     plan->sessions.window = (uint32_t)spread(r, 1, SESSIONS_WINDOW_MAX);
     plan->sessions.sessions_max = (uint32_t)spread(r, 8, 64);
@@ -127,6 +145,7 @@ static void plan_level(struct sim_plan *plan, struct random *r)
     static const enum plan_fault takes_promises[] = {FAULT_POWER_CUT, FAULT_ALL_DOWN, FAULT_FLUSH};
     plan->level = DURABILITY_LEVEL_FSYNC;
     if (plan->listed < 3 || !random_chance(r, 1, 6)) return;
+
     plan->level = DURABILITY_LEVEL_OS;
     for (size_t i = 0; i < sizeof takes_promises / sizeof takes_promises[0]; i++) plan->fault_ns[takes_promises[i]] = 0;
     if (plan->fault_ns[FAULT_MEMBERS] == 0) plan->fault_ns[FAULT_MEMBERS] = random_between(r, 300, 3000) * SIM_MS;
@@ -137,14 +156,17 @@ static void plan_laps(struct sim_plan *plan, struct random *r)
 {
     plan->laps = true;
     plan->refused_per_1000 = plan->late_per_1000 = plan->broken_per_1000 = 0;
+
     plan->ring_bytes = 65536;
     plan->entry_bytes_max = (uint32_t)(plan->ring_bytes / 4 >> random_below(r, 3));
     plan->command_bytes_max = plan->entry_bytes_max / 2;
+
     plan->clients = (unsigned)random_between(r, 8, 24);
     plan->think_ns_max = spread(r, 2 * SIM_MS, 40 * SIM_MS);
     plan->large_per_1000 = (uint32_t)random_between(r, 200, 800);
     plan->query_per_1000 /= 4;
     plan->safety_ns /= 3;
+
     for (unsigned kind = 0; kind < FAULTS; kind++)
         if (kind != FAULT_SLOW_DISK && kind != FAULT_SLOW_THREAD && kind != FAULT_WALL_CLOCK) plan->fault_ns[kind] = 0;
     plan->fault_ns[FAULT_PAUSE] = random_between(r, 200, 2000) * SIM_MS;
@@ -157,6 +179,7 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     uint64_t pick = random_below(r, 100);
     plan->shares_memory = pick >= 33 && plan->nodes > 1;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++) plan->host[i] = pick < 75 ? 0 : (uint8_t)random_below(r, 2);
+
     plan->doorbell_ns_min = spread(r, 1 * SIM_US, 100 * SIM_US);
     plan->doorbell_ns_max = plan->doorbell_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
     plan->refused_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 500) : 0;
@@ -164,12 +187,14 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     plan->broken_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 300) : 0;
     bool laps = random_chance(r, 1, 5);
     if (!plan->shares_memory) return;
+
     if (laps) {
         plan_laps(plan, r);
     } else {
         plan_fault(plan, r, FAULT_LOCAL);
         plan_fault(plan, r, FAULT_AWAY);
     }
+
     if (random_chance(r, 1, 2)) plan->observers = 1 + (unsigned)random_below(r, SIM_OBSERVERS_MAX);
     plan->observer_ns_max = spread(r, 10 * SIM_US, 100 * SIM_MS);
 }
@@ -182,6 +207,7 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     unsigned listed = 1 + (unsigned)random_below(r, 2);
     uint64_t members_ns = spread(r, 200, 2000) * SIM_MS;
     plan->keeps_flag = random_chance(r, 1, 2);
+
     if (small && plan->fault_ns[FAULT_MEMBERS] != 0 && plan->nodes > 2 && plan->level == DURABILITY_LEVEL_FSYNC) {
         plan->listed = listed;
         plan->fault_ns[FAULT_MEMBERS] = members_ns;
@@ -194,6 +220,7 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
 static void plan_incarnations(struct sim_plan *plan, struct random *r)
 {
     if (plan->level != DURABILITY_LEVEL_FSYNC || plan->laps) return;
+
     plan_fault(plan, r, FAULT_MAJORITY);
     uint64_t members_ns = random_between(r, 300, 3000) * SIM_MS; /* an operator must admit the emptied nodes */
     if (plan->fault_ns[FAULT_MAJORITY] == 0) return;
@@ -207,12 +234,15 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
 {
     plan->has_keeper = random_chance(r, 1, 2);
     if (plan->laps) return;
+
     plan_fault(plan, r, FAULT_ITERATION);
     plan_fault(plan, r, FAULT_ASLEEP);
     plan_fault(plan, r, FAULT_ALL_FULL);
     if (plan->fault_ns[FAULT_ASLEEP] == 0 && plan->fault_ns[FAULT_ALL_FULL] == 0) return;
+
     plan->sessions.expiry_ns = spread(r, 2 * SIM_S, 5 * SIM_S);
     if (plan->level == DURABILITY_LEVEL_OS || random_chance(r, 2, 3)) return;
+
     plan->nodes = plan->listed = 1;
     plan->hears = plan->observers = 0;
     plan->shares_memory = false;
@@ -227,6 +257,7 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
 
     plan->troubles_machine = random_chance(r, 2, 3);
     if (!plan->troubles_machine) return;
+
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan_fault(plan, r, kind);
     plan->gets_new_build = random_chance(r, 1, 5);
     plan->stops_on_fault = random_chance(r, 1, 6);
@@ -286,15 +317,19 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     random_seed(&r, seed);
     memset(plan, 0, sizeof *plan);
     plan->seed = seed;
+
     plan_sizes(plan, &r);
     plan_delays(plan, &r);
     plan_faults(plan, &r);
     plan_clients(plan, &r);
     plan_level(plan, &r);
+
     /* Rot needs peers to repair the corruption, and flushes: without them a corrupt frame may look like a torn
      * frame. */
     if (plan->listed >= 3 && plan->level == DURABILITY_LEVEL_FSYNC) plan_fault(plan, &r, FAULT_ROT);
-    random_seed(&r, ~seed); /* a separate stream keeps the seed's other choices unchanged */
+
+    /* Each later group of choices has its own random stream, so adding a choice keeps the others of a seed. */
+    random_seed(&r, ~seed);
     if (random_chance(&r, 1, 3)) plan->snapshot_age_ns = spread(&r, 1 * SIM_S, 20 * SIM_S);
     plan_hosts(plan, &r);
     plan_growth(plan, &r);
@@ -302,26 +337,32 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->snapshot_look_ns = spread(&r, 100 * SIM_MS, 5 * SIM_S);
     /* Take snapshots often, so that there are snapshots to corrupt. */
     if (plan->fault_ns[FAULT_ROT] != 0 && random_chance(&r, 2, 3)) plan->snapshot_after_bytes = spread(&r, 4096, 16384);
-    random_seed(&r,
-                seed ^ UINT64_C(0x736c656570)); /* another separate stream, which keeps the choices above unchanged */
+
+    random_seed(&r, seed ^ UINT64_C(0x736c656570));
     plan_outages(plan, &r);
     if (plan->level == DURABILITY_LEVEL_FSYNC && !plan->laps) plan_fault(plan, &r, FAULT_EARLIER);
     if (random_chance(&r, 1, 4) && !plan->laps) plan->grow_ns = random_between(&r, 1, plan->safety_ns);
     plan_machine(plan, &r);
+
     random_seed(&r, seed ^ UINT64_C(0x736e6170));
     plan->snapshot_work_ns = random_chance(&r, 1, 2) ? spread(&r, SIM_MS, 200 * SIM_MS) : 0;
     plan->command_ns = plan->snapshot_work_ns != 0 ? spread(&r, 10000, 300000) : 0;
     plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
     if (random_chance(&r, 1, 4)) plan->spools = (unsigned)random_u64(&r);
+
     random_seed(&r, seed ^ UINT64_C(0x636c6f636b));
-    if (random_chance(&r, 1, 2))
-        plan->clock_error_ns = (int64_t)(random_between(&r, 1, 48) * 3600 * SIM_S) * (random_chance(&r, 1, 3) ? -1 : 1);
+    if (random_chance(&r, 1, 2)) {
+        plan->clock_error_ns = (int64_t)(random_between(&r, 1, 48) * 3600 * SIM_S);
+        if (random_chance(&r, 1, 3)) plan->clock_error_ns = -plan->clock_error_ns;
+    }
+
     random_seed(&r, seed ^ UINT64_C(0x63616c6c));
     plan->has_service = random_chance(&r, 1, 3);
     plan->evicts_keys = plan->has_service && random_chance(&r, 1, 4);
     if (plan->has_service) plan->sessions.keys_max = plan->evicts_keys ? (uint32_t)spread(&r, 2, 64) : 2048;
     plan->has_transfers = random_chance(&r, 1, 2);
     if (plan->has_transfers && !plan->has_service) plan->sessions.keys_max = 2048;
+
     random_seed(&r, seed ^ UINT64_C(0x736c6f77));
     plan_slowness(plan, &r);
 }
@@ -354,6 +395,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->think_ns_max / SIM_MS, plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100,
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
+
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);
@@ -362,6 +404,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     if (plan->troubles_machine)
         fprintf(to, " call_timeout=%" PRIu64 "ms%s%s", plan->call_timeout_ns / SIM_MS,
                 plan->gets_new_build ? " new-build" : "", plan->stops_on_fault ? " on_fault=stop" : "");
+
     if (plan->shares_memory) {
         fprintf(to, " hosts=");
         for (unsigned i = 0; i < plan->nodes; i++) fputc('a' + plan->host[i], to);
@@ -370,6 +413,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         if (plan->observers > 0)
             fprintf(to, " observers=%u look<=%" PRIu64 "us", plan->observers, plan->observer_ns_max / SIM_US);
     }
+
     for (unsigned kind = 0; kind < FAULTS; kind++)
         if (plan->fault_ns[kind] != 0)
             fprintf(to, " %s/%" PRIu64 ".%" PRIu64 "s", faults[kind].name, plan->fault_ns[kind] / SIM_S,

@@ -41,14 +41,14 @@ enum plan_fault {
     FAULT_ROT,          /* bytes of a member's files change; one member at a time */
     FAULT_LOCAL,        /* the connections between two processes of a host end */
     FAULT_AWAY,         /* a node is isolated from its host's shared memory for a while */
-    FAULT_MAJORITY,     /* only one node keeps its directory, and goes on alone by `recover` */
+    FAULT_MAJORITY,     /* only one node keeps its directory, and continues alone by `recover` */
     FAULT_ITERATION,    /* a process pauses between reading the clock and using that time */
     FAULT_ASLEEP,       /* all processes are paused, for longer than a session lives */
     FAULT_EARLIER,      /* a member's directory, or a file of it, is put back as it was earlier */
     FAULT_ALL_FULL,     /* the disks of all nodes are full, for longer than a session lives */
-    FAULT_CALL,         /* one kind of call into the machine fails, once or for a while */
-    FAULT_COMMAND,      /* the machine fails at the next new command */
-    FAULT_CHILDREN,     /* the machine's processes are killed, on one host or on all */
+    FAULT_CALL,         /* one kind of call into the state machine fails, once or for a while */
+    FAULT_COMMAND,      /* the state machine fails at the next new command */
+    FAULT_CHILDREN,     /* the state machine's processes are killed, on one host or on all */
     FAULT_VERSION_FILE, /* a version's file is corrupt or lost */
     FAULT_DIVERGENCE,   /* the state of one replica gets another hash; once in a run */
     FAULT_UPGRADE,      /* an operator raises the format level, or tries or installs a version */
@@ -68,22 +68,25 @@ struct sim_plan {
     uint32_t format_level, next_format_level; /* at bootstrap, and the highest level of a new build */
     unsigned nodes;                           /* the total */
     unsigned listed;                          /* the nodes that bootstrap the cluster; the others may be added */
+
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and entries (R10); 0 = none has */
     uint64_t snapshot_after_bytes; /* 0 = no snapshot is taken */
     uint64_t snapshot_work_ns;     /* 0 = the time of applying causes no snapshot */
-    uint64_t command_ns;           /* how long the machine needs for a command */
-    bool writes_wrong_snapshots;   /* N5 */
-    unsigned spools;               /* N6; bit v: version v has no snapshot_begin() */
+    uint64_t command_ns;           /* how long the state machine needs for a command */
+    bool writes_wrong_snapshots;   /* which verification must reject (N5) */
+    unsigned spools;               /* bit v: version v has no snapshot_begin() (N6) */
     uint64_t snapshot_age_ns;      /* 0 = by bytes alone */
     uint64_t snapshot_look_ns;     /* between two checks of the newest snapshot */
     uint32_t chunk_bytes;
     uint32_t command_bytes_max, entry_bytes_max;
+
     uint64_t election_timeout_ns, heartbeat_ns;
     uint64_t delay_ns_min, delay_ns_max;
     uint32_t loss_per_1000, duplicate_per_1000;
     uint64_t work_ns_min[NODE_THREADS], work_ns_max[NODE_THREADS]; /* from a wake-up to the work's end */
-    uint64_t fault_ns[FAULTS];                                     /* by enum plan_fault: mean time between faults */
+
+    uint64_t fault_ns[FAULTS];    /* by enum plan_fault: mean time between faults */
     uint64_t fault_length_ns_max; /* of pauses, partitions, slowness; and until a restart */
     uint32_t drift_ppm_max;       /* of a node's clock; leases allow 5 % */
     bool seeks_stale_read;        /* the clocks drift too much for leases on purpose, so A13 cannot hold */
@@ -93,7 +96,8 @@ struct sim_plan {
     unsigned hears;              /* the listed node that hears of the existing cluster as soon as it starts empty */
     enum durability_level level; /* with durability "os", a node whose host goes down is lost */
     bool faults_from_bootstrap;  /* false: faults begin only after the bootstrap */
-    uint64_t safety_ns;          /* how long faults go on */
+    uint64_t safety_ns;          /* how long faults continue */
+
     unsigned clients;
     uint64_t think_ns_max;
     uint32_t large_per_1000; /* commands of up to command_bytes_max */
@@ -107,6 +111,7 @@ struct sim_plan {
     bool has_transfers; /* clients of the accounts ask for transfers, whose replies are deferred */
     bool has_keeper;    /* a client that only keeps its session alive */
     uint64_t client_timeout_ns;
+
     /* Nodes of one host share memory. */
     bool shares_memory; /* false: no node shares memory */
     bool laps;          /* followers pause until the ring laps them */
@@ -115,7 +120,8 @@ struct sim_plan {
     uint64_t observer_ns_max;                                  /* between two looks of an observer */
     uint64_t doorbell_ns_min, doorbell_ns_max;                 /* until a doorbell wakes a sleeping process */
     uint32_t refused_per_1000, late_per_1000, broken_per_1000; /* of dials and handshakes on a host */
-    /* The machine's lifecycle. */
+
+    /* The state machine's lifecycle. */
     bool troubles_machine; /* false: the faults from FAULT_CALL on, and the fields below, are zero */
     bool gets_new_build;   /* the operator installs a build with the next format level */
     bool stops_on_fault;
@@ -127,10 +133,13 @@ struct sim_plan {
 };
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed);
-/* Take the faults of the machine and its operator out of a plan. */
+
+/* Take the faults of the state machine and its operator out of a plan. */
 void plan_spare_machine(struct sim_plan *plan);
+
 /* Take all faults out of a plan, and make sure that it has the slow phase. */
 void plan_only_slow(struct sim_plan *plan);
+
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rot.c - corrupts bytes of a member's files (J7, T54). Only one member at a time is affected, so only a minority.
- * Usually the member is down. The next start finds all data, fetches missing data from peers, or refuses. If no peer
+ * Usually the member is down. The next start finds all data, fetches missing data from peers, or rejects. If no peer
  * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
- * member goes on and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to refuse a
+ * member continues and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to reject a
  * start, unless the member is alone.
  * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt
  * frame as flushed (J2), and a power cut may remove the newest frame. */
@@ -18,35 +18,36 @@
 
 enum { TRIES = 20, SECTOR_BYTES = 512 };
 
-enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
-
 static const char *const small_files[] = {"boot", "identity"};
 
 /* The current bytes of the file or value that world->rot names; NULL = gone. */
-static uint8_t *place(struct world *world, size_t *ret_bytes)
+static uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes)
 {
     const struct rot *rot = &world->rot;
     struct member *m = &world->members[rot->i];
     if (rot->where == ROT_ENTRY) return sim_kv_value(m->host.kv, TABLE_ENTRIES, rot->number, ret_bytes);
     if (rot->where == ROT_STATE) return sim_kv_value(m->host.kv, TABLE_STATE, rot->number, ret_bytes);
+
     char path[64];
     uint64_t bytes = 0;
     char snapshot[SNAPSHOT_NAME_BYTES];
     snapshot_file_name(snapshot, rot->number);
-    const char *name = rot->where == ROT_JOURNAL    ? "journal"
-                       : rot->where == ROT_SNAPSHOT ? snapshot
-                                                    : small_files[rot->number];
+    const char *name = "journal";
+    if (rot->where == ROT_SNAPSHOT) name = snapshot;
+    if (rot->where == ROT_SMALL_FILE) name = small_files[rot->number];
+
     snprintf(path, sizeof path, "n%u/%s", rot->i + 1, name);
     uint8_t *at = sim_disk_bytes(m->host.disk, path, &bytes);
     *ret_bytes = (size_t)bytes;
     return at;
 }
 
+/* Whether the corrupt bytes are still in place. */
 static bool rot_is_there(struct world *world)
 {
     const struct rot *rot = &world->rot;
     size_t all = 0;
-    const uint8_t *at = place(world, &all);
+    const uint8_t *at = rot_target_bytes(world, &all);
     return at != NULL && rot->offset + rot->count <= all && memcmp(at + rot->offset, rot->is, rot->count) == 0;
 }
 
@@ -72,10 +73,12 @@ static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes
     struct frame_header newest = {0}, frame;
     uint64_t count = 0;
     bool late = random_chance(&world->random, 1, 2); /* late frames hold data that is stored nowhere else */
+
     for (size_t at = FRAME_PAGE_BYTES; at < bytes; at += FRAME_PAGE_BYTES) {
         if (frame_header_read(journal + at, bytes - at, &frame) != 0) continue;
         if (frame.boot > newest.boot || (frame.boot == newest.boot && frame.seq > newest.seq)) newest = frame;
     }
+
     for (size_t at = FRAME_PAGE_BYTES; at < bytes; at += FRAME_PAGE_BYTES) {
         if (frame_header_read(journal + at, bytes - at, &frame) != 0) continue;
         if (frame.boot != newest.boot || frame.seq >= newest.flushed_seq) continue;
@@ -89,28 +92,44 @@ static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes
 }
 
 /* Choose the place, offset and count of the corruption. Returns false if there is nothing to corrupt. */
-static bool choose(struct world *world, struct member *m)
+static bool rot_choose_target(struct world *world, struct member *m)
 {
     struct rot *rot = &world->rot;
     size_t from = 0, bytes = 0, all = 0;
-    raft_index stored = rot->runs ? storage_stored(m->host.node->storage) : m->died_durable,
-               snapshot = newest_snapshot(m);
-    uint64_t kind = random_below(&world->random, 20);
-    rot->where = kind < 10 ? ROT_JOURNAL : kind < 18 ? ROT_ENTRY : kind < 19 ? ROT_STATE : ROT_SMALL_FILE;
+    const raft_index stored = rot->runs ? storage_stored(m->host.node->storage) : m->died_durable;
+    const raft_index snapshot = newest_snapshot(m);
+
+    const uint64_t kind = random_below(&world->random, 20);
+    if (kind < 10)
+        rot->where = ROT_JOURNAL;
+    else if (kind < 18)
+        rot->where = ROT_ENTRY;
+    else if (kind < 19)
+        rot->where = ROT_STATE;
+    else
+        rot->where = ROT_SMALL_FILE;
     if (rot->runs) rot->where = ROT_ENTRY;
     if (snapshot != 0 && random_chance(&world->random, 2, 3)) rot->where = ROT_SNAPSHOT;
-    rot->number = rot->where == ROT_STATE        ? 1
-                  : rot->where == ROT_SMALL_FILE ? random_below(&world->random, 2)
-                  : rot->where == ROT_SNAPSHOT   ? snapshot
-                                                 : 0;
+
+    switch (rot->where) {
+    case ROT_STATE: rot->number = 1; break;
+    case ROT_SMALL_FILE: rot->number = random_below(&world->random, 2); break;
+    case ROT_SNAPSHOT: rot->number = snapshot; break;
+    default: rot->number = 0;
+    }
+
+    /* Old entries may be compacted, so try a few. */
     for (int tries = 0; rot->where == ROT_ENTRY && tries < TRIES && all == 0; tries++) {
         rot->number = 1 + random_below(&world->random, stored + 1);
-        if (place(world, &all) == NULL) all = 0;
+        if (rot_target_bytes(world, &all) == NULL) all = 0;
     }
-    const uint8_t *at = place(world, &all);
+
+    const uint8_t *at = rot_target_bytes(world, &all);
     if (at == NULL || all == 0) return false;
     bytes = all;
     if (rot->where == ROT_JOURNAL && !pick_frame(world, at, all, &from, &bytes)) return false;
+
+    /* Corrupt a single bit, or a whole sector. */
     rot->offset = from + random_below(&world->random, bytes);
     rot->count = 1;
     if (random_chance(&world->random, 1, 3)) {
@@ -125,18 +144,21 @@ void rot_happen(struct world *world, struct member *m, uint64_t until_ns)
 {
     struct rot *rot = &world->rot;
     if (rot->on || m->id == 0 || !m->was_member || m->stopping) return;
+
     rot->runs = m->host.node != NULL && m->seen.operational && random_chance(&world->random, 1, 2);
     if (m->host.node != NULL && !rot->runs) world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
     rot->i = m->i;
     rot->starts = m->starts;
-    if ((m->died_term == 0 && !rot->runs) || !choose(world, m)) return;
+    if ((m->died_term == 0 && !rot->runs) || !rot_choose_target(world, m)) return;
+
     size_t all = 0;
-    uint8_t *at = place(world, &all) + rot->offset;
+    uint8_t *at = rot_target_bytes(world, &all) + rot->offset;
     memcpy(rot->was, at, rot->count);
     for (uint32_t k = 0; k < rot->count; k++)
         at[k] ^= rot->count == 1 ? (uint8_t)(1u << random_below(&world->random, 8))
                                  : (uint8_t)random_below(&world->random, 256);
     memcpy(rot->is, at, rot->count);
+
     rot->on = true;
     rot->undo_ns = world->now_ns + random_between(&world->random, SIM_S, 20 * SIM_S);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ROT, rot->where, rot->number, rot->offset, rot->count);
@@ -150,43 +172,32 @@ bool rot_excuses(const struct member *m, int error)
            (rot->where != ROT_SNAPSHOT || alone);
 }
 
-bool rot_hides_entry(const struct member *m, raft_index index)
-{
-    const struct rot *rot = &m->world->rot;
-    return rot->on && rot->i == m->i && rot->where == ROT_ENTRY && rot->number == index;
-}
-
 void rot_undo(struct world *world)
 {
     struct rot *rot = &world->rot;
     size_t all = 0;
     /* Keep bytes that were repaired or rewritten since the corruption. */
-    if (rot_is_there(world)) memcpy(place(world, &all) + rot->offset, rot->was, rot->count);
+    if (rot_is_there(world)) memcpy(rot_target_bytes(world, &all) + rot->offset, rot->was, rot->count);
     trace_event(&world->trace, world->now_ns, rot->i, TRACE_ROT_UNDONE, rot->where);
     rot->on = false;
-}
-
-void rot_survived(struct member *m)
-{
-    struct world *world = m->world;
-    if (!world->rot.on || world->rot.i != m->i) return;
-    if (world->rot.runs && world->rot.starts == m->starts) return; /* the corruption may still be unnoticed */
-    world->rot.on = false;
-    world->repaired += node_repair_count(&m->host.node->membership);
 }
 
 void rot_work(struct world *world)
 {
     struct rot *rot = &world->rot;
     if (!rot->on || rot->undo_ns > world->now_ns) return;
+
     struct member *m = &world->members[rot->i];
     rot->undo_ns = world->now_ns + SIM_S;
     if (m->host.node == NULL) return; /* the node has not seen the corruption yet */
+
     if (rot->runs && rot->starts == m->starts && !rot_is_there(world)) {
         rot->on = false;
         world->healed++;
         return;
     }
+
+    /* The node has not repaired the corruption in time. Like an operator, stop the node and restore the bytes. */
     world_crash(world, m->i, false, world->now_ns + random_between(&world->random, SIM_MS, 500 * SIM_MS));
     rot_undo(world);
 }

@@ -5,7 +5,7 @@
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem
  *   lag        in a quarter of the seeds, a follower's machine is slow
- *   release    in some of the seeds that trouble the machine, the operator rolls back a bad release under load
+ *   release    in some of the seeds that trouble the state machine, the operator rolls back a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   slow       in a third of the seeds with kv, disks, CPUs or links stay slow, and progress is still required
  *   drain      for the accounts and the locks, the limits are lifted, and no work and no caller may wait any longer
@@ -24,6 +24,7 @@ const struct trace *run_trace(void)
     return &world_now.trace;
 }
 
+/* How long a cluster without faults may take to make progress. */
 static uint64_t bound_ns(const struct world *world)
 {
     /* A halted machine tries again after a minute at most. A command that hangs costs two call timeouts. */
@@ -51,7 +52,7 @@ static bool log_is_on_time(const struct world *world)
     return true;
 }
 
-/* L8 (M9): whether a machine still waits for a tick. */
+/* L8 (M9): whether a state machine still waits for a tick. */
 static bool timers_wait(const struct world *world)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
@@ -62,7 +63,7 @@ static bool timers_wait(const struct world *world)
 
 /* Whether these machines have equal hashes. D2: a diverged state stays if no majority of the voters agrees.
  * D5: a replica whose replay has differed counts for no majority until all agree. */
-static bool hashes_are_level(const struct world *world, const struct runner_status *machines)
+static bool hashes_have_converged(const struct world *world, const struct runner_status *machines)
 {
     for (const struct runner_status *a = machines; a < machines + world->plan.nodes; a++) {
         unsigned agreeing = 0, differing = 0;
@@ -70,18 +71,20 @@ static bool hashes_are_level(const struct world *world, const struct runner_stat
             const struct runner_status *b = &machines[i];
             if (b->started && memcmp(&a->reply_hash, &b->reply_hash, sizeof a->reply_hash) != 0) return false;
             if (!a->has_state_hash || !b->has_state_hash) continue;
+
             bool agrees = memcmp(&a->state_hash, &b->state_hash, sizeof a->state_hash) == 0;
-            agreeing += agrees && checks_role(world, i) != RAFT_LEARNER &&
-                        node_replay_abstains(&world->members[i].host.node->apply) == 0;
-            differing += !agrees;
+            const bool counts = checks_role(world, i) != RAFT_LEARNER;
+            if (agrees && counts && node_replay_abstains(&world->members[i].host.node->apply) == 0) agreeing++;
+            if (!agrees) differing++;
         }
+
         if (differing > 0 && (world->diverged == 0 || agreeing > checks_voters(world) / 2)) return false;
     }
     return true;
 }
 
 /* Whether every member that is not given up has applied all committed entries. */
-static bool level(struct world *world)
+static bool members_are_caught_up(struct world *world)
 {
     struct runner_status machines[SIM_NODES_MAX] = {0};
     for (unsigned i = 0; i < world->plan.nodes; i++) {
@@ -89,14 +92,15 @@ static bool level(struct world *world)
         if (m->given_up || checks_role(world, i) == 0) continue;
         if (m->host.node == NULL || m->seen.commit != checks_committed(world)) return false;
         if (!m->seen.operational || node_machine_refuses(m->host.node)) return false;
+
         node_machine_status_read(&m->host.node->apply, &machines[i]);
         if (machines[i].applied_index != checks_committed(world) || machines[i].hash_index != checks_committed(world))
             return false;
     }
-    return hashes_are_level(world, machines);
+    return hashes_have_converged(world, machines);
 }
 
-static void phase(struct world *world, const char *name, uint64_t number)
+static void run_enter_phase(struct world *world, const char *name, uint64_t number)
 {
     world->phase = name;
     trace_event(&world->trace, world->now_ns, TRACE_WORLD, TRACE_PHASE, number);
@@ -104,27 +108,26 @@ static void phase(struct world *world, const char *name, uint64_t number)
 
 static void run_bootstrap(struct world *world)
 {
-    phase(world, "bootstrap", 0);
+    run_enter_phase(world, "bootstrap", 0);
     uint64_t end_ns = world->now_ns + bound_ns(world);
     const struct sim_plan *plan = &world->plan;
     sim_net_faults_set(
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
     sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->doorbell_ns_min,
                                                                  .delay_ns_max = plan->doorbell_ns_max});
+
     if (plan->faults_from_bootstrap) return;
-    while (!is_bootstrapped(world) && world_step(world, end_ns)) {
-    }
+    while (!is_bootstrapped(world) && world_step(world, end_ns)) continue;
     if (!is_bootstrapped(world))
         world_violated(world, "no cluster is bootstrapped in %llu s", (unsigned long long)(bound_ns(world) / SIM_S));
 }
 
 static void run_safety(struct world *world)
 {
-    phase(world, "safety", 1);
+    run_enter_phase(world, "safety", 1);
     faults_begin(world);
     uint64_t end_ns = world->now_ns + world->plan.safety_ns;
-    while (world_step(world, end_ns)) {
-    }
+    world_run_until(world, end_ns);
 }
 
 static void run_wake_clients(struct world *world)
@@ -134,36 +137,47 @@ static void run_wake_clients(struct world *world)
         if (world->clients[c].due_ns == SIM_NEVER) world->clients[c].due_ns = world->now_ns;
 }
 
+static bool run_is_settled(struct world *world)
+{
+    if (!clients_idle(world) || !members_are_caught_up(world) || !log_is_on_time(world)) return false;
+    return observers_are_caught_up(world) && !timers_wait(world) && watchers_are_caught_up(world);
+}
+
+static bool run_has_stable_members(struct world *world)
+{
+    return !members_change_runs(world) && !checks_joint(world);
+}
+
 /* Run until a new command is applied and the members that are not given up have caught up. */
 static void run_until_progress(struct world *world, const char *whose)
 {
     uint64_t begin_ns = world->now_ns, end_ns = begin_ns + bound_ns(world);
     log_position applied_before = checks_applied_last(world);
+
     run_wake_clients(world);
-    while (world->newest_known_call_ns < begin_ns && world_step(world, end_ns)) {
-    }
+    while (world->newest_known_call_ns < begin_ns && world_step(world, end_ns)) continue;
     if (world->newest_known_call_ns < begin_ns)
-        world_violated(world, "%s take no command for %llu s though nothing is broken any more", whose,
+        world_violated(world, "%s take no command for %llu s although all faults have ended", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
+
+    /* Stop the load, so that the log has an end that every node can reach. */
     world->clients_rest = true;
-    /* Without a new command, a machine does not show the timers that the previous phase has hidden. */
+    /* Without a new command, a state machine does not show the timers that the previous phase has hidden. */
     if (checks_applied_last(world) > applied_before) world->timers_end_ns = checks_applied_time_ns(world) + SIM_S;
     end_ns = world->now_ns + bound_ns(world);
-    while (!(clients_idle(world) && level(world) && log_is_on_time(world) && observers_level(world) &&
-             !timers_wait(world) && watchers_level(world)) &&
-           world_step(world, end_ns)) {
-    }
+    while (!run_is_settled(world) && world_step(world, end_ns)) continue;
+
     if (!log_is_on_time(world))
         world_violated(world, "L6: log time is still behind the majority's clocks after %llu s",
                        (unsigned long long)(bound_ns(world) / SIM_S));
-    if (!observers_level(world))
-        world_violated(world, "A11: an observer of %s is not level after %llu s though nothing is broken any more",
+    if (!observers_are_caught_up(world))
+        world_violated(world, "A11: an observer of %s has not caught up after %llu s although all faults have ended",
                        whose, (unsigned long long)(bound_ns(world) / SIM_S));
-    if (!clients_idle(world) || !level(world))
-        world_violated(world, "%s are not level after %llu s though nothing is broken any more", whose,
+    if (!clients_idle(world) || !members_are_caught_up(world))
+        world_violated(world, "%s have not caught up after %llu s although all faults have ended", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
-    if (!watchers_level(world))
-        world_violated(world, "A21: a watcher of %s is not level after %llu s", whose,
+    if (!watchers_are_caught_up(world))
+        world_violated(world, "A21: a watcher of %s has not caught up after %llu s", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
     if (timers_wait(world))
         world_violated(world, "L8: a timer of %s is still due after %llu s", whose,
@@ -174,10 +188,13 @@ static void run_lag(struct world *world)
 {
     if (world->plan.call_timeout_ns != 0 && world->plan.call_timeout_ns < 2 * SIM_SLOW_NS) return;
     if (world->plan.drift_ppm_max > 50000) return; /* the canary of leases: such clocks cannot measure a lag */
-    phase(world, "lag", 7);
-    /* This phase cannot be shortened for a heavy load, and each replay of a long log of accounts would take many seconds. */
+
+    run_enter_phase(world, "lag", 7);
+    /* This phase cannot be shortened for a heavy load, and each replay of a long log of accounts would take many
+     * seconds. */
     const uint64_t think_ns_max = world->plan.think_ns_max;
     if (world->audit.has_accounts && think_ns_max < 200 * SIM_MS) world->plan.think_ns_max = 200 * SIM_MS;
+
     run_wake_clients(world);
     health_slow_follower(world);
     world->plan.think_ns_max = think_ns_max;
@@ -187,8 +204,8 @@ static void run_lag(struct world *world)
 
 static void run_divergence(struct world *world)
 {
-    if (world->diverged != 0 || members_change_runs(world) || checks_joint(world)) return;
-    phase(world, "divergence", 11);
+    if (world->diverged != 0 || !run_has_stable_members(world)) return;
+    run_enter_phase(world, "divergence", 11);
     run_wake_clients(world);
     divergence_expect_outvoted(world);
     run_until_progress(world, "A35: the replicas that differed");
@@ -197,27 +214,32 @@ static void run_divergence(struct world *world)
 
 static void run_release(struct world *world)
 {
-    phase(world, "release", 8);
-    /* X9: a call that has hung since the faults fails a dry run, until the node or the operator has ended it. */
+    run_enter_phase(world, "release", 8);
+
+    /* A call that has hung since the faults fails a dry run, until the node or the operator has ended it (X9). */
     const uint64_t end_ns = world->now_ns + bound_ns(world);
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        while (sim_processes_hang(&world->members[i].host) && world_step(world, end_ns)) {
-        }
+        while (sim_processes_hang(&world->members[i].host) && world_step(world, end_ns)) continue;
+
     run_wake_clients(world);
     admin_roll_back(world, bound_ns(world));
     run_until_progress(world, "L9: the nodes that went back");
     (void)health_settle(world, true, bound_ns(world));
 }
 
-/* A22: commands go on without may_fail voters, and not without one more. The voters go in several steps, so that
+/* Commands continue without may_fail voters, and not without one more (A22). The voters go in several steps, so that
  * the promises of a cluster that has lost voters are tested, too. */
 static void run_promise(struct world *world)
 {
-    phase(world, "promise", 6);
-    for (unsigned may_fail; (may_fail = health_settle(world, true, bound_ns(world))) > 0;) {
+    run_enter_phase(world, "promise", 6);
+    for (;;) {
+        const unsigned may_fail = health_settle(world, true, bound_ns(world));
+        if (may_fail == 0) break;
+
         health_take_voters(world, (unsigned)random_between(&world->random, 1, may_fail));
         run_until_progress(world, "A22: the nodes that may_fail leaves");
     }
+
     health_take_voters(world, 1);
     run_wake_clients(world);
     health_expect_refusal(world, bound_ns(world));
@@ -230,7 +252,7 @@ static void run_slow(struct world *world)
     if (!workload_is_kv(world->workload)) return; /* the phase must control the size of the commands */
     if (world->plan.seeks_stale_read || world->diverged != 0) return;
 
-    phase(world, "slow", 10);
+    run_enter_phase(world, "slow", 10);
     run_wake_clients(world);
     slow_run(world);
     run_until_progress(world, "the nodes");
@@ -239,31 +261,32 @@ static void run_slow(struct world *world)
 
 static void run_drain(struct world *world)
 {
-    enum {
-        ATTEMPTS = 1000
-    }; /* each has a second of ticks; after a skip, 4,096 ticks may deliver a message each (Y12) */
-    phase(world, "drain", 9);
+    /* Each attempt runs a second of ticks. After a skip, 4,096 ticks may deliver only one message each (Y12). */
+    enum { ATTEMPTS = 1000 };
+
+    run_enter_phase(world, "drain", 9);
     workload_repeat(world->workload, world->audit.has_locks ? AUDIT_LOCKS_LAST_LINE : AUDIT_LAST_LINE);
     const uint64_t pause_ns = world->audit.has_locks ? SIM_S : 50 * SIM_MS; /* so that all deadlines pass */
+
     for (unsigned i = 0; i < ATTEMPTS && !world->audit.is_drained; i++) {
         const uint64_t pause_end_ns = world->now_ns + (i > 0 ? pause_ns : 0);
-        while (world_step(world, pause_end_ns)) {
-        }
+        world_run_until(world, pause_end_ns);
         run_until_progress(world, "the nodes");
     }
     if (!world->audit.is_drained)
         world_violated(world, "A26: messages, replies, timers or leases still wait, though the limits were lifted");
+
     for (size_t left = ATTEMPTS + 2 * world->transfers.awaited_count; world->transfers.awaited_count > 0; left--) {
         if (left == 0) world_violated(world, "L11: a client still waits for its result");
-        /* A query at which an injected fault has ended the machine is refused for a minute. The last attempts outlast that. */
+        /* A query at which an injected fault has ended the state machine is rejected for a minute. The last attempts
+         * outlast that. */
         const uint64_t pause_end_ns = world->now_ns + (left <= 100 ? SIM_S : 0);
-        while (world_step(world, pause_end_ns)) {
-        }
+        world_run_until(world, pause_end_ns);
         run_until_progress(world, "the nodes");
     }
 }
 
-/* I2: no second cluster is bootstrapped if one emptied node hears of the existing cluster. That node must be a member,
+/* No second cluster is bootstrapped if one emptied node hears of the existing cluster (I2). That node must be a member,
  * because only members are dialled. A12 detects a second cluster. */
 static void run_set_up_anew(struct world *world)
 {
@@ -273,30 +296,33 @@ static void run_set_up_anew(struct world *world)
     for (unsigned i = plan->listed; i < plan->nodes; i++)
         others += world->members[i].host.node != NULL && checks_role(world, i) != 0;
     if (hears == plan->listed || others == 0) return;
-    phase(world, "anew", 4);
+
+    run_enter_phase(world, "anew", 4);
     plan->hears = SIM_NODES_MAX; /* handshakes now arrive only through the network */
     plan->keeps_flag = random_chance(&world->random, 1, 2);
+
     for (unsigned i = 0; i < plan->listed; i++) {
         if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
         world->members[i].restart_ns = SIM_NEVER;
     }
+
     uint64_t end_ns = world->now_ns + SIM_S; /* let the nodes' last messages arrive */
-    while (world_step(world, end_ns)) {
-    }
+    world_run_until(world, end_ns);
+
     for (unsigned i = 0; i < plan->listed; i++) {
         world_wipe(world, i);
         world->members[i].restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 3 * SIM_S);
         bool is_partitioned = i != hears && random_chance(&world->random, 1, 2);
         for (unsigned k = plan->listed; k < plan->nodes; k++) sim_net_partition(world->net, k, i, is_partitioned);
     }
+
     end_ns = world->now_ns + 10 * SIM_S;
-    while (world_step(world, end_ns)) {
-    }
+    world_run_until(world, end_ns);
 }
 
 /* With durability "os", take all hosts down at once, so that no node knows the last acknowledged command. Then no
- * cluster may go on or be bootstrapped, and no start may change a member's files. Does nothing and returns false if no
- * listed node is a member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
+ * cluster may continue or be bootstrapped, and no start may change a member's files. Does nothing and returns false
+ * if no listed node is a member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
 static bool run_outage(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
@@ -307,20 +333,22 @@ static bool run_outage(struct world *world)
         any = any || (was_member[i] && i < plan->listed);
     }
     if (!any) return false;
-    phase(world, "outage", 5);
+
+    run_enter_phase(world, "outage", 5);
     world->all_hosts_went_down = true;
     plan->hears = SIM_NODES_MAX; /* no running cluster is left to send a handshake */
     for (unsigned i = 0; i < plan->nodes; i++) {
         world_host_down(world, i, world->now_ns + random_between(&world->random, SIM_MS, SIM_S));
         writes[i] = sim_disk_writes(world->members[i].host.disk);
     }
+
     uint64_t end_ns = world->now_ns + 5 * SIM_S;
-    while (world_step(world, end_ns)) {
-    }
+    world_run_until(world, end_ns);
+
     for (unsigned i = 0; i < plan->nodes; i++) {
         const struct member *m = &world->members[i];
         if (m->host.node != NULL && m->seen.operational)
-            world_violated(world, "n%u goes on, though all hosts went down", i + 1);
+            world_violated(world, "n%u continues, though all hosts went down", i + 1);
         if (was_member[i] && sim_disk_writes(m->host.disk) != writes[i])
             world_violated(world, "n%u changes its directory, which may be the only one left", i + 1);
     }
@@ -334,28 +362,37 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     world_open(world, plan, copies, workload, print);
     run_bootstrap(world);
     run_safety(world);
-    phase(world, "liveness", 2);
+
+    run_enter_phase(world, "liveness", 2);
     faults_end(world);
     uint64_t mended_ns = world->now_ns;
     run_until_progress(world, "a majority of the nodes");
     uint64_t recovery_ns = world->now_ns - mended_ns;
-    phase(world, "end", 3);
+
+    run_enter_phase(world, "end", 3);
     faults_end(world);
     run_until_progress(world, "the nodes");
     (void)health_settle(world, true, bound_ns(world));
-    if (random_chance(&world->random, 1, 4) && !members_change_runs(world) && !checks_joint(world)) run_lag(world);
+
+    /* The optional phases. Each starts and ends with a healthy cluster. */
+    if (random_chance(&world->random, 1, 4) && run_has_stable_members(world)) run_lag(world);
+
     /* No upgrade can succeed if every copy of a file is lost, or if the replicas differ. */
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->diverged == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (plan->troubles_machine && plan->seed % 3 == 0) run_divergence(world);
-    if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
-    if (plan->slow.happens && !members_change_runs(world) && !checks_joint(world)) run_slow(world);
+    if (random_chance(&world->random, 1, 5) && run_has_stable_members(world)) run_promise(world);
+    if (plan->slow.happens && run_has_stable_members(world)) run_slow(world);
     if (world->audit.has_accounts || world->audit.has_locks) run_drain(world);
+
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);
+
+    /* The last phase destroys the cluster, so the histories were checked before. */
     bool goes_down = plan->level == DURABILITY_LEVEL_OS && random_chance(&world->random, 1, 2);
     if (!goes_down || !run_outage(world)) run_set_up_anew(world);
+
     memset(ret, 0, sizeof *ret);
     ret->hash = world->trace.hash;
     memcpy(ret->counts, world->counts, sizeof ret->counts);
@@ -371,6 +408,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     ret->put_back = world->put_back;
     ret->committed = checks_committed(world);
     for (unsigned i = 0; i < plan->nodes; i++) ret->starts += world->members[i].starts;
+
     world_close(world);
     ret->memory = world->memory;
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service.c - the service that the witness adds to any machine, and clients that follow its stream.
+/* service.c - the service that the witness adds to any state machine, and clients that follow its stream.
  * The command Apply passes its request to the real machine; for entities, a first byte has the kind.
- * Each step of the stream Follow sends the witness's position and
- * lineage, at times in so many copies that they take several chunks. A client here asks for steps as the API server does.
- * Rule, worded in README.md: A28 streams-see-the-log. */
+ * Each step of the stream Follow sends the witness's position and lineage, at times in so many copies that they take
+ * several chunks. A client here asks for steps as the API server does.
+ * Rule, defined in README.md: A28 streams-see-the-log. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -17,7 +17,7 @@ static const char descriptors[] = "\12\117\12\11sim.proto\22\3sim\42\3\12\1M\62\
                                   "\22\27\12\5Apply\22\6.sim.M\32\6.sim.M"
                                   "\22\32\12\6Follow\22\6.sim.M\32\6.sim.M\60\1";
 
-/* SV2: every other version has its rows in the other order. */
+/* Every other version has its rows in the other order (SV2). */
 static const struct lockstep_method methods[] = {{.path = SIM_APPLY_PATH, .kind = LOCKSTEP_METHOD_COMMAND},
                                                  {.path = FOLLOW_PATH, .kind = LOCKSTEP_METHOD_QUERY},
                                                  {.path = SIM_APPLY_PATH, .kind = LOCKSTEP_METHOD_COMMAND}};
@@ -30,7 +30,7 @@ const struct lockstep_service *service_of_version(unsigned version)
     return &services[version % 2];
 }
 
-/* --- the machine's side --- */
+/* --- the state machine's side --- */
 
 enum { SIGHTS_A_WRITE = 1024, LARGE_WRITES_MAX = 4 * STEP_CHUNK_BYTES_MAX / (SIGHTS_A_WRITE * sizeof(struct sight)) };
 
@@ -43,6 +43,7 @@ void service_follow(const struct member *m, struct sight now, struct lockstep_ca
     if (strcmp(service_of_version((unsigned)now.version)->methods[call->method].path, FOLLOW_PATH) != 0 ||
         before.version != now.version)
         world_violated(m->world, "A28: n%u gives a step the method or the cursor of another version", m->i + 1);
+
     call->write(call, &now, sizeof now);
     if (m->world->faults_on && random_chance(r, 1, 16)) {
         for (unsigned i = 0; i < SIGHTS_A_WRITE; i++) copies[i] = now;
@@ -51,6 +52,7 @@ void service_follow(const struct member *m, struct sight now, struct lockstep_ca
             call->write(call, copies, sizeof copies);
         sim_process_spend(random_below(r, 50 * SIM_MS)); /* so that the second chunk comes later than the first */
     }
+
     call->resume(call, (struct lockstep_bytes){&now, sizeof now}, &(struct lockstep_bytes){"", 0}, 1);
 }
 
@@ -77,20 +79,24 @@ static void stream_ask(struct world *world, struct stream *stream)
                               .cursor = {&stream->seen, is_first ? 0 : sizeof stream->seen},
                               .has_request = is_first,
                               .origin = stream->origin};
+
     struct buffer bytes;
     buffer_open(&bytes, 256);
     lk_assert(step_write(&step, &bytes));
+
     const struct node_query query = {.kind = COMMAND_CALL,
                                      .consistency = is_first ? NODE_FOLLOWER : NODE_BOUNDED_STALE,
                                      .min_index = stream->index,
                                      .max_staleness_ns = 2 * SIM_S,
                                      .query = buffer_bytes(&bytes),
                                      .query_bytes = (uint32_t)buffer_count(&bytes)};
+
     if (is_first) stream->index = world->floor_index;
     stream->starts = m->starts;
     stream->waits = node_query(m->host.node, &query, false, SIM_STREAM | (uint64_t)(stream - world->streams)) == 0;
     sim_host_wake(&m->host, NODE_LOOP);
     buffer_close(&bytes);
+
     if (!stream->waits && (is_first || random_chance(&world->random, 1, 16))) sim_stream_end(world, stream);
 }
 
@@ -99,14 +105,17 @@ static void stream_check(struct world *world, const struct stream *stream, struc
 {
     struct sight expected = stream->origin != 0 ? stream->seen : (struct sight){0, 0, 0};
     if (now.position < expected.position) stream_violated(world, stream, "sees an older state");
+
     for (log_position position = expected.position + 1; position <= now.position; position++)
         if (checks_events_of(world, position) != NULL)
             expected.lineage = witness_lineage(expected.lineage, position, machine_changes_version(world, position));
     if (now.lineage != expected.lineage) stream_violated(world, stream, "sees other commands than the log has");
-    /* SV7: the API server waits for the events after `passed`. */
+
+    /* The API server waits for the events after `passed` (SV7). */
     if (passed < now.position) stream_violated(world, stream, "waits for events that it has seen");
     for (log_position position = now.position + 1; position <= passed; position++)
         if (checks_events_of(world, position) != NULL) stream_violated(world, stream, "would miss a wake-up");
+
     if (world->shown.position < now.position) world->shown.position = now.position;
 }
 
@@ -116,12 +125,15 @@ static void stream_take(struct world *world, struct stream *stream, const struct
     const size_t count = buffer_count(&stream->responses) - STEP_PREFIX_BYTES;
     struct sight now;
     memcpy(&now, response, sizeof now);
+
+    /* The response repeats one value, so it must equal itself shifted by one copy. */
     if (memcmp(response, response + sizeof now, count - sizeof now) != 0)
         stream_violated(world, stream, "has chunks of different states");
     if (last->cursor.count != sizeof now || memcmp(last->cursor.at, &now, sizeof now) != 0)
         stream_violated(world, stream, "has another cursor than the machine has left");
     if (index < stream->index) stream_violated(world, stream, "misses an entry that it has to see");
     stream_check(world, stream, now, last->position);
+
     stream->seen = now;
     stream->origin = last->origin;
     stream->index = index;
@@ -136,16 +148,20 @@ void streams_answered(struct world *world, uint64_t tag, const struct reply *ans
     if (!stream->waits) stream_violated(world, stream, "is answered twice");
     if (answer->error == 0 && !step_chunk_read(answer->body, answer->body_bytes, &chunk))
         stream_violated(world, stream, "has a malformed chunk");
+
     trace_event(&world->trace, world->now_ns, stream->node, TRACE_STEP, tag & ~SIM_STREAM,
                 (uint64_t)(int64_t)answer->error, (uint64_t)chunk.status, answer->index, chunk.offset,
                 chunk.total_bytes);
-    world->counts[COUNT_REPEATED_STEPS] += answer->error == 0 && chunk.offset < buffer_count(&stream->responses);
+
+    /* A restarted state machine runs the step again, and the chunks then start over at offset 0 (SV9). */
+    if (answer->error == 0 && chunk.offset < buffer_count(&stream->responses)) world->counts[COUNT_REPEATED_STEPS]++;
     if (chunk.offset == 0) buffer_clear(&stream->responses);
     if (chunk.offset != buffer_count(&stream->responses) ||
         answer->is_partial != (chunk.offset + chunk.responses.count < chunk.total_bytes))
         stream_violated(world, stream, "has chunks that do not fit together");
     if (chunk.responses.count > 0)
         lk_assert(buffer_append(&stream->responses, chunk.responses.at, chunk.responses.count));
+
     stream->waits = answer->is_partial;
     if (stream->waits) {
         if (world->faults_on && world->plan.troubles_machine && random_chance(&world->random, 1, 3)) {
@@ -154,7 +170,8 @@ void streams_answered(struct world *world, uint64_t tag, const struct reply *ans
         }
         return;
     }
-    world->counts[COUNT_LARGE_STEPS] += chunk.total_bytes > STEP_LARGE_BYTES;
+
+    if (chunk.total_bytes > STEP_LARGE_BYTES) world->counts[COUNT_LARGE_STEPS]++;
     if (answer->error == 0 && chunk.status == 0) stream_take(world, stream, &chunk, answer->index);
     buffer_clear(&stream->responses);
     if (chunk.status != 0 || stream->origin == 0 || random_chance(&world->random, 1, 64)) sim_stream_end(world, stream);
@@ -169,6 +186,7 @@ static bool stream_has_node(const struct world *world, const struct stream *stre
 void streams_work(struct world *world)
 {
     world->streams_due_ns = world->now_ns + random_between(&world->random, SIM_US, 400 * SIM_MS);
+
     for (struct stream *stream = world->streams; stream < world->streams + SIM_STREAMS; stream++) {
         struct member *m = &world->members[stream->node];
         if (!stream_has_node(world, stream)) {

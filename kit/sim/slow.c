@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* slow.c - gray failures: the disks, CPUs or links of one node or of all nodes become slow, and do not heal.
- * The clients continue throughout, so a cluster cannot pass by waiting for a quiet moment. README.md words the checks:
+ * The clients continue throughout, so a cluster cannot pass by waiting for a quiet moment. README.md defines the
+ * checks:
  *   L12  a connected majority elects a leader and commits
  *   L13  a follower whose link and disk can carry the load catches up
  *   L14  leadership does not flap
@@ -13,20 +14,19 @@
 
 #define SLOW_CHECK_INTERVAL_NS (100 * SIM_MS)
 #define SLOW_ABSENCE_NS        (15 * SIM_S) /* of the follower that must catch up */
-#define SLOW_STABLE_NS         (60 * SIM_S) /* L14: how long leadership is watched */
-#define SLOW_BACKLOG_NS        (10 * SIM_S) /* A34: a voter is far behind if it lacks an entry of this age */
+#define SLOW_STABLE_NS         (60 * SIM_S) /* how long leadership is watched (L14) */
+#define SLOW_BACKLOG_NS        (10 * SIM_S) /* a voter is far behind if it lacks an entry of this age (A34) */
 
 enum {
     SLOW_REQUESTS_PER_SECOND = 10,
     SLOW_LOAD_DIVISOR = 4,      /* the load that must be carried is this fraction of the capacity */
-    SLOW_ELECTION_ROUNDS = 40,  /* L12: the bound, in rounds of replication */
-    SLOW_CATCH_UP_ROUNDS = 200, /* L13: the same */
+    SLOW_ELECTION_ROUNDS = 40,  /* the bound, in rounds of replication (L12) */
+    SLOW_CATCH_UP_ROUNDS = 200, /* the same (L13) */
 };
 
 static void slow_pass(struct world *world, uint64_t ns)
 {
-    for (uint64_t end_ns = world->now_ns + ns; world_step(world, end_ns);) {
-    }
+    world_run_until(world, world->now_ns + ns);
 }
 
 static bool slow_is_voter(const struct member *m)
@@ -114,7 +114,8 @@ static void slow_load_set(struct sim_plan *plan, uint64_t bytes_per_second)
     plan->think_ns_max = 2 * plan->clients * SIM_S / per_second;
 }
 
-/* L12: a request that begins from now on succeeds, and a command is applied, under a leader of this term or a later one. */
+/* A request that begins from now on succeeds, and a command is applied, under a leader of this term or a later one
+ * (L12). */
 static struct member *slow_await_service(struct world *world, raft_term term)
 {
     const uint64_t begin_ns = world->now_ns;
@@ -133,7 +134,7 @@ static struct member *slow_await_service(struct world *world, raft_term term)
                    (unsigned long long)(bound_ns / SIM_S));
 }
 
-/* L12: the leader crashes or stops. Where the others are a majority, they may have to continue without it. */
+/* The leader crashes or stops (L12). Where the others are a majority, they may have to continue without it. */
 static void slow_check_election(struct world *world)
 {
     struct member *leader = slow_await_service(world, 0);
@@ -152,7 +153,7 @@ static void slow_check_election(struct world *world)
     world->counts[COUNT_SLOW_ELECTIONS]++;
 }
 
-/* L13: the member must apply an entry within a few rounds of its commit, while the load continues. */
+/* The member must apply an entry within a few rounds of its commit, while the load continues (L13). */
 static void slow_await_catch_up(struct world *world, const struct member *m)
 {
     const uint64_t bound_ns = slow_bound_ns(&world->plan, SLOW_CATCH_UP_ROUNDS);
@@ -175,7 +176,7 @@ static void slow_check_return(struct world *world, struct member *victim)
     world->counts[COUNT_SLOW_RETURNS]++;
 }
 
-/* A34: no node may count a voter that has not stored the entry `old`. */
+/* No node may count a voter that has not stored the entry `old` (A34). */
 static void slow_check_tolerance(struct world *world, raft_index old)
 {
     const unsigned voters = checks_voters(world), majority = voters / 2 + 1;
@@ -197,7 +198,8 @@ static void slow_check_tolerance(struct world *world, raft_index old)
     world->counts[COUNT_SLOW_BACKLOGS]++;
 }
 
-/* A34, L13: a burst that the slow member cannot carry leaves it behind. It catches up once the load is normal again. */
+/* A burst that the slow member cannot carry leaves it behind (A34, L13). It catches up once the load is normal
+ * again. */
 static void slow_check_burst(struct world *world, const struct member *victim)
 {
     enum { OVERLOAD_FACTOR = 12, CHECKS = 2 };
@@ -215,7 +217,7 @@ static void slow_check_burst(struct world *world, const struct member *victim)
     slow_await_catch_up(world, victim);
 }
 
-/* L14: one change of leader may leave a slow node, and another may follow a priority. More than that is flapping. */
+/* One change of leader may leave a slow node, and another may follow a priority (L14). More than that is flapping. */
 static void slow_check_stability(struct world *world)
 {
     enum { CHANGES_MAX = 2 };

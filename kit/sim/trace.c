@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* trace.c - see trace.h. */
 #include "kit/sim/trace.h"
 
 #include <inttypes.h>
@@ -16,7 +17,7 @@ static const struct {
     [TRACE_START_FAILED] = {"start failed", {"error"}},
     [TRACE_POWER_CUT] = {"POWER CUT", {"operation", "in_the_middle"}},
     [TRACE_KILL] = {"KILL", {NULL}},
-    [TRACE_EXIT] = {"ends by itself", {"error"}},
+    [TRACE_EXIT] = {"exits unexpectedly", {"error"}},
     [TRACE_STOP] = {"told to stop", {NULL}},
     [TRACE_ITERATION] = {"iteration", {NULL}},
     [TRACE_WORK] = {"work", {"thread"}},
@@ -64,7 +65,7 @@ static const struct {
     [TRACE_OBSERVER_AGAIN] = {"observer finds another incarnation of the cluster", {"number", "before_position"}},
     [TRACE_MAJORITY_LOST] = {"is the only one left", {"term", "durable"}},
     [TRACE_EARLIER] = {"an earlier directory or file", {"what", "error"}},
-    [TRACE_INCARNATION] = {"tries to go on alone", {"begun", "power_cut", "last", "term"}},
+    [TRACE_INCARNATION] = {"tries to continue alone", {"begun", "power_cut", "last", "term"}},
     [TRACE_OBSERVED] = {"is observed", {"by", "from_position", "to_position", "index", "#"}},
     [TRACE_KEPT] = {"answers the keeper", {"number", "error"}},
     [TRACE_FAILURE] = {"MACHINE FAILS", {"call", "failure", "position", "version", "dry_run"}},
@@ -92,6 +93,7 @@ uint64_t trace_hash(uint64_t before, const void *bytes, size_t count)
         memcpy(&word, at, sizeof word); /* lockstep's hosts and formats are little-endian */
         hash = mix(hash, word);
     }
+
     word = 0;
     if (count > 0) memcpy(&word, at, count);
     return mix(hash, word);
@@ -105,6 +107,7 @@ static int line_of(const struct trace_event *event, char *line, size_t capacity)
         used += snprintf(line + used, capacity - (size_t)used, "-- %s", kinds[event->kind].name);
     else
         used += snprintf(line + used, capacity - (size_t)used, "n%u %s", event->who + 1u, kinds[event->kind].name);
+
     for (unsigned i = 0; i < 6 && kinds[event->kind].labels[i] != NULL; i++) {
         const char *label = kinds[event->kind].labels[i];
         if (label[0] == '#')
@@ -128,9 +131,12 @@ void trace_add(struct trace *trace, uint64_t now_ns, unsigned who, enum trace_ki
     event->who = (uint8_t)who;
     event->kind = (uint8_t)kind;
     memcpy(event->numbers, numbers, sizeof event->numbers);
+
+    /* Only the labelled numbers enter the hash, so a printed trace shows every number that can make two runs differ. */
     uint64_t hash = mix(mix(trace->hash, now_ns), (uint64_t)who << 8 | kind);
     for (unsigned i = 0; i < 6 && kinds[kind].labels[i] != NULL; i++) hash = mix(hash, numbers[i]);
     trace->hash = hash;
+
     if (trace->print) {
         char line[512];
         line_of(event, line, sizeof line);

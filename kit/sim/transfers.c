@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* transfers.c - a model of the deferred replies of the tellers in machines/accounts.c, and the clients that wait for them.
+/* transfers.c - a model of the deferred replies of the tellers in tests/model/sim/machines/accounts.c, and the
+ * clients that wait for them.
  *
- * The model learns what the handlers have done from the events of their entities, so it does not depend on the code for replies.
+ * The model learns what the handlers have done from the events of their entities, so it does not depend on the code
+ * for replies.
  * Only the first replica that applies a command feeds the model; A8 compares the other replicas with that replica.
- * Rules, worded in README.md: A29 one-true-result; L11 callers-get-their-results. */
+ * Rules, defined in README.md: A29 one-true-result; L11 callers-get-their-results. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -85,8 +87,10 @@ static void transfer_begin(const struct audit *audit, unsigned teller, const cha
                                    c->time_ns + LOCKSTEP_MILLISECONDS(audit_number_after(c->text, "\"timeout_ms\":")),
                                .code = LOCKSTEP_PENDING,
                                .begun = c->position};
+
     if (t.number <= (all->count > 0 ? all->list[all->count - 1].number : 0))
         transfer_violated(audit->m->world, "A29", &t, "has no new number", line);
+
     all->list = realloc(all->list, (all->count + 1) * sizeof t);
     lk_assert(all->list != NULL);
     all->list[all->count++] = t;
@@ -97,6 +101,7 @@ static void transfer_reply(struct audit *audit, struct transfer *t, int32_t code
 {
     if (t->returned != 0 || (t->received != 0) != (code == 0))
         transfer_violated(audit->m->world, "A29", t, "gets a reply that does not agree with its money", line);
+
     if (code != 0) t->returned = audit->command.position;
     if (t->code == LOCKSTEP_PENDING) t->code = code;
     audit->command.replies++;
@@ -107,6 +112,7 @@ static void teller_event(struct audit *audit, unsigned teller, const char *line)
     struct transfers *all = &audit->m->world->transfers;
     const int64_t step = audit_number_after(line, "\"step\":");
     struct transfer *t = transfer_find(all, (uint64_t)audit_number_after(line, "\"reply\":"));
+
     if (step == TELLER_DEFERRED) {
         transfer_begin(audit, teller, line);
     } else if (step != TELLER_RESTARTED) {
@@ -114,6 +120,8 @@ static void teller_event(struct audit *audit, unsigned teller, const char *line)
             world_violated(audit->m->world, "A29: a teller replies to a transfer that has not begun: %s", line);
         transfer_reply(audit, t, step == TELLER_ANSWERED ? 0 : TELLER_RETURNED, line);
     }
+
+    /* When a teller ends or restarts, all its pending replies end, too. */
     if (step != TELLER_RESTARTED && strstr(line, " ended ") == NULL) return;
     for (size_t i = 0; i < all->count; i++)
         if (all->list[i].teller == teller && all->list[i].code == LOCKSTEP_PENDING) all->list[i].code = LOCKSTEP_ENDED;
@@ -131,8 +139,10 @@ void transfers_event(struct audit *audit, const char *name, const char *line)
             world_violated(world, "A29: the event %s is of no pending reply", name);
         t->is_announced = true;
     } else if (strcmp(name, ".dead-letter") == 0) {
-        audit->command.late_replies += strstr(line, " reply teller/") != NULL;
-    } else if ((t = transfer_find(&world->transfers, (uint64_t)audit_number_after(line, "\"reply\":"))) != NULL) {
+        if (strstr(line, " reply teller/") != NULL) audit->command.late_replies++;
+    } else {
+        t = transfer_find(&world->transfers, (uint64_t)audit_number_after(line, "\"reply\":"));
+        if (t == NULL) return;
         if (t->returned != 0) transfer_violated(world, "A29", t, "is received, though its money is back", line);
         if (t->received == 0) t->received = audit->command.position;
     }
@@ -140,7 +150,7 @@ void transfers_event(struct audit *audit, const char *name, const char *line)
 
 /* --- the end of a command --- */
 
-/* Compare a transfer that the command has touched with the machine's answer for its client. */
+/* Compare a transfer that the command has touched with the state machine's answer for its client. */
 static void transfer_check(const struct audit *audit, struct transfer *t)
 {
     const struct audit_command *c = &audit->command;
@@ -148,6 +158,7 @@ static void transfer_check(const struct audit *audit, struct transfer *t)
     const bool is_new = t->begun == c->position;
     int32_t code = c->code;
     const char *text = c->reply;
+
     if (is_new && !transfer_has_result(t, code, text)) transfer_violated(world, "A29", t, "gets a wrong answer", text);
     if (!is_new || code == LOCKSTEP_PENDING) {
         char query[64];
@@ -157,17 +168,25 @@ static void transfer_check(const struct audit *audit, struct transfer *t)
         if (code == LOCKSTEP_NO_REPLY && c->kind == AUDIT_TICK && c->time_ns >= t->deadline_ns) t->code = code;
         if (!transfer_has_result(t, code, text)) transfer_violated(world, "A29", t, "has a wrong result", text);
     }
+
     if (t->is_announced != (!is_new && code != LOCKSTEP_PENDING))
         transfer_violated(world, "A29", t, "has an event without a result, or a result without an event", text);
     t->is_announced = false;
+
     if (code == LOCKSTEP_PENDING) return;
     t->settled = c->position;
     t->settled_ns = c->time_ns;
-    world->counts[is_new                      ? COUNT_REPLIES_AT_ONCE
-                  : code == LOCKSTEP_NO_REPLY ? COUNT_REPLIES_TIMED_OUT
-                  : code == LOCKSTEP_ENDED    ? COUNT_REPLIES_ENDED
-                  : c->kind == AUDIT_ANSWER   ? COUNT_REPLIES_BY_JOBS
-                                              : COUNT_REPLIES_LATER]++;
+
+    enum count count = COUNT_REPLIES_LATER;
+    if (is_new)
+        count = COUNT_REPLIES_AT_ONCE;
+    else if (code == LOCKSTEP_NO_REPLY)
+        count = COUNT_REPLIES_TIMED_OUT;
+    else if (code == LOCKSTEP_ENDED)
+        count = COUNT_REPLIES_ENDED;
+    else if (c->kind == AUDIT_ANSWER)
+        count = COUNT_REPLIES_BY_JOBS;
+    world->counts[count]++;
 }
 
 void transfers_end(const struct audit *audit, int64_t pending, uint64_t due_ns)
@@ -178,17 +197,20 @@ void transfers_end(const struct audit *audit, int64_t pending, uint64_t due_ns)
     unsigned delivered = 0;
     if (c->code == LOCKSTEP_PENDING && (all->count == 0 || all->list[all->count - 1].begun != c->position))
         world_violated(world, "A29: a client must wait for a turn that has not taken effect: %s", c->text);
+
     for (struct transfer *t = all->list; t != NULL && t < all->list + all->count; t++) {
         if (t->settled != 0) continue;
         if (t->begun == c->position || t->code != LOCKSTEP_PENDING || t->is_announced) transfer_check(audit, t);
         if (t->settled == 0 && t->deadline_ns < due_ns) transfer_violated(world, "A29", t, "outlives its deadline", "");
-        delivered += t->code == 0 || t->code == TELLER_RETURNED;
+        if (t->code == 0 || t->code == TELLER_RETURNED) delivered++;
         pending -= t->settled == 0;
     }
+
     if (pending != 0) world_violated(world, "A29: n%u counts %+" PRId64 " pending replies", audit->m->i + 1, pending);
     if (c->replies != delivered + c->late_replies)
         world_violated(world, "A29: of %u replies, %u have reached their clients, and %u are dead letters", c->replies,
                        delivered, c->late_replies);
+
     world->counts[COUNT_REPLIES_LATE] += c->late_replies;
 }
 
@@ -208,6 +230,7 @@ bool transfers_make_query(struct world *world, struct workload_operation *ret)
 {
     const struct transfers *all = &world->transfers;
     if (all->awaited_count == 0 || !random_chance(&world->random, 1, world->audit.is_drained ? 1 : 5)) return false;
+
     const struct awaited *awaited = &all->awaited[random_below(&world->random, all->awaited_count)];
     char line[64];
     snprintf(line, sizeof line, REPLY_QUERY, awaited->teller, awaited->number);
@@ -223,10 +246,12 @@ void transfers_answered(struct world *world, uint64_t number, int32_t code, cons
     if (t == NULL && (world->incarnations == 0 || code != LOCKSTEP_NO_REPLY))
         world_violated(world, "L11: the reply %" PRIu64 " is of no transfer in the log: %s", number, text);
     if (code == LOCKSTEP_PENDING) return;
+
     bool may_be_forgotten =
         t == NULL || (t->settled != 0 && checks_applied_time_ns(world) >= t->settled_ns + SIM_KEPT_NS);
     if (!(may_be_forgotten && code == LOCKSTEP_NO_REPLY) && !transfer_has_result(t, code, text))
         transfer_violated(world, "L11", t, "has another result than its client is told", text);
+
     world->counts[COUNT_RESULTS_FETCHED]++;
     if (random_chance(&world->random, 1, 4)) return; /* the client will ask again */
     for (size_t i = all->awaited_count; i-- > 0;)

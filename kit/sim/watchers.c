@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchers.c - clients that follow the events or the commands, as the RPC Watch does. A watcher reads a little at a time, and
- * goes on at another node whenever it likes, also in the middle of a command's events.
- * Rule, worded in README.md: A21 watchers-see-the-truth. */
+/* watchers.c - clients that follow the events or the commands, as the RPC Watch does. A watcher reads a little at a
+ * time, and continues at another node whenever it likes, also in the middle of a command's events.
+ * Rule, defined in README.md: A21 watchers-see-the-truth. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -22,6 +22,7 @@ static void watcher_hang_up(struct world *world, struct watcher *w)
     const struct member *m = &world->members[w->node];
     if (w->subscriber.topic != NULL && m->host.node != NULL && w->starts == m->starts)
         topics_unsubscribe(node_watch_view(m->host.node).topics, &w->subscriber);
+
     w->subscriber = (struct subscriber){.cursor = w->subscriber.cursor};
     w->subscriber.cursor.edition = w->subscriber.cursor.offset = 0;
 }
@@ -38,7 +39,7 @@ static void watcher_begin_at(struct world *world, struct watcher *w, log_positio
     w->seen_count = 0;
 }
 
-/* A15: the result of this command must stay from now on. */
+/* The result of this command must stay from now on (A15). */
 static void watcher_has_seen(struct world *world, log_position position)
 {
     if (checks_events_of(world, position) != NULL && world->shown.position < position) world->shown.position = position;
@@ -49,12 +50,15 @@ static void watcher_pass(struct world *world, struct watcher *w, log_position ne
 {
     if (next <= w->checked)
         world_violated(world, "A21: n%u takes a watcher back to position %" PRIu64, w->node + 1, next);
+
     while (w->checked + 1 < next) {
         const struct event_hashes *truth = checks_events_of(world, ++w->checked);
-        if (w->subscriber.cursor.commands ? w->seen_count != 1
-                                          : w->seen.of[0] != (truth != NULL ? truth->of[w->prefix] : 0))
+        const uint64_t expected_hash = truth != NULL ? truth->of[w->prefix] : 0;
+        const bool is_complete = w->subscriber.cursor.commands ? w->seen_count == 1 : w->seen.of[0] == expected_hash;
+        if (!is_complete)
             world_violated(world, "A21: a watcher at n%u has %u items of position %" PRIu64 ", and not the true ones",
                            w->node + 1, w->seen_count, w->checked);
+
         watcher_has_seen(world, w->checked);
         w->seen = (struct event_hashes){{0}};
         w->seen_count = 0;
@@ -70,6 +74,7 @@ static void watcher_check_command(struct world *world, const struct history_item
         (machine_changes_skip_position(world, position) && record->error != LOCKSTEP_ESKIPPED))
         world_violated(world, "A21: a watcher is told the wrong outcome %d of position %" PRIu64, record->error,
                        position);
+
     if (is_applied)
         checks_told(world, position, record->index,
                     checks_command_hash(record->kind, record->session, record->seq, item->name.bytes, item->name.count),
@@ -85,6 +90,7 @@ static void watcher_take(struct world *world, struct watcher *w, const struct hi
     else if (checks_events_of(world, position) == NULL)
         world_violated(world, "A21: n%u shows an event of position %" PRIu64 ", which is skipped or not applied",
                        w->node + 1, position);
+
     watcher_has_seen(world, position);
     watchers_hash_event(&w->seen, item->name, item->content);
     w->seen_count++;
@@ -97,16 +103,20 @@ static bool watcher_read(struct world *world, struct watcher *w)
     struct member *m = &world->members[w->node];
     struct history_item item;
     if (m->host.node == NULL || world_paused(m)) return false;
+
     if (w->starts != m->starts) watcher_hang_up(world, w);
     w->starts = m->starts;
     struct node_watch_view view = node_watch_view(m->host.node);
     if (w->subscriber.topic == NULL && !topics_subscribe(view.topics, &w->subscriber)) return false;
+
+    /* Random budgets make a read stop anywhere, even between the events of one command. */
     topics_work(view.topics, view.last, &(int64_t){INT64_C(64) << random_below(&world->random, 16)});
     int64_t budget = INT64_C(64) << random_below(&world->random, 16);
     int rc;
     while ((rc = topics_next(view.topics, &w->subscriber, view.last, &budget, &item)) == 1)
         watcher_take(world, w, &item);
     topics_wait(view.topics, &w->subscriber, view.last);
+
     trace_event(&world->trace, world->now_ns, m->i, TRACE_WATCHED, (uint64_t)(w - world->watchers),
                 w->subscriber.cursor.position, w->subscriber.cursor.number, view.last, (uint64_t)(int64_t)rc);
     watcher_pass(world, w, w->subscriber.cursor.position);
@@ -120,15 +130,19 @@ void watchers_work(struct world *world)
     struct random *r = &world->random;
     struct watcher *w = &world->watchers[random_below(r, world->watcher_count)];
     world->watchers_due_ns = world->now_ns + random_between(r, SIM_US, 20 * SIM_MS);
+
     if (w->incarnation != world->incarnations || (!world->clients_rest && random_chance(r, 1, 500)))
         watcher_begin_at(world, w, 1 + random_below(r, checks_applied_last(world) + 1));
     w->incarnation = world->incarnations;
-    if (!random_chance(r, 1, watcher_read(world, w) ? 20 : 10)) return;
+
+    /* Switch nodes now and then, and sooner if this node is behind. */
+    const bool is_current = watcher_read(world, w);
+    if (!random_chance(r, 1, is_current ? 20 : 10)) return;
     watcher_hang_up(world, w);
     w->node = (unsigned)random_below(r, world->plan.nodes);
 }
 
-bool watchers_level(const struct world *world)
+bool watchers_are_caught_up(const struct world *world)
 {
     for (unsigned i = 0; i < world->watcher_count; i++)
         if (world->watchers[i].checked < checks_applied_last(world)) return false;
@@ -140,6 +154,7 @@ void watchers_open(struct world *world)
     if (runtime_definition(copies_fresh(world->copies, 0), RUNTIME_ENTITIES) != NULL)
         world->watcher_count = (unsigned)random_below(&world->random, SIM_WATCHERS_MAX + 1);
     world->watchers_due_ns = world->watcher_count != 0 ? world->now_ns : SIM_NEVER;
+
     for (struct watcher *w = world->watchers; w < world->watchers + world->watcher_count; w++) {
         w->subscriber.cursor.commands = random_chance(&world->random, 1, 3);
         w->prefix = w->subscriber.cursor.commands ? 0 : (unsigned)random_below(&world->random, SIM_PREFIXES);

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* witness.c - sits between runner and machine, and passes every call through. The witness reports to checks.c each
  * command with its reply and events, each query, and the state's hash after each batch and each snapshot.
- * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. Every other
- * version runs the second file, if there is such a file.
+ * The witness also makes versions out of any state machine, by adding a state of its own to hash and snapshots.
+ * Every other version runs the second file, if there is such a file.
  * In some seeds the witness adds a service (service.c).
- * The runner sees a plain machine, whatever the real machine is, so a second process verifies each snapshot (N5).
+ * The runner sees a plain state machine, whatever the real machine is, so a second process verifies each snapshot
+ * (N5).
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
 #include <stdlib.h>
 #include <string.h>
@@ -21,7 +22,7 @@ enum { AUDIT_EVERY = 16 }; /* positions */
 struct witness_state {
     log_position position; /* of the last command applied */
     uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
-    int64_t dropped_cents; /* A19: the money that operators have deleted */
+    int64_t dropped_cents; /* the money that operators have deleted (A19) */
     uint32_t version;
     uint16_t divergence;  /* not 0: the state differs from that of other replicas */
     uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
@@ -61,7 +62,8 @@ static struct witness *of_replies(struct lockstep_replies *replies)
     return (struct witness *)((uint8_t *)replies - offsetof(struct witness, replies));
 }
 
-/* Whether this machine must agree with the truth, up to this position. */
+/* Whether this process must agree with the truth up to this position. A dry run need not, nor does a process that a
+ * machine change has made obsolete. */
 static bool witness_counts(const struct witness *w, log_position position)
 {
     return !w->is_dry_run && !machine_changes_outdate(w->m, position);
@@ -84,6 +86,7 @@ static void witness_compare(const struct witness *w, const struct witness_state 
 static void witness_check_state(const struct witness *w)
 {
     if (!witness_counts(w, w->state.position)) return;
+
     struct lockstep_hash hash = w->inner_table->hash(w->inner);
     hash.low ^= w->state.lineage;
     if (w->state.conversions == 0)
@@ -116,19 +119,22 @@ static int witness_write(const struct witness *w, const struct witness_state *st
                          struct lockstep_writer *to)
 {
     if (!witness_compares_snapshots(w)) return w->inner_table->snapshot_write(w->inner, frozen, to);
+
     struct digest digest = {.face = {.size = sizeof digest.face, .write = digest_write}, .to = to};
     int rc = w->inner_table->snapshot_write(w->inner, frozen, &digest.face);
     if (rc == 0) witness_compare(w, state, "writes its snapshot", 0, digest.hash);
     return rc;
 }
 
-/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be compared with it.
+/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be
+ * compared with it.
  * reads_lists  false = another replica has applied these commands first, and its lists were read */
 static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
     if (!witness_compares_snapshots(w) || !witness_counts(w, w->state.position)) return;
     if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
+
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);
     w->inner_table->snapshot_end(w->inner, frozen);
@@ -139,11 +145,14 @@ static enum failure witness_failure(const struct witness *w, enum machine_call c
 {
     struct world *world = w->m->world;
     if (!world->plan.troubles_machine || sim_process_self() == NULL) return FAILURE_NONE;
+
     enum failure failure = defects_failure(w->m, w->state.version, w->is_dry_run, call, command);
     if (failure == FAILURE_NONE) return failure;
+
     trace_event(&world->trace, world->now_ns, w->m->i, TRACE_FAILURE, call, failure,
                 command != NULL ? command->position : 0, w->state.version + 1, w->is_dry_run);
     world->counts[COUNT_FAILURES]++;
+
     if (failure != FAILURE_SLOW) return failure;
     sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.call_timeout_ns));
     return FAILURE_NONE;
@@ -166,6 +175,7 @@ static int witness_fail_command(enum failure failure, struct lockstep_replies *r
         replies->event(replies, "failed", strlen("failed"), NULL, 0); /* no watcher may see this */
     if (failure == FAILURE_TWO_ANSWERS || failure == FAILURE_CRASH_AFTER_ANSWER)
         replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1);
+
     switch (failure) {
     case FAILURE_CRASH:
     case FAILURE_CRASH_AFTER_ANSWER: sim_process_crash();
@@ -180,20 +190,16 @@ static int witness_fail_command(enum failure failure, struct lockstep_replies *r
     return 0;
 }
 
-uint64_t witness_lineage(uint64_t before, log_position position, unsigned version)
-{
-    const uint64_t step[2] = {position, version};
-    return trace_hash(before, step, sizeof step);
-}
-
 static void witness_advance(struct witness *w, log_position position)
 {
     struct world *world = w->m->world;
     w->state.position = position;
     w->state.conversions = 0;
     w->state.lineage = witness_lineage(w->state.lineage, position, w->state.version);
+
     if (w->is_dry_run) return;
     if (w->m->applied_last < position) w->m->applied_last = position;
+
     if (world->to_diverge != w->m || world->diverged != 0) return;
     trace_event(&world->trace, world->now_ns, w->m->i, TRACE_DIVERGENCE, position);
     world->counts[COUNT_DIVERGENCES]++;
@@ -201,15 +207,17 @@ static void witness_advance(struct witness *w, log_position position)
     w->state.divergence = 1;
 }
 
-/* Like a machine that reads a clock: all replays of a command agree with each other, but not with the first run. */
+/* Like a state machine that reads a clock: all replays of a command agree with each other, but not with the first
+ * run. */
 static void witness_diverge_replay(struct witness *w, const struct lockstep_command *command)
 {
     struct member *m = w->m;
     const struct node *node = m->host.node;
     const struct child *child = node->machine->child;
-    if (!m->world->diverges_replays || m->has_lacked_hash || w->state.divergence != 0 ||
-        command->index > node_replay_goal(&node->apply) || child == NULL || child->process != sim_process_self())
-        return;
+    if (!m->world->diverges_replays || m->has_lacked_hash || w->state.divergence != 0) return;
+    if (command->index > node_replay_goal(&node->apply)) return;
+    if (child == NULL || child->process != sim_process_self()) return;
+
     trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_DIVERGENCE, command->position);
     m->world->counts[COUNT_DIVERGED_REPLAYS]++;
     m->world->has_diverged_replay = true;
@@ -226,12 +234,14 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
 {
     w->logged = w->inner_command = *command;
     if (command->kind != LOCKSTEP_CALL) return command;
+
     const char *path = service_of_version(w->state.version)->methods[command->method].path;
     buffer_clear(&w->logged_payload);
     lk_assert(buffer_append(&w->logged_payload, path, strlen(path) + 1));
     lk_assert(buffer_append(&w->logged_payload, command->payload, command->payload_bytes));
     w->logged.payload = buffer_bytes(&w->logged_payload);
     w->logged.payload_bytes = buffer_count(&w->logged_payload);
+
     w->inner_command.kind = LOCKSTEP_FROM_CLIENT;
     if (workload_has_entities(w->m->world->workload)) {
         w->inner_command.kind = *w->inner_command.payload++;
@@ -254,21 +264,33 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
     if (w->has_crashed) return NULL;
+
+    /* Asking for the next command completes the previous one. */
     if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
     w->command = NULL;
     audit_end(&w->audit);
-    if (w->reports_events) checks_events(w->m, w->state.position, w->events);
-    if (w->reports_events) witness_check_invariant(w);
+    if (w->reports_events) {
+        checks_events(w->m, w->state.position, w->events);
+        witness_check_invariant(w);
+    }
     w->reports_events = false;
     w->events = (struct event_hashes){{0}};
+
     const struct lockstep_command *command = w->failure == FAILURE_NONE ? w->outer_batch->next(w->outer_batch) : NULL;
     if (command == NULL) return NULL;
     command = witness_unwrap(w, command);
+
     bool counts = witness_counts(w, command->position);
-    if (counts) checks_skipped(w->m, w->state.position, command->position);
-    if (counts) machine_changes_check_given(w->m, w->state.version, command);
+    if (counts) {
+        checks_skipped(w->m, w->state.position, command->position);
+        machine_changes_check_given(w->m, w->state.version, command);
+    }
+
+    /* To inject a failure, end the batch here. witness_apply() carries the failure out once the real state machine
+     * has returned. */
     w->failure = witness_failure(w, CALL_APPLY, command);
     if (w->failure != FAILURE_NONE) return NULL;
+
     if (counts) w->command = &w->logged;
     w->reports_events = counts;
     w->state.dropped_cents += audit_begin(&w->audit, command, counts);
@@ -292,10 +314,12 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
     if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
     if (w->has_crashed) return;
+
     const bool is_changed = w->command != NULL && divergence_changes_reply(w->m, w->command);
     if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
     w->command = NULL;
     audit_answered(&w->audit, code, bytes, count);
+
     if (is_changed) {
         bytes = &w->m->id;
         count = sizeof w->m->id;
@@ -321,23 +345,25 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = witness_peek};
     w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = witness_event};
     w->command = NULL;
+
     log_position before = w->state.position, known = checks_applied_last(w->m->world);
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
-    if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
+    if (rc != 0) world_violated(w->m->world, "n%u's state machine returns %d from apply()", w->m->i + 1, rc);
     if (w->has_crashed) sim_process_crash();
     if (w->m->world->now_ns < w->m->slow_until_ns) sim_host_block(&w->m->host, NODE_MACHINE, SIM_SLOW_NS);
+
     witness_check_state(w);
     if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w, w->state.position > known);
     return witness_fail_command(w->failure, replies);
 }
 
-/* Y34 */
+/* Forward the lookup of an idempotency key that the entities keep (Y34), and count the repetitions. */
 static int witness_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
     const struct witness *w = machine;
     int key = w->inner_table->runtime->recall_key(w->inner, command, ret);
-    w->m->world->counts[COUNT_RECALLED_KEYS] +=
-        key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world);
+    if (key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world))
+        w->m->world->counts[COUNT_RECALLED_KEYS]++;
     return key;
 }
 
@@ -356,6 +382,7 @@ static int witness_answer(void *machine, uint32_t kind, const uint8_t *query, si
 {
     struct witness *w = machine;
     if (witness_fails(w, CALL_QUERY)) return -1;
+
     w->query_hash = trace_hash(kind, query, query_bytes);
     w->outer_replies = replies;
     w->replies =
@@ -386,15 +413,18 @@ static struct lockstep_hash witness_hash(void *machine)
     return hash;
 }
 
-/* Work that a tick has left over is due just after that tick, however old the work is. So such a time is never hidden. */
+/* Work that a tick has left over is due just after that tick, however old the work is. So such a time is never
+ * hidden. */
 static uint64_t witness_due_ns(void *machine)
 {
     const struct witness *w = machine;
     uint64_t due_ns = w->inner_table->due_ns(w->inner);
-    return w->m->world->clients_rest && due_ns > MAX(w->m->world->timers_end_ns, w->time_ns + 1) ? UINT64_MAX : due_ns;
+    const bool is_hidden = w->m->world->clients_rest && due_ns > MAX(w->m->world->timers_end_ns, w->time_ns + 1);
+    return is_hidden ? UINT64_MAX : due_ns;
 }
 
-/* --- snapshots: the witness's state, then the machine's bytes ------------------------------------------------ */
+/* --- snapshots: the witness's state, then the state machine's bytes
+ * ------------------------------------------------ */
 
 struct frozen {
     struct witness_state state;
@@ -405,10 +435,12 @@ static int witness_snapshot_begin(void *machine, void **ret_snapshot)
 {
     struct witness *w = machine;
     if (witness_fails(w, CALL_SNAPSHOT)) return -1;
+
     struct frozen *frozen = calloc(1, sizeof *frozen);
     lk_assert(frozen != NULL);
     frozen->state = w->state;
     witness_audit(w, true);
+
     int rc = w->inner_table->snapshot_begin(w->inner, &frozen->inner);
     w->is_frozen = rc == 0;
     if (rc != 0)
@@ -418,17 +450,20 @@ static int witness_snapshot_begin(void *machine, void **ret_snapshot)
     return rc;
 }
 
-/* N5: a wrong snapshot has the live state in place of the frozen state, or has a mistake that hash() shows. The checks of
- * restore() find such a snapshot if it comes into force. A successor cannot compare hashes, so it gets no mistake. */
+/* A wrong snapshot has the live state in place of the frozen state, or has a mistake that hash() shows (N5). The
+ * checks of restore() find such a snapshot if it comes into force. A successor cannot compare hashes, so it gets no
+ * mistake. */
 static struct witness_state witness_state_to_write(const struct witness *w, const struct frozen *frozen)
 {
     struct world *world = w->m->world;
     const struct channel_board *board = sim_process_self()->memory;
     struct witness_state state = frozen->state;
     if (!world->plan.writes_wrong_snapshots || !world->faults_on) return state;
+
     bool may_err = (board->flags & (RUNNER_HAS_HASH | RUNNER_AT_END)) == RUNNER_HAS_HASH;
-    state.lineage = w->state.lineage ^ (may_err && random_chance(&world->random, 1, 4));
-    world->counts[COUNT_WRONG_SNAPSHOTS] += state.lineage != frozen->state.lineage;
+    state.lineage = w->state.lineage;
+    if (may_err && random_chance(&world->random, 1, 4)) state.lineage ^= 1;
+    if (state.lineage != frozen->state.lineage) world->counts[COUNT_WRONG_SNAPSHOTS]++;
     return state;
 }
 
@@ -454,7 +489,7 @@ static void witness_snapshot_end(void *machine, void *snapshot)
     (void)witness_fails(w, CALL_SNAPSHOT);
 }
 
-/* N6: snapshot_write() of a version without snapshot_begin(). The real machine may have that function. */
+/* snapshot_write() of a version without snapshot_begin() (N6). The real machine may have that function. */
 static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     struct witness *w = machine;
@@ -462,8 +497,10 @@ static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep
     struct witness_state state = witness_state_to_write(w, &frozen);
     bool freezes = w->inner_table->snapshot_begin != NULL;
     lk_assert(snapshot == NULL);
+
     int rc = writer->write(writer, &state, sizeof state);
     if (rc != 0 || witness_fails(w, CALL_SNAPSHOT)) return -1;
+
     witness_audit(w, true);
     if (freezes && w->inner_table->snapshot_begin(w->inner, &frozen.inner) != 0) return -1;
     rc = witness_write(w, &w->state, frozen.inner, writer);
@@ -483,22 +520,27 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
         if (count == 0) return -1;
     }
     if (witness_fails(w, CALL_RESTORE)) return -1;
+
     struct world *world = w->m->world;
     const char *writer = reader->version;
     if (strcmp(writer, world->files[state.version].version) != 0)
         world_violated(world, "A14: n%u tells restore() that version %s wrote a snapshot of version %u", w->m->i + 1,
                        writer, state.version + 1);
+
     struct copies *written_by = witness_copies(world, state.version);
     bool converts = written_by != witness_copies(world, w->state.version);
     if (converts) state.conversions++;
-    world->counts[COUNT_CONVERSIONS] += converts && !w->is_dry_run;
+    if (converts && !w->is_dry_run) world->counts[COUNT_CONVERSIONS]++;
     state.version = w->state.version;
     w->state = state;
+
     world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(&w->m->host.node->apply) == 0;
     world->diverged |= (unsigned)state.divergence << w->m->i;
+
     reader->version = copies_version(written_by); /* the real machine knows only real versions */
     int rc = w->inner_table->restore(w->inner, reader);
     reader->version = writer;
+
     if (rc == 0) witness_check_state(w);
     if (rc == 0) witness_audit(w, true);
     return rc;
@@ -509,21 +551,26 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     const struct channel_board *board = sim_process_self()->memory;
     struct member *m = (struct member *)sim_host_working;
     struct world *world = m->world;
-    struct witness w = {
-        .m = m, .is_dry_run = board->setup.is_dry_run, .state.version = witness_version(world, &board->setup.file)};
+    struct witness w = {.m = m,
+                        .is_dry_run = board->setup.is_dry_run,
+                        .state.version = world_version_number(world, &board->setup.file)};
     m->has_lacked_hash |= board->setup.without_hash;
     if (witness_fails(&w, CALL_OPEN)) return -1;
+
+    /* Each simulated process gets its own copy of the plugin, and so its own static variables. */
     while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;
     w.inner_table = copies_fresh(witness_copies(world, w.state.version), w.copy);
     w.host = *host;
     w.host.definition = w.inner_table->definition;
     world->copy_is_used[w.copy] = true;
+
     struct witness *kept = *ret_machine = malloc(sizeof w);
     lk_assert(kept != NULL);
     *kept = w;
     buffer_open(&kept->logged_payload, ENTRY_BYTES_MAX);
+
     int rc = w.inner_table->open(&kept->host, &kept->inner);
-    if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
+    if (rc != 0) world_violated(world, "n%u's state machine returns %d from open()", m->i + 1, rc);
     kept->audit = (struct audit){.m = m, .table = w.inner_table, .machine = kept->inner};
     return 0;
 }
@@ -537,17 +584,10 @@ static void witness_close_machine(void *machine)
     free(w);
 }
 
-unsigned witness_version(const struct world *world, const struct version_id *id)
-{
-    for (unsigned version = 0; version < SIM_VERSIONS; version++)
-        if (version_same(&world->files[version].file.id, id)) return version;
-    lk_unreachable();
-}
-
 static const struct lockstep_machine *witness_load(struct sim_host *host, const struct version_id *id)
 {
     const struct world *world = ((struct member *)host)->world;
-    return &world->tables[witness_version(world, id)];
+    return &world->tables[world_version_number(world, id)];
 }
 
 void witness_open(struct world *world)
@@ -557,6 +597,7 @@ void witness_open(struct world *world)
     static struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = witness_answer};
     const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
     runtime.recall_key = runtime_of(inner)->recall_key != NULL ? witness_recall_key : NULL;
+
     struct lockstep_machine table = {
         .size = sizeof table,
         .abi = inner->abi,
@@ -571,6 +612,7 @@ void witness_open(struct world *world)
         .runtime = inner->runtime != NULL ? &runtime : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
+
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {
         bool spools = copies_fresh(witness_copies(world, version), 0)->snapshot_begin == NULL ||
                       (world->plan.spools >> version & 1) != 0;
@@ -582,5 +624,6 @@ void witness_open(struct world *world)
         world->tables[version] = table;
         world->files[version] = sim_plugin_file(contents[version], &table);
     }
+
     for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].host.load = witness_load;
 }

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* workload.c - see workload.h. */
 #include "kit/sim/workload.h"
 
 #include <errno.h>
@@ -107,7 +108,7 @@ static const char *const kv_commands[] = {"create n{1..99} {id}",
 static const char *const kv_queries[] = {"list \"\" after k{1..9} limit {1..9}", "list n values", "count n{1..9}",
                                          NULL};
 
-/* The single letters are those of machines/locks.h. The machine refuses `misprint` after asking for a job. */
+/* The single letters are those of locks.h. The state machine rejects `misprint` after asking for a job. */
 static const char *const locks_commands[] = {
     "hold {1..12} {0..9999} p",
     "hold {1..12} {0..99} p",
@@ -153,6 +154,7 @@ static void lines_add(struct lines *lines, const char *text)
         lines->list = realloc(lines->list, lines->capacity * sizeof *lines->list);
         lk_assert(lines->list != NULL);
     }
+
     lines->list[lines->count] = strdup(text);
     lk_assert(lines->list[lines->count] != NULL);
     lines->count++;
@@ -173,10 +175,12 @@ static bool lines_read(struct lines *lines, const char *path, char *why, size_t 
         snprintf(why, why_capacity, "%s: %s", path, strerror(errno));
         return false;
     }
+
     while ((used = getline(&line, &capacity, file)) >= 0) {
         if (used > 0 && line[used - 1] == '\n') line[--used] = 0;
         if (used > 0) lines_add(lines, line);
     }
+
     free(line);
     fclose(file);
     if (lines->count == 0) snprintf(why, why_capacity, "%s: has no lines", path);
@@ -191,9 +195,11 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
     lk_assert(workload != NULL);
     workload->is_managed = runtime_of(table)->kind == RUNTIME_MANAGED;
     workload->has_entities = runtime_of(table)->kind == RUNTIME_ENTITIES;
+
     if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_capacity)) goto fail;
     if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_capacity)) goto fail;
     if (commands_path != NULL || queries_path != NULL) return workload;
+
     if (strcmp(machine, "kv") == 0) {
         workload->kv = true;
         lines_add_all(&workload->commands, kv_commands);
@@ -212,6 +218,7 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
         lines_add_all(&workload->queries, locks_queries);
     }
     return workload;
+
 fail:
     workload_close(workload);
     return NULL;
@@ -270,9 +277,9 @@ static void payload_set(struct workload_operation *op, const void *bytes, size_t
 
 void workload_translate(struct workload_operation *op, struct word line)
 {
-    const enum notation_use use = op->query            ? NOTATION_QUERY
-                                  : op->is_of_operator ? NOTATION_OPERATORS_COMMAND
-                                                       : NOTATION_COMMAND;
+    enum notation_use use = op->is_of_operator ? NOTATION_OPERATORS_COMMAND : NOTATION_COMMAND;
+    if (op->query) use = NOTATION_QUERY;
+
     char why[WHY_BYTES];
     struct buffer request;
     buffer_open(&request, 2 * WORKLOAD_LINE_BYTES);
@@ -290,8 +297,10 @@ size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char 
         notation_write_reply(&lines, (enum pb_kind)kind, code, reply);
         reply = word_of_buffer(&lines);
     }
+
     const size_t bytes = MIN(reply.bytes, capacity - 1);
-    *(char *)mempcpy(ret, reply.text, bytes) = 0;
+    memcpy(ret, reply.text, bytes);
+    ret[bytes] = 0;
     buffer_close(&lines);
     return bytes;
 }
@@ -312,6 +321,7 @@ static void kv_large(struct workload *workload, struct random *r, const struct s
     size_t capacity = plan->command_bytes_max < sizeof workload->text ? plan->command_bytes_max : sizeof workload->text;
     uint64_t key = random_below(r, plan->has_large_state ? 32 : 4) % (STATE_BYTES_MAX / capacity);
     int used = snprintf(workload->text, sizeof workload->text, "put large%" PRIu64 " %" PRIu32, key, number);
+
     size_t bytes = (size_t)random_between(r, (uint64_t)used, capacity - 1);
     memset(workload->text + used, '.', bytes - (size_t)used);
     for (size_t i = (size_t)used; plan->has_large_state && i < bytes; i++)
@@ -326,11 +336,13 @@ static void kv_make(struct workload *workload, struct random *r, const struct si
         kv_large(workload, r, plan, number, op);
         return;
     }
+
     struct linearizable_operation *seen = &op->seen;
     op->key = number / WORKLOAD_WINDOW * KEYS_AT_A_TIME + random_below(r, KEYS_AT_A_TIME);
-    op->has_history = !op->query || op->consistency != NODE_LOCAL;
+    op->has_history = !op->query || op->consistency != NODE_LOCAL; /* a LOCAL read may be arbitrarily stale */
     uint64_t pick = op->query ? 0 : random_below(r, 100);
     seen->a = (int64_t)number + 1;
+
     int used = 0;
     char *text = workload->text;
     size_t capacity = sizeof workload->text;
@@ -353,6 +365,7 @@ static void kv_make(struct workload *workload, struct random *r, const struct si
         seen->kind = LINEARIZABLE_DEL;
         used = snprintf(text, capacity, "del k%" PRIu64, op->key);
     }
+
     payload_set(op, text, (size_t)used);
 }
 
@@ -360,6 +373,7 @@ static void told_remember(struct workload *workload, const char *reply)
 {
     for (unsigned i = 0; i < TOLD_KINDS; i++) {
         if (strncmp(reply, told_kinds[i].start, strlen(told_kinds[i].start)) != 0) continue;
+
         const char *word = reply + strlen(told_kinds[i].start);
         size_t digits = strspn(word, "0123456789");
         if (digits == 0 || (word[digits] == '-') != told_kinds[i].has_dash) continue;
@@ -374,6 +388,7 @@ void workload_understand(struct workload *workload, struct workload_operation *o
     char text[WORKLOAD_REPLY_BYTES_MAX + 1];
     memcpy(text, reply, reply_bytes);
     text[reply_bytes] = 0;
+
     told_remember(workload, text);
     if (code == LOCKSTEP_OVER_QUOTA) op->has_history = false; /* the command had no effect */
     if (!workload->kv || !op->has_history) return;
@@ -383,8 +398,10 @@ void workload_understand(struct workload *workload, struct workload_operation *o
 
 /* --- lines and bytes ------------------------------------------------------------------------------------------ */
 
+/* Expand the placeholders of a line into workload->text. Returns the length. */
 static size_t line_fill(struct workload *workload, struct random *r, const char *line, uint32_t number)
 {
+    /* Reserve space for the longest expansion, so that the loop needs only one bounds check. */
     size_t used = 0, capacity = sizeof workload->text - sizeof workload->told[0][0];
     uint64_t told = random_below(r, TOLD_WORDS);
     while (*line != 0 && used < capacity) {
@@ -392,6 +409,7 @@ static size_t line_fill(struct workload *workload, struct random *r, const char 
         int consumed = 0;
         unsigned kind = 0;
         while (kind < TOLD_KINDS && strncmp(line, told_kinds[kind].mark, strlen(told_kinds[kind].mark)) != 0) kind++;
+
         if (strncmp(line, "{id}", 4) == 0) {
             used += (size_t)snprintf(workload->text + used, 32, "%" PRIu32, number);
             line += 4;
@@ -423,6 +441,7 @@ static void any_make(struct workload *workload, struct random *r, const struct l
         bytes = (size_t)random_below(r, BYTES_MAX + 1);
         random_fill(r, workload->text, bytes);
     }
+
     if (line != NULL && (workload->has_entities || op->is_of_operator || (workload->is_managed && line[0] == '.')))
         workload_translate(op, word_of_bytes(workload->text, bytes));
     else
@@ -432,11 +451,11 @@ static void any_make(struct workload *workload, struct random *r, const struct l
 static void read_make(struct random *r, struct workload_operation *op)
 {
     uint64_t pick = random_below(r, 5);
-    op->consistency = pick < 2    ? NODE_LINEARIZABLE
-                      : pick == 2 ? NODE_FOLLOWER
-                      : pick == 3 ? NODE_BOUNDED_STALE
-                                  : NODE_LOCAL;
+    static const enum node_consistency levels[] = {NODE_LINEARIZABLE, NODE_LINEARIZABLE, NODE_FOLLOWER,
+                                                   NODE_BOUNDED_STALE, NODE_LOCAL};
+    op->consistency = levels[pick];
     if (op->consistency == NODE_BOUNDED_STALE) op->max_staleness_ns = SIM_MS << random_below(r, 14);
+
     op->has_min_index = random_chance(r, 1, 2);
     if (op->has_min_index && random_chance(r, 1, 8)) op->entries_ahead = (uint32_t)random_below(r, 4);
 }
@@ -447,6 +466,7 @@ void workload_make(struct workload *workload, struct random *r, const struct sim
     op->query = random_chance(r, plan->query_per_1000, 1000) && workload->only_line == NULL;
     if (!workload->kv && op->query && workload->queries.count == 0 && workload->commands.count > 0) op->query = false;
     if (op->query) read_make(r, op);
+
     bool is_for_transfers =
         workload->has_transfers && !op->query && workload->only_line == NULL && random_chance(r, 1, 3);
     if (workload->kv && !random_chance(r, 1, 8))

@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* workload.h - the commands and queries that clients send to a machine.
+/* workload.h - the commands and queries that clients send to a state machine.
  *   kv        numbers under a few keys: put, get, cas, incr, del, as commands and as queries, with histories;
  *             also create, append, list, count and changes of the quota, without histories
  *   counter   add and get
- *   sim-accounts  the messages of machines/accounts.c, and the commands of workers and operators
- *   sim-locks  the commands of machines/locks.c, and those of workers and operators
- *   others    lines of a file (--commands, --queries), or random bytes, which every machine must tolerate
- * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first word
- * of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as in the id of a
- * job, {job} stands for that word instead. {bytes} becomes a recent size of the state. A command after "! " is
- * sent by the client "operator", without a session. Those lines, all lines for entities, and a managed machine's lines that begin
- * with a dot are in the notation of notation.h, and become the requests of methods. A line that cannot be read is sent as plain bytes. */
+ *   sim-accounts  the messages of tests/model/sim/machines/accounts.c, and the commands of workers and operators
+ *   sim-locks  the commands of tests/model/sim/machines/locks.c, and those of workers and operators
+ *   others    lines of a file (--commands, --queries), or random bytes, which every state machine must tolerate
+ * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first
+ * word of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as
+ * in the id of a job, {job} stands for that word instead. {bytes} becomes a recent size of the state. A command
+ * after "! " is sent by the client "operator", without a session. Those lines, all lines for entities, and a managed
+ * state machine's lines that begin with a dot are in the notation of notation.h, and become the requests of methods.
+ * A line that cannot be read is sent as plain bytes. */
 #ifndef LOCKSTEP_KIT_SIM_WORKLOAD_H
 #define LOCKSTEP_KIT_SIM_WORKLOAD_H
 

@@ -1,33 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* world.h - a cluster of simulated hosts (kit/sim/host/sim_host.h), with the faults and clients of a seed.
+/* world.h - a cluster of simulated hosts (host/sim_host.h), with the faults and clients of one seed. All files of
+ * the simulator share this header; README.md lists the files and the checks. Thread: one.
  *
- *   world.c            starts and ends nodes through sim_host.h, and runs the step that is due next
- *   faults.c           chooses the faults and their times
- *   rot.c              corrupts bytes of a member's files
- *   members.c          an operator who changes the members
- *   admin.c            an operator who upgrades the machine and skips commands
- *   defects.c          decides which calls of the machine fail
- *   earlier.c          puts back an older copy of a member's directory, or of one file
- *   incarnation.c      a majority is lost for good, and a survivor goes on alone
- *   memory.c           shared memory between the nodes of one host
- *   observers.c        processes that follow a node's committed commands
- *   watchers.c         clients that follow the events, at any node
- *   service.c          the witness's service, and clients that follow its stream
- *   clients.c          the clients' requests, answers and histories
- *   keeper.c           a client that only keeps its session alive
- *   witness.c          sits between runner and machine, and sees every command and reply
- *   checks.c           the rules that must hold after every step
- *   machine_changes.c  checks versions and skipped commands
- *   audit.c            checks the money, the quota and the timers of machines/accounts.c
- *   transfers.c        checks the deferred replies of that machine, and lets clients wait for them
- *   lists.c            compares the indexes of that machine with a scan
- *   notes.c            checks the timers and the jobs of machines/locks.c
- *   leases.c           checks the promises that reads by lease rely on
- *   slow.c             slow hardware that does not heal, and the progress that is required on it
- *   run.c              one seed: bootstrap, safety phase, liveness phase, end
- *
- * No floating point, address or hash table order decides anything. So a seed gives the same run, byte for byte, on
- * every host and compiler. */
+ * A seed must give the same run on every host and compiler. So never let floating point, an address or the order of
+ * a hash table decide anything, and never draw two random numbers in one expression, where C leaves the order open. */
 #ifndef LOCKSTEP_KIT_SIM_WORLD_H
 #define LOCKSTEP_KIT_SIM_WORLD_H
 
@@ -46,7 +22,7 @@
 enum { SIM_CLIENTS_MAX = 32, SIM_CALLS_WAITING_MAX = 256, SIM_DEFECTS_MAX = 16 };
 enum { SIM_COPIES = 8 * SIM_NODES_MAX }; /* a node has up to eight processes */
 
-/* The versions of the machine, counted from 0. Their texts and the trace count from 1. */
+/* The versions of the state machine, counted from 0. Their texts and the trace count from 1. */
 enum {
     SIM_VERSIONS_SOUND = 3,
     SIM_VERSION_PASSES_DRY_RUNS = SIM_VERSIONS_SOUND, /* starts only in a dry run */
@@ -76,7 +52,7 @@ struct member {
     struct world *world;
     unsigned i;
     unsigned configured;       /* the version in the node's configuration file */
-    log_position applied_last; /* the furthest command that a machine has applied on this host */
+    log_position applied_last; /* the furthest command that a state machine has applied on this host */
 
     /* Time. */
     uint64_t restart_ns; /* when the node starts again, while it is down */
@@ -89,7 +65,7 @@ struct member {
     uint64_t flush_failed_ns; /* when a flush failed; the node must exit soon after. 0 = none failed */
     uint64_t full_until_ns;   /* the disk is full until then; 0 = not full */
     uint64_t away_until_ns;   /* the node is isolated from shared memory until then; 0 = not isolated */
-    uint64_t slow_until_ns;   /* until then, the machine pauses for SIM_SLOW_NS after each batch */
+    uint64_t slow_until_ns;   /* until then, the state machine pauses for SIM_SLOW_NS after each batch */
     bool stopping;            /* the node was told to stop */
     bool given_up;            /* the node need not make progress in the liveness phase */
 
@@ -107,12 +83,13 @@ struct member {
     raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
     struct raft_configuration died_configuration; /* the newest in its log, committed or not */
     bool died_alone_on_disk; /* it was the only member, and the entry that adds another was not durable yet */
+
     /* The first diverged replay: where its node must notice, and the counts by which the same process is recognised. */
     struct diverged_replay {
         raft_index goal, change_index, base;
         uint64_t starts, machine_starts;
     } replay;
-    bool has_lacked_hash;   /* a machine has run without hash() on this host (X8) */
+    bool has_lacked_hash;   /* a state machine has run without hash() on this host (X8) */
     bool lost_skip_promise; /* a process of this node has died while it held a skip promise */
     uint64_t starts;
 
@@ -132,6 +109,7 @@ struct client {
     bool has_sessions;   /* the client uses sessions, and repeats a command whose outcome is unknown */
     uint64_t session, seq;
     unsigned session_incarnation; /* world.incarnations when the session was opened */
+
     /* The newest entry that this client was told of. */
     raft_index told_index;
     uint64_t told_cluster_id; /* 0 = the client was told of no entry */
@@ -170,7 +148,7 @@ struct stream {
     unsigned node;
     uint64_t starts;    /* member.starts of the node at the last step; 0 = no step was asked for */
     bool waits;         /* the node has a step */
-    bool kills_machine; /* a chunk has come, and the machine is to die before the next one */
+    bool kills_machine; /* a chunk has come, and the state machine is to die before the next one */
     struct buffer responses;
     struct sight seen; /* by the previous step; this is also the cursor */
     uint64_t origin;   /* 0 = no step was answered */
@@ -190,13 +168,15 @@ struct lease_promise {
     uint64_t until_ns;
 };
 
+enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
+
 /* Corruption of a member's files whose outcome is not known yet. */
 struct rot {
     bool on;
     bool runs;       /* the member was running when its files were corrupted, and keeps running */
     uint64_t starts; /* member.starts at the time of the corruption */
     unsigned i;
-    unsigned where;
+    unsigned where;          /* ROT_* */
     uint64_t number, offset; /* which value or file, and where in it */
     uint32_t count;
     uint8_t was[512], is[512];
@@ -230,12 +210,12 @@ struct memory_counts {
     uint64_t observers_lapped, observers_told; /* told: answers out of the log */
 };
 
-/* How a call of the machine fails. Outside apply(), the failures from FAILURE_ERROR on all return an error. */
+/* How a call of the state machine fails. Outside apply(), the failures from FAILURE_ERROR on all return an error. */
 enum failure {
     FAILURE_NONE,
     FAILURE_CRASH,
     FAILURE_HANG,
-    FAILURE_SLOW, /* the call works, and then the machine's thread stalls */
+    FAILURE_SLOW, /* the call works, and then the state machine's thread stalls */
     FAILURE_ERROR,
     FAILURE_FATAL,
     FAILURE_POISON,
@@ -246,7 +226,7 @@ enum failure {
     FAILURES,
 };
 
-/* A reason for which calls of the machine fail. */
+/* A reason for which calls of the state machine fail. */
 struct defect {
     uint64_t until_ns;
     enum machine_call call;
@@ -254,13 +234,13 @@ struct defect {
     unsigned nodes, versions; /* a bit for each */
     log_position position;    /* 0 = any */
     unsigned every;           /* not 0: a bad release, which fails from `position` on at every so many commands */
-    bool awaits_command;      /* `position` will be the next command that no machine was given before */
+    bool awaits_command;      /* `position` will be the next command that no state machine was given before */
     bool awaits_tick;         /* that command must be a tick */
     bool at_replay;           /* only for commands that the host has applied before */
     bool once, spares_dry_runs;
 };
 
-/* The operator who looks after the machine. */
+/* The operator who looks after the state machine. */
 struct admin {
     uint64_t due_ns, give_up_ns;
     struct member *asked; /* NULL: no request is under way */
@@ -270,7 +250,7 @@ struct admin {
     bool is_raised;      /* the newest committed configuration has that level */
 };
 
-/* The events in the machine's lifecycle that the summary counts. */
+/* The events in the state machine's lifecycle that the summary counts. */
 enum count {
     COUNT_FAILURES,
     COUNT_FORMAT_RAISES,
@@ -301,7 +281,7 @@ enum count {
     COUNT_SLOW_RETURNS,
     COUNT_SLOW_BACKLOGS,
     COUNT_OVER_QUOTA,
-    /* Only for machines/accounts.c. */
+    /* Only for tests/model/sim/machines/accounts.c. */
     COUNT_WAITED,
     COUNT_CONVERTED_WAITING,
     COUNT_PASSED_QUOTA,
@@ -323,7 +303,7 @@ enum count {
     COUNT_RESULTS_FETCHED,
     COUNT_CONVERTED_PENDING,
     COUNT_RECALLED_KEYS,
-    /* Only for machines/locks.c. */
+    /* Only for tests/model/sim/machines/locks.c. */
     COUNT_FIRED,
     COUNT_ANSWERED,
     COUNT_ANSWERED_AGAIN,
@@ -357,8 +337,8 @@ struct world {
     struct workload *workload;
     struct {
         bool has_accounts, has_locks;
-        bool
-            is_drained; /* the limits were lifted, and then no message waited, and no reply or timer of the locks was left */
+        /* The limits were lifted, and then no message, reply or timer was left waiting. */
+        bool is_drained;
     } audit;
     struct {
         bool has_failure;            /* the witness has failed a tick */
@@ -379,9 +359,9 @@ struct world {
     uint64_t streams_due_ns;
     struct client clients[SIM_CLIENTS_MAX];
     bool clients_rest;              /* no new operations */
-    int64_t clock_steps_ns;         /* A31: the sum of all errors and steps of wall clocks */
-    uint64_t slow_way_ns;           /* A31: how much longer a message can take on slow hardware */
-    int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
+    int64_t clock_steps_ns;         /* the sum of all errors and steps of wall clocks (A31) */
+    uint64_t slow_way_ns;           /* how much longer a message can take on slow hardware (A31) */
+    int64_t majority_offset_ns_max; /* how far the clocks of a majority have ever been ahead (A25) */
     uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
     struct operation *operations;
     uint32_t operation_count, operation_capacity;
@@ -398,9 +378,9 @@ struct world {
     struct lockstep_machine tables[SIM_VERSIONS]; /* the witness, as each version */
     bool copy_is_used[SIM_COPIES];
     struct defect defects[SIM_DEFECTS_MAX];
-    log_position given_last;   /* the furthest command that any machine was given */
+    log_position given_last;   /* the furthest command that any state machine was given */
     struct member *to_diverge; /* the next command makes this member's state diverge; NULL = none */
-    bool diverges_replays;     /* a machine diverges when it applies a command that its node has hashes of */
+    bool diverges_replays;     /* a state machine diverges when it applies a command that its node has hashes of */
     bool has_diverged_replay;
     bool changes_next_reply;
     log_position changed_reply; /* each follower has its own reply to this command; 0 = there is none */
@@ -421,8 +401,8 @@ struct world {
     unsigned incarnations;    /* new incarnations of the cluster that have begun */
     uint64_t repaired;        /* entries and snapshots that peers supplied */
     uint64_t healed;          /* entries and snapshots that a running node replaced by itself */
-    uint64_t put_back;        /* earlier directories and files that were refused */
-    bool all_hosts_went_down; /* at durability "os": a start is refused from now on */
+    uint64_t put_back;        /* earlier directories and files that were rejected */
+    bool all_hosts_went_down; /* at durability "os": a start is rejected from now on */
     raft_member lost;         /* the voter whose directory was taken away; 0 = none */
     unsigned lost_i;
     unsigned changes; /* changes of members that were requested and have not ended */
@@ -437,31 +417,46 @@ struct world {
     uint64_t undecided; /* histories that were too hard to judge */
 };
 
-/* Report a broken rule and end the process. Prints seed, time, text, the last events and the replay command. */
+/* Report a failed check, and abort. The signal handler in main.c then prints the trace and the replay command. */
 _Noreturn void world_violated(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* world.c */
+/* scheduler.c */
 void world_open(struct world *world, const struct sim_plan *plan, struct copies *copies, struct workload *workload,
                 bool print);
 void world_close(struct world *world);
 /* Advance the time to the next step and run it. If no step is due by `end_ns`, advance to end_ns and return false. */
 bool world_step(struct world *world, uint64_t end_ns);
+/* Run all steps that are due up to `end_ns`. */
+void world_run_until(struct world *world, uint64_t end_ns);
+
+/* nodes.c */
+/* Give the member a new, empty disk. */
+void world_open_disk(struct member *m);
+/* Whether the member has been removed from the cluster, which explains an exit. */
+bool world_was_removed(const struct member *m);
 void world_start(struct world *world, unsigned i);
 /* Start a stopped node on its directory as it is, let the node greet all peers, and end it. Nothing else runs, and
  * nothing is checked. Returns the error that the node ended with, or 0. */
 int world_try(struct world *world, unsigned i, char why[NODE_WHY_BYTES_MAX]);
-/* Cancel the faults that were planned for the member's disk. */
-void world_disarm(struct member *m);
 /* End the process of node i. With `power` the seed decides which unflushed writes survive; otherwise all do. */
 void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_ns);
 /* Cut the power of node i's host, whether the node runs or not. */
 void world_host_down(struct world *world, unsigned i, uint64_t restart_ns);
-/* Pause all threads of node i for `ns`. */
-void world_pause(struct world *world, unsigned i, uint64_t ns);
 /* Give node i an empty directory. The node must not run. */
 void world_wipe(struct world *world, unsigned i);
+
+/* world.c */
+/* Cancel the faults that were planned for the member's disk. */
+void world_disarm(struct member *m);
+/* Pause all threads of node i for `ns`. */
+void world_pause(struct world *world, unsigned i, uint64_t ns);
+/* The name of all clients, shared so that any client may finish a job; "" = none. */
+const char *world_client_name(const struct world *world);
+/* The index in world->files of the version with this id. */
+unsigned world_version_number(const struct world *world, const struct version_id *id);
 /* The node that this member takes for the leader; SIM_NODES_MAX = none. */
 unsigned world_leader(const struct member *m);
+
 /* The factor on the plan's ring, journal and entry sizes for a node that starts now. */
 static inline unsigned world_growth(const struct world *world)
 {
@@ -473,23 +468,17 @@ static inline bool world_paused(const struct member *m)
     return m->host.blocked_ns[NODE_LOOP] > m->world->now_ns;
 }
 
-/* Whether the node is a member that is operational and can be asked now. */
-bool world_serves(const struct member *m);
-
 /* faults.c */
 void faults_begin(struct world *world);
-/* Stop injecting faults, and mend everything except the nodes that are given up. */
+/* Stop injecting faults, and repair everything except the nodes that are given up. */
 void faults_end(struct world *world);
 void faults_work(struct world *world);
 
 /* rot.c */
-void rot_happen(struct world *world, struct member *m,
-                uint64_t until_ns);                  /* usually the node dies first, and restarts at until_ns */
+/* Usually the node dies first, and restarts at until_ns. */
+void rot_happen(struct world *world, struct member *m, uint64_t until_ns);
 bool rot_excuses(const struct member *m, int error); /* whether the corruption explains this exit or failed start */
 void rot_undo(struct world *world);
-/* Whether this entry of the member's log is corrupt now and cannot be read. */
-bool rot_hides_entry(const struct member *m, raft_index index);
-void rot_survived(struct member *m); /* the member's node is operational despite the corruption */
 void rot_work(struct world *world);
 void rot_end(struct world *world);
 
@@ -503,7 +492,7 @@ void incarnation_work(struct world *world);
 void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
 
 /* members.c */
-/* I4: follow the advice of a node that refuses a member. */
+/* Follow the advice of a node that rejects a member (I4). */
 void members_trust(struct member *m);
 void members_operate(struct world *world);
 bool members_change_runs(struct world *world); /* whether a requested change is not yet known to have ended */
@@ -520,12 +509,12 @@ void observers_close(struct world *world); /* before the links */
 uint64_t observers_next_ns(const struct world *world);
 void observers_work(struct world *world);
 /* Whether every observer of a node that must catch up has received all committed commands. */
-bool observers_level(const struct world *world);
+bool observers_are_caught_up(const struct world *world);
 
 /* watchers.c */
 void watchers_open(struct world *world);
 void watchers_work(struct world *world);
-bool watchers_level(const struct world *world); /* whether every watcher has passed all applied commands */
+bool watchers_are_caught_up(const struct world *world); /* whether every watcher has passed all applied commands */
 void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload name, struct lockstep_payload content);
 
 /* service.c */
@@ -555,14 +544,13 @@ void clients_new_incarnation(struct world *world);
  * pause for a while. */
 void clients_start_anew(struct world *world, unsigned half);
 struct node_owner clients_owner(struct member *m);
-const char *clients_name(const struct world *world); /* one name, so that any client may end a job; "" = none */
 /* Judge all histories. */
 void clients_judge(struct world *world);
 /* Whether no client has an operation or a step under way. */
 bool clients_idle(const struct world *world);
 
 /* transfers.c */
-#define SIM_KEPT_NS (60 * SIM_S) /* Y33: entities keep results and idempotency keys at least so long */
+#define SIM_KEPT_NS (60 * SIM_S) /* entities keep results and idempotency keys at least so long (Y33) */
 void transfers_close(struct world *world);
 void transfers_forget_from(struct world *world, log_position position); /* as checks_forget_from() */
 /* A client was told to send this query. Any client may do so, because all have the same name. */
@@ -589,9 +577,13 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 
 /* witness.c */
 void witness_open(struct world *world); /* makes the versions */
+
 /* The lineage of a state after this version has applied one more command. */
-uint64_t witness_lineage(uint64_t before, log_position position, unsigned version);
-unsigned witness_version(const struct world *world, const struct version_id *id);
+static inline uint64_t witness_lineage(uint64_t before, log_position position, unsigned version)
+{
+    const uint64_t step[2] = {position, version};
+    return trace_hash(before, step, sizeof step);
+}
 
 /* defects.c */
 void defects_break_call(struct member *m, uint64_t until_ns);
@@ -610,33 +602,33 @@ void defects_end(struct world *world);
 
 /* admin.c */
 void admin_happen(struct member *m);
-/* L9: let a bad release fail under load, and go back from it within the bound. Nothing else may be broken. */
+/* Let a bad release fail under load, and go back from it within the bound (L9). Nothing else may be broken. */
 void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);
 
 /* machine_changes.c */
-void machine_changes_commit(struct member *m,
-                            const struct machine_record *record); /* the record's newest machine change */
+/* Record the newest machine change of this committed record. */
+void machine_changes_commit(struct member *m, const struct machine_record *record);
 void machine_changes_new_incarnation(struct world *world, raft_index kept, raft_index survivor_last);
 void machine_changes_check_level(struct world *world, const struct configuration *committed);
 bool machine_changes_skip_position(const struct world *world, log_position position);
 unsigned machine_changes_version(const struct world *world, log_position position);
-/* Whether the machine that is working may not know of a machine change about this position or an earlier one. */
+/* Whether the state machine that is working may not know of a machine change about this position or an earlier one. */
 bool machine_changes_outdate(const struct member *m, log_position position);
 void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
 void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
 void machine_changes_check_alarm(struct member *m);  /* the node has reported that replicas differ */
-void machine_changes_check_replay(struct member *m); /* A24, after each iteration */
+void machine_changes_check_replay(struct member *m); /* after each loop iteration (A24) */
 
 /* checks.c */
 struct truth *truth_open(void);
 void truth_close(struct truth *truth);
 void checks_started(struct member *m);
 void checks_dies(struct member *m);
-void checks_turned(struct member *m);
+void checks_after_iteration(struct member *m);
 void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send);
 void checks_wiped(struct member *m);
-/* The cluster goes on with this node's log. Entries that are committed and durable there stay; others may be lost. */
+/* The cluster continues with this node's log. Entries that are committed and durable there stay; others may be lost. */
 void checks_new_incarnation(struct member *m);
 /* checks_said() records a message that a node sends to a peer by any transport. checks_shared() checks that a message
  * from shared memory was really sent. */
@@ -651,11 +643,11 @@ bool checks_in_use(const struct world *world, raft_member id);
 /* Whether the nodes that are neither given up nor lost are a majority in every configuration in use. */
 bool checks_majority_left(const struct world *world);
 raft_index checks_committed(const struct world *world);
-/* The hash that identifies a command in the checks below. It includes (session, seq) if there is a session. */
 /* A committed entry that this member still holds. */
 const uint8_t *checks_entry(const struct member *m, raft_index index, struct entry_header *ret);
 /* Whether a command with this checks_command_hash() was applied at an earlier position. */
 bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before);
+/* The hash that identifies a command in the checks. Includes (session, seq) if there is a session. */
 uint64_t checks_command_hash(uint32_t kind, uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
 struct lockstep_tail_record;
 /* An observer received a command from an entry with this checksum. m is the node that the observer follows, or NULL if
@@ -670,19 +662,20 @@ log_position checks_applied_last(const struct world *world);
 uint64_t checks_applied_time_ns(const struct world *world); /* of that command; 0 = not known */
 /* Forget the commands from this position on; machines will apply them again, perhaps with other results. */
 void checks_forget_from(struct world *world, log_position position);
-/* A machine is given position `next` after `last`. */
+/* A state machine is given position `next` after `last`. */
 void checks_skipped(struct member *m, log_position last, log_position next);
-/* A machine applied a command. Every machine must apply the same command at that position, with the same reply. */
+/* A state machine applied a command. Every state machine must apply the same command at that position, with the same
+ * reply. */
 void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
                     const void *reply, size_t reply_bytes);
-/* The machine has finished that command. Every machine must have added the same events. */
+/* The state machine has finished that command. Every state machine must have added the same events. */
 void checks_events(struct member *m, log_position position, struct event_hashes events);
-/* The events of a command; NULL = no machine has applied this position, or a machine change has taken the result
+/* The events of a command; NULL = no state machine has applied this position, or a machine change has taken the result
  * back. */
 const struct event_hashes *checks_events_of(const struct world *world, log_position position);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);
-/* A8: after the same position, every machine must give the same result for the same question. `does` words the
+/* After the same position, every state machine must give the same result for the same question (A8). `does` words the
  * question. */
 void checks_same(struct member *m, log_position position, uint64_t question_hash, uint64_t result_hash,
                  const char *does);
@@ -692,9 +685,16 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change);
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,
                  const void *reply, size_t reply_bytes);
 
+/* Whether the node is an operational member that can take a request now. */
+static inline bool world_serves(const struct member *m)
+{
+    return m->host.node != NULL && m->seen.operational && !m->given_up && !world_paused(m) &&
+           checks_role(m->world, m->i) != 0;
+}
+
 /* health.c */
 #define SIM_SLOW_NS (2 * SIM_S)
-/* A23: slow a follower down while clients work. Check that the nodes say so, and that the follower does not lead. */
+/* Slow a follower down while clients work (A23). Check that the nodes say so, and that the follower does not lead. */
 void health_slow_follower(struct world *world);
 /* Run until the cluster health at each node fits the world, in which the cluster `works` or not. Returns the highest
  * may_fail. */
@@ -705,7 +705,7 @@ void health_take_voters(struct world *world, unsigned count);
 void health_expect_refusal(struct world *world, uint64_t bound_ns);
 
 /* slow.c */
-/* L12, L13, A34: run the slow phase. The clients must be working, and nothing else may be broken. */
+/* Run the slow phase (L12, L13, A34). The clients must be working, and nothing else may be broken. */
 void slow_run(struct world *world);
 
 /* run.c */
@@ -721,9 +721,9 @@ const struct trace *run_trace(void);
 void run_seed(const struct sim_plan *plan, struct copies *copies, struct workload *workload, bool print,
               struct run_result *ret);
 
-/* --- divergence.c --- */
+/* divergence.c */
 
-/* A35: give a follower of the healthy cluster a wrong state, and run until it refuses requests. */
+/* Give a follower of the healthy cluster a wrong state, and run until it rejects requests (A35). */
 void divergence_expect_outvoted(struct world *world);
 /* Whether this member's reply to the command is to differ from all others. Call it before checks_applied(). */
 bool divergence_changes_reply(struct member *m, const struct lockstep_command *command);

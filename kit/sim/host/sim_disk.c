@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* sim_disk.c - see sim_disk.h. */
 #include "kit/sim/host/sim_disk.h"
 
 #include <stdio.h>
@@ -20,10 +21,10 @@ enum sector_state {
 
 /* A file's content, independent of the file's names. */
 struct inode {
-    struct inode *next; /* lists all inodes of the disk, for freeing */
-    uint8_t *now, *medium;
-    uint8_t *dirty;     /* one byte a sector: enum sector_state */
-    uint64_t allocated; /* capacity of `now` and `medium`; bytes past the sizes are zero */
+    struct inode *next;    /* lists all inodes of the disk, for freeing */
+    uint8_t *now, *medium; /* the page cache, and the durable contents */
+    uint8_t *dirty;        /* one byte a sector: enum sector_state */
+    uint64_t allocated;    /* capacity of `now` and `medium`; bytes past the sizes are zero */
     uint64_t bytes, medium_bytes;
     uint64_t dirty_from, dirty_to; /* sectors outside are clean */
     uint64_t reserved;             /* bytes of the disk that are this file's, written or not */
@@ -77,6 +78,7 @@ static void names_add(struct names *names, const char *path, struct inode *inode
         names->list = realloc(names->list, names->allocated * sizeof *names->list);
         lk_assert(names->list != NULL);
     }
+
     struct name *name = &names->list[names->count++];
     snprintf(name->path, sizeof name->path, "%s", path);
     name->inode = inode;
@@ -120,10 +122,13 @@ bool sim_disk_operation(struct sim_disk *sim, bool *ret_happened)
 {
     *ret_happened = false;
     if (!sim->powered) return false;
+
     if (sim->operations++ != sim->cut_at) {
         *ret_happened = true;
         return true;
     }
+
+    /* The power fails during this operation, which may or may not take effect. */
     *ret_happened = random_chance(&sim->random, 1, 2);
     return false;
 }
@@ -139,12 +144,15 @@ static int disk_operation_end(struct sim_disk *sim, bool alive)
 static void inode_reserve(struct inode *inode, uint64_t bytes)
 {
     if (bytes <= inode->allocated) return;
+
     uint64_t allocated = inode->allocated == 0 ? 4096 : inode->allocated;
     while (allocated < bytes) allocated *= 2;
+
     inode->now = realloc(inode->now, allocated);
     inode->medium = realloc(inode->medium, allocated);
     inode->dirty = realloc(inode->dirty, allocated / SECTOR_BYTES);
     lk_assert(inode->now != NULL && inode->medium != NULL && inode->dirty != NULL);
+
     memset(inode->now + inode->allocated, 0, allocated - inode->allocated);
     memset(inode->medium + inode->allocated, 0, allocated - inode->allocated);
     memset(inode->dirty + inode->allocated / SECTOR_BYTES, 0, (allocated - inode->allocated) / SECTOR_BYTES);
@@ -165,11 +173,13 @@ static int disk_open(void *context, const char *path, int flags, struct disk_fil
     struct sim_disk *sim = context;
     bool happened;
     if (!sim->powered) return LOCKSTEP_EIO;
+
     struct name *name = names_find(&sim->now, path);
     if (name != NULL && name->directory) return LOCKSTEP_EINVAL;
     if (name != NULL && (flags & DISK_CREATE) && (flags & DISK_EXCLUSIVE)) return LOCKSTEP_EEXIST;
     if (name == NULL && !(flags & DISK_CREATE)) return LOCKSTEP_ENOTFOUND;
     if (name != NULL && (flags & DISK_LOCK) && name->inode->locked) return LOCKSTEP_ELOCKED;
+
     struct inode *inode = name != NULL ? name->inode : NULL;
     if (inode == NULL) {
         bool alive = sim_disk_operation(sim, &happened);
@@ -184,6 +194,7 @@ static int disk_open(void *context, const char *path, int flags, struct disk_fil
         int rc = disk_operation_end(sim, alive);
         if (rc != 0) return rc;
     }
+
     struct disk_file *file = calloc(1, sizeof *file);
     lk_assert(file != NULL);
     *file =
@@ -211,6 +222,7 @@ static int disk_pread(struct disk_file *file, void *to, size_t bytes, uint64_t o
 {
     const struct inode *inode = file->inode;
     if (!file->sim->powered) return LOCKSTEP_EIO;
+
     *ret_bytes = 0;
     if (offset >= inode->bytes) return 0;
     *ret_bytes = bytes < inode->bytes - offset ? bytes : (size_t)(inode->bytes - offset);
@@ -248,8 +260,10 @@ static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int c
     uint64_t bytes = 0;
     bool happened;
     lk_assert(!file->read_only);
+
     for (int i = 0; i < count; i++) bytes += parts[i].iov_len;
     if (!disk_may_take(file, offset + bytes)) return LOCKSTEP_ENOSPC;
+
     bool alive = sim_disk_operation(sim, &happened);
     if (happened && bytes > 0) {
         inode_reserve(inode, offset + bytes);
@@ -261,6 +275,7 @@ static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int c
         if (at > inode->bytes) inode->bytes = at;
         inode_mark(inode, offset / SECTOR_BYTES, (at - 1) / SECTOR_BYTES);
     }
+
     sim->usage.written_bytes += bytes;
     watched(sim, SIM_DISK_WRITE, offset, bytes);
     return disk_operation_end(sim, alive);
@@ -275,6 +290,8 @@ static void inode_flush(struct inode *inode)
         memcpy(inode->medium + sector * SECTOR_BYTES, inode->now + sector * SECTOR_BYTES, SECTOR_BYTES);
         inode->dirty[sector] = SECTOR_CLEAN;
     }
+
+    /* Stale sectors stay in the range, so that a power cut or a dropped cache still finds them. */
     if (!stale) inode->dirty_from = inode->dirty_to = 0;
     inode->medium_bytes = inode->bytes;
 }
@@ -306,15 +323,18 @@ static int disk_flush(struct disk_file *file, bool metadata)
     struct sim_disk *sim = file->sim;
     bool happened;
     (void)metadata; /* fdatasync also writes a changed size, because reads need the size */
+
     if (is_full_at(sim, SIM_DISK_FULL_AT_FLUSH)) {
         inode_flush_failed(sim, file->inode);
         return LOCKSTEP_ENOSPC;
     }
+
     if (sim->powered && sim->flushes++ >= sim->fail_flush_at) {
         watched(sim, SIM_DISK_FLUSH_FAILED, 0, 0);
         inode_flush_failed(sim, file->inode);
         return LOCKSTEP_EIO;
     }
+
     bool alive = sim_disk_operation(sim, &happened);
     sim->flush_operations += sim->powered;
     if (happened && !sim->lies) inode_flush(file->inode);
@@ -323,17 +343,18 @@ static int disk_flush(struct disk_file *file, bool metadata)
     return disk_operation_end(sim, alive);
 }
 
-/* Drop only clean pages. Dirty sectors stay; sectors that a failed flush left are read from the medium again. */
 /* A write past the page cache may still sit in the disk's own cache, so a power cut treats it like any other write. */
 static void disk_bypass_cache(struct disk_file *file)
 {
     (void)file;
 }
 
+/* Drop only clean pages. Dirty sectors stay. Sectors that a failed flush has left are read from the medium again. */
 static int disk_drop_cache(struct disk_file *file)
 {
     struct inode *inode = file->inode;
     if (!file->sim->powered) return LOCKSTEP_EIO;
+
     for (uint64_t sector = inode->dirty_from; sector < inode->dirty_to; sector++) {
         if (inode->dirty[sector] != SECTOR_STALE) continue;
         memcpy(inode->now + sector * SECTOR_BYTES, inode->medium + sector * SECTOR_BYTES, SECTOR_BYTES);
@@ -358,6 +379,7 @@ static int disk_rename(void *context, const char *from, const char *to)
     struct name *name = names_find(&sim->now, from);
     if (sim->powered && name == NULL) return LOCKSTEP_ENOTFOUND;
     if (is_full_at(sim, SIM_DISK_FULL_AT_RENAME)) return LOCKSTEP_ENOSPC;
+
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) {
         struct inode *inode = name->inode;
@@ -374,6 +396,7 @@ static int disk_unlink(void *context, const char *path)
     struct sim_disk *sim = context;
     bool happened;
     if (sim->powered && names_find(&sim->now, path) == NULL) return LOCKSTEP_ENOTFOUND;
+
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) name_change(sim, path, NULL, false);
     return disk_operation_end(sim, alive);
@@ -384,6 +407,7 @@ static int disk_make_directory(void *context, const char *path)
     struct sim_disk *sim = context;
     bool happened;
     if (sim->powered && names_find(&sim->now, path) != NULL) return 0;
+
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) name_change(sim, path, NULL, true);
     return disk_operation_end(sim, alive);
@@ -396,6 +420,7 @@ static int disk_flush_directory(void *context, const char *path)
     bool happened;
     (void)path;
     if (is_full_at(sim, SIM_DISK_FULL_AT_NAMES)) return LOCKSTEP_ENOSPC;
+
     bool alive = sim_disk_operation(sim, &happened);
     sim->flush_operations += sim->powered;
     if (happened) {
@@ -423,6 +448,7 @@ static int disk_list(void *context, const char *path, void (*each)(void *each_co
     size_t bytes = strlen(path);
     if (!sim->powered) return LOCKSTEP_EIO;
     if (sim_disk_bytes(sim, path, &(uint64_t){0}) != NULL) return LOCKSTEP_EINVAL;
+
     for (size_t i = 0; i < sim->now.count; i++) {
         const char *name = sim->now.list[i].path;
         if (strncmp(name, path, bytes) != 0 || name[bytes] != '/') continue;
@@ -453,6 +479,7 @@ struct sim_disk *sim_disk_open(uint64_t seed)
     random_seed(&sim->random, seed);
     sim->powered = true;
     sim->cut_at = sim->fail_flush_at = sim->capacity = UINT64_MAX;
+
     sim->disk = (struct disk){
         .context = sim,
         .open = disk_open,
@@ -507,12 +534,14 @@ void sim_disk_power_cut(struct sim_disk *sim)
 {
     if (!sim->powered) return;
     sim->powered = false;
+
     for (struct inode *inode = sim->inodes; inode != NULL; inode = inode->next) {
         /* For each file, a power cut keeps all, some or none of the unflushed sectors, with equal chances. */
-        uint64_t mood = random_below(&sim->random, 3);
+        enum { KEEPS_ALL, KEEPS_SOME, KEEPS_NONE, OUTCOMES };
+        uint64_t outcome = random_below(&sim->random, OUTCOMES);
         for (uint64_t sector = inode->dirty_from; sector < inode->dirty_to; sector++) {
             if (inode->dirty[sector] == SECTOR_CLEAN) continue;
-            bool reached = mood == 0 || (mood == 1 && random_chance(&sim->random, 1, 2));
+            bool reached = outcome == KEEPS_ALL || (outcome == KEEPS_SOME && random_chance(&sim->random, 1, 2));
             if (reached && inode->dirty[sector] == SECTOR_DIRTY)
                 memcpy(inode->medium + sector * SECTOR_BYTES, inode->now + sector * SECTOR_BYTES, SECTOR_BYTES);
             else /* reset the cached sector now, so that power-on need not copy unchanged sectors */
@@ -520,6 +549,8 @@ void sim_disk_power_cut(struct sim_disk *sim)
             inode->dirty[sector] = SECTOR_CLEAN;
         }
         inode->dirty_from = inode->dirty_to = 0;
+
+        /* The new size survives independently of the data, so a file can end in zeros. */
         uint64_t end = inode->bytes > inode->medium_bytes ? inode->bytes : inode->medium_bytes;
         if (inode->bytes != inode->medium_bytes && random_chance(&sim->random, 1, 2))
             inode->medium_bytes = inode->bytes;
@@ -527,12 +558,15 @@ void sim_disk_power_cut(struct sim_disk *sim)
         memset(inode->now + inode->medium_bytes, 0, end - inode->medium_bytes);
         inode->bytes = inode->medium_bytes;
     }
+
+    /* Directory changes are journalled in order, so a prefix of them survives. */
     size_t kept = sim->changes.count == 0 ? 0 : (size_t)random_below(&sim->random, sim->changes.count + 1);
     for (size_t i = 0; i < kept; i++) {
         const struct name *change = &sim->changes.list[i];
         names_set(&sim->medium, change->path, change->inode, change->directory);
     }
     sim->changes.count = 0;
+
     if (sim->watch.power_cut != NULL) sim->watch.power_cut(sim->watch.context);
 }
 
@@ -553,10 +587,13 @@ void sim_disk_power_on(struct sim_disk *sim)
     lk_assert(!sim->powered);
     sim->powered = true;
     sim->cut_at = sim->fail_flush_at = UINT64_MAX;
+
     for (struct inode *inode = sim->inodes; inode != NULL; inode = inode->next) lk_assert(!inode->locked);
     bool killed = sim->killed;
     sim->killed = false;
     if (killed) return;
+
+    /* After a power cut, only the durable names remain. */
     sim->power_cuts++;
     sim->now.count = 0;
     for (size_t i = 0; i < sim->medium.count; i++) {
@@ -632,6 +669,7 @@ static void disk_put_name(struct sim_disk *sim, const struct name *from)
         memcpy(inode->medium, from->inode->now, from->inode->bytes);
         inode->bytes = inode->medium_bytes = from->inode->bytes;
     }
+
     names_set(&sim->now, from->path, inode, from->directory);
     names_set(&sim->medium, from->path, inode, from->directory);
 }
@@ -639,6 +677,7 @@ static void disk_put_name(struct sim_disk *sim, const struct name *from)
 void sim_disk_put_back(struct sim_disk *sim, const struct sim_disk *copy, const char *path)
 {
     for (const struct inode *inode = sim->inodes; inode != NULL; inode = inode->next) lk_assert(!inode->locked);
+
     if (path == NULL) {
         inodes_free(sim);
         sim->now.count = sim->medium.count = 0;
@@ -648,6 +687,7 @@ void sim_disk_put_back(struct sim_disk *sim, const struct sim_disk *copy, const 
             names_set(&sim->medium, change->path, change->inode, change->directory);
         }
     }
+
     sim->changes.count = 0;
     for (size_t i = 0; i < copy->now.count; i++)
         if (path == NULL || strcmp(copy->now.list[i].path, path) == 0) disk_put_name(sim, &copy->now.list[i]);

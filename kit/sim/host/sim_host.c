@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* sim_host.c - see sim_host.h. */
 #include "kit/sim/host/sim_host.h"
 
 #include <stdio.h>
@@ -11,11 +12,14 @@
 
 struct sim_host *sim_host_working;
 
-/* --- clocks: a host's clock runs a little faster or slower than simulated time ------------------------------------- */
+/* --- clocks: a host's clock runs a little faster or slower than simulated time
+ * ------------------------------------- */
 
 static uint64_t clock_at(const struct sim_host *host, uint64_t at_ns)
 {
     int64_t since = (int64_t)(at_ns - host->clock_at_ns);
+
+    /* Divide first and handle the remainder separately, so that the product cannot overflow. */
     int64_t drift = since / 1000000 * host->drift_ppm + since % 1000000 * host->drift_ppm / 1000000;
     return host->clock_ns + (uint64_t)(since + drift);
 }
@@ -31,6 +35,7 @@ static uint64_t clock_when(const struct sim_host *host, uint64_t ns)
     if (ns <= host->clock_ns) return *host->site->now_ns;
     uint64_t wait = ns - host->clock_ns;
     if (wait > 1000000 * SECOND) return SIM_NEVER;
+
     uint64_t ticks = (uint64_t)(1000000 + host->drift_ppm);
     uint64_t since = wait / ticks * 1000000 + wait % ticks * 1000000 / ticks;
     /* Round up: a late iteration is harmless, but an early iteration would repeat again and again. */
@@ -78,6 +83,7 @@ void sim_host_wake(struct sim_host *host, enum node_thread thread)
     const struct sim_site *site = host->site;
     if (thread == NODE_JOURNAL) host_await_flush(host);
     if (host->due_ns[thread] <= *host->site->now_ns + site->wake_ns_min[thread]) return;
+
     uint64_t at =
         *host->site->now_ns + random_between(host->site->random, site->wake_ns_min[thread], site->wake_ns_max[thread]);
     if (at < host->due_ns[thread]) host->due_ns[thread] = at;
@@ -106,7 +112,7 @@ void sim_host_log(const struct sim_host *host, const char *module, const char *t
 static void host_env_log(void *context, enum node_log_level level, const char *module, const char *text)
 {
     struct sim_host *host = context;
-    host->warning_count += level == NODE_LOG_WARN;
+    if (level == NODE_LOG_WARN) host->warning_count++;
     sim_host_log(host, module, text);
 }
 
@@ -153,6 +159,7 @@ void sim_host_configure(const struct sim_host *host, unsigned listed, struct nod
     options->kv = sim_kv(host->kv);
     options->names_are_proven = options->files_travel = true;
     snprintf(options->data_directory, sizeof options->data_directory, "n%u", host->end + 1);
+
     options->self = host->end < listed ? host->end : listed;
     options->member_count = host->end < listed ? listed : listed + 1;
     for (unsigned k = 0; k < options->member_count; k++)
@@ -163,12 +170,14 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
                    const struct node_owner *owner, char why[NODE_WHY_BYTES_MAX])
 {
     lk_assert(host->node == NULL);
+
     for (enum node_thread thread = NODE_LOOP; thread < NODE_THREADS; thread++) {
         host->due_ns[thread] = SIM_NEVER;
         host->blocked_ns[thread] = host->busy_ns[thread] = 0;
     }
     host->iteration_began_ns = host->flush_waited_ns = host->feed_busy_ns = 0;
     host->deadline_ns = *host->site->now_ns;
+
     sim_host_working = host;
     int rc = node_open(options, env, owner, &host->node, why, NODE_WHY_BYTES_MAX);
     if (rc != 0) return rc;
@@ -177,10 +186,12 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
         host->node = NULL;
         return LOCKSTEP_EIO;
     }
+
     struct transport_owner transport_owner = node_transport_owner(host->node);
     struct transport_handshake handshake;
     node_transport_handshake(host->node, &handshake);
     host->transport = sim_net_attach(host->site->net, host->end, &transport_owner, &handshake);
+
     /* Like the server, dial the members of the log, and those of the file only if the node has no log yet. */
     const struct node_member_options *members = node_options_of(host->node)->members;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
@@ -193,12 +204,14 @@ void sim_host_crash(struct sim_host *host, bool power_cut)
 {
     lk_assert(host->node != NULL);
     host->transport->ops->close(host->transport);
+
     if (sim_disk_powered(host->disk)) { /* first, so that no write of node_close() reaches the disk */
         if (power_cut)
             sim_disk_power_cut(host->disk);
         else
             sim_disk_kill(host->disk);
     }
+
     node_close(host->node);
     host->node = NULL;
     sim_disk_power_on(host->disk);
@@ -223,15 +236,18 @@ static void sim_thread_run(struct sim_host *host, enum node_thread thread)
     host->due_ns[thread] = SIM_NEVER;
     host->blocked_ns[thread] = done_ns;
     sim_host_working = host;
+
     if (thread == NODE_LOOP) {
         node_drain(host->node);
         host->deadline_ns = clock_when(host, node_deadline_ns(host->node));
         return;
     }
+
     bool awaits_reads = thread == NODE_MACHINE && done_ns < host->feed_busy_ns;
     uint64_t again_ns = awaits_reads ? host->feed_busy_ns - done_ns : node_work(host->node, thread);
     if (thread == NODE_MACHINE && sim_processes_work(host, RUNNER_MACHINE)) again_ns = 0;
     if (thread == NODE_SNAPSHOTS) (void)sim_processes_work(host, RUNNER_WRITER);
+
     if (again_ns != UINT64_MAX && done_ns + again_ns < host->due_ns[thread]) host->due_ns[thread] = done_ns + again_ns;
 }
 
@@ -257,7 +273,8 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
         cost_ns -= MIN(cost_ns, host->flush_waited_ns);
         host->flush_waited_ns = 0;
     }
-    if (thread == NODE_MACHINE) { /* the machine's processes share this simulated thread, but not its disk waits */
+    if (thread ==
+        NODE_MACHINE) { /* the state machine's processes share this simulated thread, but not its disk waits */
         host->feed_busy_ns = MAX(host->feed_busy_ns, *host->site->now_ns + cost_ns);
         cost_ns = host->slow.cpu_ns;
     }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_host.h - a whole node on a simulated computer: the real node, core, ring, journal, log and runner over a
- * simulated disk, map, network and clock. This is the only code that runs nodes from a seed. The simulator (tests/model/sim)
- * drives hosts by a random plan; a directed test drives them step by step (cluster.h).
+/* sim_host.h - a complete node on a simulated host: the real node, Raft core, storage and runner over a simulated
+ * disk, key-value store, network and clock. The simulator drives hosts with a random plan, and directed tests drive
+ * them step by step (tests/support/cluster.h).
  *
- * Each thread of a node is a time at which it works next. A wake-up sets that time a little ahead, as the seed decides.
- * The driver asks which thread is due first, moves the time there and lets the thread work, so idle time costs nothing.
- * One thread. */
+ * Each thread of a node is modelled as the time at which it runs next. A wake-up sets that time slightly ahead, as
+ * the seed decides. The driver jumps to the earliest such time and runs that thread, so idle time costs nothing.
+ * Thread: one. */
 #ifndef LOCKSTEP_KIT_SIM_HOST_SIM_HOST_H
 #define LOCKSTEP_KIT_SIM_HOST_SIM_HOST_H
 
@@ -44,9 +44,9 @@ struct sim_host {
     struct node *node; /* NULL: the node does not run */
     struct transport *transport;
     struct sim_process *processes;
-    /* The machine of the version with this id, for a process that starts now. The driver sets this function. */
+    /* The state machine of the version with this id, for a process that starts now. The driver sets this function. */
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
-    bool cannot_map_log; /* J9: the host's machines get copies of all entries */
+    bool cannot_map_log; /* the host's machines get copies of all entries (J9) */
 
     struct sim_slowness slow;       /* the driver may change it at any time */
     uint64_t busy_ns[NODE_THREADS]; /* until then the thread pays for its work; unlike a paused loop, it takes calls */
@@ -64,7 +64,7 @@ struct sim_host {
     uint64_t iteration_began_ns;
 };
 
-/* The host whose node is working. A machine's open() has no other way to know its node. */
+/* The host whose node is working. A state machine's open() has no other way to know its node. */
 extern struct sim_host *sim_host_working;
 
 /* Give the host an empty disk, in place of the disk that it may have. The node must not run. */

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* sim_kv.c - see sim_kv.h. */
 #include "kit/sim/host/sim_kv.h"
 
 #include <stdio.h>
@@ -105,6 +106,7 @@ static struct version *version_copy(const struct version *from)
     struct version *to = calloc(1, sizeof *to);
     lk_assert(to != NULL);
     to->references = 1;
+
     for (uint32_t t = 0; t < TABLES_MAX; t++) {
         size_t count = from->tables[t].count;
         to->tables[t].count = count;
@@ -143,6 +145,7 @@ static int kv_open(void *context, const char *directory, enum kv_mode mode, uint
     struct sim_kv *sim = context;
     (void)map_bytes;
     lk_assert(tables <= TABLES_MAX);
+
     if (!sim_disk_powered(sim->disk)) {
         snprintf(why, why_capacity, "%s: no power", directory);
         return LOCKSTEP_EIO;
@@ -151,6 +154,7 @@ static int kv_open(void *context, const char *directory, enum kv_mode mode, uint
         snprintf(why, why_capacity, "%s: there is no map", directory);
         return LOCKSTEP_ENOTFOUND;
     }
+
     struct kv_map *map = calloc(1, sizeof *map);
     lk_assert(map != NULL);
     *map = (struct kv_map){.sim = sim, .tables = tables};
@@ -167,9 +171,11 @@ static int sim_kv_begin(struct kv_map *map, bool write, struct kv_txn **ret)
 {
     struct sim_kv *sim = map->sim;
     if (!sim_disk_powered(sim->disk)) return LOCKSTEP_EIO;
+
     struct kv_txn *txn = calloc(1, sizeof *txn);
     lk_assert(txn != NULL);
     *txn = (struct kv_txn){.map = map, .write = write};
+
     if (write) {
         lk_assert(!sim->writing);
         sim->writing = true;
@@ -217,6 +223,7 @@ static int sim_kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const vo
 {
     lk_assert(txn->write && table < txn->map->tables);
     struct version *version = txn->version;
+
     struct value *value = calloc(1, sizeof *value + count + 1);
     lk_assert(value != NULL);
     value->references = 1;
@@ -224,6 +231,7 @@ static int sim_kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const vo
     values_add(&txn->added, value);
     sim_disk_usage(txn->map->sim->disk)->written_bytes += count;
     if (count > 0) memcpy(value->data, bytes, count);
+
     struct pair *pair = pair_find(version, table, key);
     if (pair != NULL) {
         values_add(&txn->removed, pair->value);
@@ -235,6 +243,7 @@ static int sim_kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const vo
                 realloc(version->tables[table].pairs, version->tables[table].allocated * sizeof(struct pair));
             lk_assert(version->tables[table].pairs != NULL);
         }
+
         size_t place = pair_place(version, table, key);
         struct pair *pairs = version->tables[table].pairs;
         memmove(&pairs[place + 1], &pairs[place], (version->tables[table].count - place) * sizeof(struct pair));
@@ -249,6 +258,7 @@ static int sim_kv_get(struct kv_txn *txn, uint32_t table, uint64_t key, const vo
     lk_assert(table < txn->map->tables);
     struct pair *pair = pair_find(txn->version, table, key);
     if (pair == NULL) return LOCKSTEP_ENOTFOUND;
+
     sim_disk_usage(txn->map->sim->disk)->read_bytes += pair->value->bytes;
     *ret = pair->value->data;
     *ret_bytes = pair->value->bytes;
@@ -260,6 +270,7 @@ static int kv_erase(struct kv_txn *txn, uint32_t table, uint64_t key)
     lk_assert(txn->write);
     struct pair *pair = pair_find(txn->version, table, key);
     if (pair == NULL) return LOCKSTEP_ENOTFOUND;
+
     values_add(&txn->removed, pair->value);
     struct pair *pairs = txn->version->tables[table].pairs;
     size_t place = (size_t)(pair - pairs);
@@ -294,6 +305,7 @@ static int kv_seek(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t *r
 static void kv_abort(struct kv_txn *txn)
 {
     if (txn == NULL) return;
+
     if (txn->write) txn->map->sim->writing = false;
     if (txn->write && txn->version != NULL) {
         values_release(&txn->added);
@@ -301,6 +313,7 @@ static void kv_abort(struct kv_txn *txn)
     } else if (!txn->write) {
         kv_reset(txn);
     }
+
     free(txn->added.list);
     free(txn->removed.list);
     free(txn);
@@ -311,6 +324,7 @@ static int kv_commit(struct kv_txn *txn)
     struct sim_kv *sim = txn->map->sim;
     bool happened;
     lk_assert(txn->write);
+
     sim_disk_usage(sim->disk)->flushes++;
     bool alive = sim_disk_operation(sim->disk, &happened);
     if (happened) {
@@ -318,12 +332,15 @@ static int kv_commit(struct kv_txn *txn)
         sim->committed = txn->version;
         txn->version = NULL;
         sim->exists = true;
+
+        /* If a reader still uses the old version, that version needs its own references to the values. */
         if (--old->references == 0)
             version_free(old); /* the new version inherits the values */
         else
             version_hold_values(old);
         values_release(&txn->removed);
     }
+
     kv_abort(txn);
     if (alive) return 0;
     if (sim_disk_powered(sim->disk)) sim_disk_power_cut(sim->disk);
@@ -382,6 +399,7 @@ struct sim_kv *sim_kv_open(struct sim_disk *disk)
     sim->committed = calloc(1, sizeof *sim->committed);
     lk_assert(sim->committed != NULL);
     sim->committed->references = 1;
+
     sim->kv = (struct kv){
         .context = sim,
         .open = kv_open,
@@ -450,6 +468,7 @@ void sim_kv_put_back(struct sim_kv *sim, const struct sim_kv *copy)
 {
     struct version *old = sim->committed;
     lk_assert(!sim->writing);
+
     sim->committed = version_copy(copy->committed);
     version_hold_values(sim->committed);
     for (uint32_t t = 0; t < TABLES_MAX; t++) {
@@ -462,6 +481,7 @@ void sim_kv_put_back(struct sim_kv *sim, const struct sim_kv *copy)
             value_release(shared);
         }
     }
+
     sim->exists = copy->exists;
     version_release(old);
 }

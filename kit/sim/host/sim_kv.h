@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_kv.h - an in-memory ordered map behind storage/log/kv.h. A commit is atomic and durable. The map shares its disk's
- * power: the seed decides whether a commit that meets a power cut takes effect. One thread. */
+/* sim_kv.h - an in-memory ordered map behind storage/log/kv.h. A commit is atomic and durable. The map shares its
+ * disk's power: the seed decides whether a commit that meets a power cut takes effect. One thread. */
 #ifndef LOCKSTEP_KIT_SIM_HOST_SIM_KV_H
 #define LOCKSTEP_KIT_SIM_HOST_SIM_KV_H
 

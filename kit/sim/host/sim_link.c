@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* sim_link.c - see sim_link.h. */
 #include "kit/sim/host/sim_link.h"
 
 #include <fcntl.h>
@@ -27,8 +28,8 @@ struct side {
 };
 enum { DIALLED, LISTENED };
 
-struct lockstep_wire {
-    struct lockstep_wire *next;
+struct sim_wire {
+    struct sim_wire *next;
     struct local_handshake handshake;
     struct side sides[2];
     uint32_t news; /* the number of events that wait for either side */
@@ -38,7 +39,7 @@ struct lockstep_wire {
 struct news {
     struct news *next; /* by due time, then by sending */
     uint64_t due_ns;
-    struct lockstep_wire *wire;
+    struct sim_wire *wire;
     uint8_t to, kind;
     struct local_reply reply;
     struct local_grant grant;
@@ -67,7 +68,7 @@ struct sim_links {
     const uint64_t *now_ns;
     struct sim_link_faults faults;
     struct end ends[RAFT_MEMBERS_MAX];
-    struct lockstep_wire *wires;
+    struct sim_wire *wires;
 };
 
 struct sim_links *sim_links_open(struct random *random, const uint64_t *now_ns)
@@ -96,8 +97,7 @@ static void news_free(struct news *news)
     free(news);
 }
 
-static struct news *news_new(struct lockstep_wire *wire, unsigned to, enum news_kind kind, const void *bytes,
-                             size_t count)
+static struct news *news_new(struct sim_wire *wire, unsigned to, enum news_kind kind, const void *bytes, size_t count)
 {
     struct news *news = calloc(1, sizeof *news + count);
     lk_assert(news != NULL);
@@ -125,9 +125,11 @@ static void news_send(struct news *news)
     struct sim_links *links = side->end->links;
     const struct sim_link_faults *faults = &links->faults;
     bool is_handshake = news->kind == NEWS_HANDSHAKE || news->kind == NEWS_GRANTED || news->kind == NEWS_REFUSED;
+
     uint64_t delay = random_between(links->random, faults->delay_ns_min, faults->delay_ns_max);
     if (is_handshake && random_chance(links->random, faults->late_per_1000, 1000))
         delay = random_below(links->random, (uint64_t)LATE_MS_MAX * MS);
+
     news->due_ns = *links->now_ns + delay;
     if (news->due_ns < side->last_ns) news->due_ns = side->last_ns;
     side->last_ns = news->due_ns;
@@ -136,10 +138,11 @@ static void news_send(struct news *news)
 
 /* --- connections -------------------------------------------------------------------------------------------------- */
 
+/* Free the connections that neither side holds and no event refers to. */
 static void wires_sweep(struct sim_links *links)
 {
-    for (struct lockstep_wire **at = &links->wires; *at != NULL;) {
-        struct lockstep_wire *wire = *at;
+    for (struct sim_wire **at = &links->wires; *at != NULL;) {
+        struct sim_wire *wire = *at;
         if (wire->news > 0 || wire->sides[DIALLED].there || wire->sides[LISTENED].there) {
             at = &wire->next;
             continue;
@@ -150,7 +153,7 @@ static void wires_sweep(struct sim_links *links)
 }
 
 /* Drop all events that are in flight to this side. */
-static void side_deaf(struct side *side, struct lockstep_wire *wire)
+static void side_drop_events(struct side *side, struct sim_wire *wire)
 {
     for (struct news **at = &side->end->inbox; *at != NULL;) {
         struct news *news = *at;
@@ -171,10 +174,11 @@ static void side_gone(struct side *side)
 }
 
 /* Tell the side that the connection has ended, after the events that are already in flight. */
-static void side_end(struct lockstep_wire *wire, unsigned which, const char *why)
+static void side_end(struct sim_wire *wire, unsigned which, const char *why)
 {
     struct side *side = &wire->sides[which];
     if (!side->there || side->end_announced) return;
+
     side->end_announced = true;
     struct news *news = news_new(wire, which, NEWS_ENDED, NULL, 0);
     news->why = why;
@@ -186,6 +190,7 @@ static bool side_open(struct side *side)
     unsigned number = 0;
     while (number < LOCAL_CONNECTIONS_MAX && side->end->numbers[number] != NULL) number++;
     if (number == LOCAL_CONNECTIONS_MAX) return false;
+
     side->number = number;
     side->there = true;
     side->end->numbers[number] = side;
@@ -207,9 +212,9 @@ static void handshakes_lost(struct end *end)
     }
 }
 
-static struct lockstep_wire *wire_of_side(struct side *side, unsigned *ret_which)
+static struct sim_wire *wire_of_side(struct side *side, unsigned *ret_which)
 {
-    for (struct lockstep_wire *wire = side->end->links->wires; wire != NULL; wire = wire->next)
+    for (struct sim_wire *wire = side->end->links->wires; wire != NULL; wire = wire->next)
         for (unsigned which = DIALLED; which <= LISTENED; which++)
             if (&wire->sides[which] == side) {
                 *ret_which = which;
@@ -220,18 +225,21 @@ static struct lockstep_wire *wire_of_side(struct side *side, unsigned *ret_which
 
 /* --- callbacks ---------------------------------------------------------------------------------------------------- */
 
+/* A handshake has reached the listener, which accepts or rejects the connection. */
 static void handshake_came(struct news *news)
 {
-    struct lockstep_wire *wire = news->wire;
+    struct sim_wire *wire = news->wire;
     struct side *side = &wire->sides[LISTENED];
     struct end *end = side->end;
     struct local_reply reply = {0};
     struct local_grant grant = {.ring_fd = -1, .page_fd = -1};
+
     if (!side_open(side)) {
         end->refused++;
         side_end(wire, DIALLED, "it closed the connection without an answer");
         return;
     }
+
     int rc = end->owner.judge(end->owner.context, side->number, &wire->handshake, &reply, &grant);
     reply.error = rc;
     const struct side *dialler = &wire->sides[DIALLED];
@@ -243,12 +251,16 @@ static void handshake_came(struct news *news)
         news_send(refusal);
         return;
     }
+
     side->granted = true;
+
+    /* Duplicate the descriptors, as passing them over a Unix socket would. */
     struct news *answer = news_new(wire, DIALLED, NEWS_GRANTED, NULL, 0);
     answer->reply = reply;
     answer->grant.ring_fd = fcntl(grant.ring_fd, F_DUPFD_CLOEXEC, 0);
     answer->grant.page_fd = fcntl(grant.page_fd, F_DUPFD_CLOEXEC, 0);
     lk_assert(answer->grant.ring_fd >= 0 && answer->grant.page_fd >= 0);
+
     struct sim_links *links = end->links;
     if (random_chance(links->random, links->faults.hang_up_per_1000, 1000))
         side_end(wire, DIALLED, "it closed the connection without an answer");
@@ -258,17 +270,19 @@ static void handshake_came(struct news *news)
         news_free(answer);
         side_end(wire, LISTENED, "it did not read the answer");
     }
+
     end->owner.wake(end->owner.context);
 }
 
 static void grant_came(struct news *news)
 {
-    struct lockstep_wire *wire = news->wire;
+    struct sim_wire *wire = news->wire;
     struct side *side = &wire->sides[DIALLED];
     struct end *end = side->end;
     struct sim_links *links = end->links;
     const struct local_grant grant = news->grant;
     news->grant = (struct local_grant){.ring_fd = -1, .page_fd = -1}; /* the owner takes the descriptors */
+
     side->granted = true;
     if (end->owner.granted(end->owner.context, side->number, &news->reply, &grant) != 0) {
         end->refused++;
@@ -278,6 +292,7 @@ static void grant_came(struct news *news)
         side_end(wire, DIALLED, "its connection failed");
         side_end(wire, LISTENED, "its connection failed");
     }
+
     end->owner.wake(end->owner.context);
 }
 
@@ -291,14 +306,16 @@ static void ended(struct side *side, const char *why)
 
 static void news_came(struct news *news)
 {
-    struct lockstep_wire *wire = news->wire;
+    struct sim_wire *wire = news->wire;
     struct side *side = &wire->sides[news->to];
     struct end *end = side->end;
+
     if (news->kind == NEWS_HANDSHAKE) {
         handshake_came(news);
         return;
     }
     if (!side->there) return;
+
     switch (news->kind) {
     case NEWS_GRANTED: grant_came(news); break;
     case NEWS_REFUSED: ended(side, news->reply.why); break;
@@ -330,13 +347,15 @@ void sim_link_work(struct sim_links *links, unsigned number)
 {
     struct end *end = &links->ends[number];
     end->working = true;
+
     while (end->inbox != NULL && end->inbox->due_ns <= *links->now_ns) {
         struct news *news = end->inbox;
         end->inbox = news->next;
         news_came(news);
-        if (!news->wire->sides[news->to].there) side_deaf(&news->wire->sides[news->to], news->wire);
+        if (!news->wire->sides[news->to].there) side_drop_events(&news->wire->sides[news->to], news->wire);
         news_free(news);
     }
+
     end->working = false;
     wires_sweep(links);
 }
@@ -368,7 +387,7 @@ static void op_attach(struct local_link *link, const struct local_link_owner *ow
     end_of(link)->owner = *owner;
 }
 
-static struct end *who_listens(struct end *from, uint64_t cluster_id, raft_member member_id)
+static struct end *end_find_listener(struct end *from, uint64_t cluster_id, raft_member member_id)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct end *end = &from->links->ends[i];
@@ -385,9 +404,11 @@ static int op_listen(struct local_link *link, uint64_t cluster_id, raft_member m
     handshakes_lost(end);
     end->cluster_id = 0;
     if (cluster_id == 0) return 0;
-    if (who_listens(end, cluster_id, member_id) != NULL) return LOCKSTEP_EEXIST;
+
+    if (end_find_listener(end, cluster_id, member_id) != NULL) return LOCKSTEP_EEXIST;
     if (random_chance(links->random, links->faults.refused_per_1000, 1000))
         return random_chance(links->random, 1, 2) ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
+
     end->cluster_id = cluster_id;
     end->member_id = member_id;
     return 0;
@@ -395,12 +416,13 @@ static int op_listen(struct local_link *link, uint64_t cluster_id, raft_member m
 
 static int op_dial(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection)
 {
-    struct end *end = end_of(link), *to = who_listens(end, handshake->cluster_id, handshake->wanted_id);
+    struct end *end = end_of(link), *to = end_find_listener(end, handshake->cluster_id, handshake->wanted_id);
     struct sim_links *links = end->links;
     if (to == NULL || to->away || end->away || end->mute) return LOCKSTEP_EUNREACHABLE;
     if (random_chance(links->random, links->faults.refused_per_1000, 1000))
         return random_chance(links->random, 1, 2) ? LOCKSTEP_EUNREACHABLE : LOCKSTEP_EFULL;
-    struct lockstep_wire *wire = calloc(1, sizeof *wire);
+
+    struct sim_wire *wire = calloc(1, sizeof *wire);
     lk_assert(wire != NULL);
     wire->handshake = *handshake;
     wire->sides[DIALLED].end = end;
@@ -409,6 +431,7 @@ static int op_dial(struct local_link *link, const struct local_handshake *handsh
         free(wire);
         return LOCKSTEP_EFULL;
     }
+
     wire->next = links->wires;
     links->wires = wire;
     news_send(news_new(wire, LISTENED, NEWS_HANDSHAKE, NULL, 0));
@@ -423,10 +446,11 @@ static bool op_doorbell(struct local_link *link, unsigned connection)
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
-    struct lockstep_wire *wire = wire_of_side(side, &which);
+    struct sim_wire *wire = wire_of_side(side, &which);
     struct side *to = &wire->sides[1 - which];
     if (side->end->mute || !to->there || to->end_announced || to->doorbell)
         return true; /* one doorbell in flight is enough */
+
     to->doorbell = true;
     news_send(news_new(wire, 1 - which, NEWS_DOORBELL, NULL, 0));
     return true;
@@ -436,9 +460,10 @@ static int op_send(struct local_link *link, unsigned connection, const void *byt
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
-    struct lockstep_wire *wire = wire_of_side(side, &which);
+    struct sim_wire *wire = wire_of_side(side, &which);
     struct side *to = &wire->sides[1 - which];
     lk_assert(count > 1 && count <= LOCAL_ANSWER_BYTES_MAX);
+
     if (side->end->mute || !to->there || to->end_announced) return LOCKSTEP_ECLOSED;
     if (to->packets == PACKETS_WAITING_MAX) return LOCKSTEP_EFULL;
     to->packets++;
@@ -449,9 +474,9 @@ static int op_send(struct local_link *link, unsigned connection, const void *byt
 static void side_close(struct side *side)
 {
     unsigned which;
-    struct lockstep_wire *wire = wire_of_side(side, &which);
+    struct sim_wire *wire = wire_of_side(side, &which);
     side_gone(side);
-    side_deaf(side, wire);
+    side_drop_events(side, wire);
     side_end(wire, 1 - which, "it closed the connection");
 }
 
@@ -479,6 +504,7 @@ static void op_close(struct local_link *link)
     handshakes_lost(end);
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++)
         if (end->numbers[i] != NULL) side_close(end->numbers[i]);
+
     end->open = false;
     end->cluster_id = 0;
     lk_assert(end->inbox == NULL);
@@ -515,7 +541,7 @@ struct local_link *sim_link_open(struct sim_links *links, unsigned number, unsig
 
 /* --- the world ---------------------------------------------------------------------------------------------------- */
 
-static void wire_fails(struct lockstep_wire *wire)
+static void wire_fails(struct sim_wire *wire)
 {
     side_end(wire, DIALLED, "its connection failed");
     side_end(wire, LISTENED, "its connection failed");
@@ -523,7 +549,7 @@ static void wire_fails(struct lockstep_wire *wire)
 
 void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b)
 {
-    for (struct lockstep_wire *wire = links->wires; wire != NULL; wire = wire->next) {
+    for (struct sim_wire *wire = links->wires; wire != NULL; wire = wire->next) {
         const struct end *dialled = wire->sides[DIALLED].end, *listened = wire->sides[LISTENED].end;
         if ((dialled == &links->ends[a] && listened == &links->ends[b]) ||
             (dialled == &links->ends[b] && listened == &links->ends[a]))
@@ -534,7 +560,7 @@ void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b)
 void sim_link_away(struct sim_links *links, unsigned end, bool away)
 {
     links->ends[end].away = away;
-    for (struct lockstep_wire *wire = links->wires; wire != NULL && away; wire = wire->next)
+    for (struct sim_wire *wire = links->wires; wire != NULL && away; wire = wire->next)
         if (wire->sides[DIALLED].end == &links->ends[end] || wire->sides[LISTENED].end == &links->ends[end])
             wire_fails(wire);
 }

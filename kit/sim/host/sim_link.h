@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_link.h - simulated links between the processes of a host, behind transport/shm/local_link.h. The seed decides delays,
- * refusals and hang-ups. One thread.
+/* sim_link.h - simulated links between the processes of a host, behind transport/shm/local_link.h. The seed decides
+ * delays, rejections and hang-ups. One thread.
  * The shared memory is real: all simulated processes live in one process and see each other's writes at once. The
- * caller decides which process works when. Every other event waits in its receiver's queue until the event is due and
- * the receiver works. A doorbell (a wake-up) is delayed, but never lost while its connection lives. No address or
- * descriptor number decides anything. */
+ * caller decides which process works when. Every other event waits in its receiver's queue until the event is due
+ * and the receiver works. A doorbell (a wake-up) is delayed, but never lost while its connection lives. No address
+ * or descriptor number decides anything. */
 #ifndef LOCKSTEP_KIT_SIM_HOST_SIM_LINK_H
 #define LOCKSTEP_KIT_SIM_HOST_SIM_LINK_H
 

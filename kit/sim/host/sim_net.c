@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* sim_net.c - see sim_net.h. */
 #include "kit/sim/host/sim_net.h"
 
 #include <stdio.h>
@@ -45,11 +46,11 @@ struct end {
     unsigned end_of[RAFT_MEMBERS_MAX]; /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
     uint32_t generation[RAFT_MEMBERS_MAX];
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX + TRANSPORT_ADDRESS_BYTES_MAX];
-    int refused
-        [RAFT_MEMBERS_MAX]; /* by peer: the error for our handshake; refuses: our error for the peer's handshake */
-    int refuses[RAFT_MEMBERS_MAX];
-    raft_member
-        accepted[RAFT_MEMBERS_MAX]; /* by peer: the member that answered the last handshake; 0 = none, or gone */
+
+    /* By peer. */
+    int refused[RAFT_MEMBERS_MAX];          /* the peer's error for our handshake */
+    int refuses[RAFT_MEMBERS_MAX];          /* our error for the peer's handshake */
+    raft_member accepted[RAFT_MEMBERS_MAX]; /* the member that answered the last handshake; 0 = none, or gone */
     char reason[RAFT_MEMBERS_MAX][TRANSPORT_REASON_BYTES_MAX];
 };
 
@@ -101,6 +102,7 @@ void sim_net_partition(struct sim_net *net, unsigned from, unsigned to, bool par
 {
     net->partitioned[from][to] = partitioned;
     if (!partitioned) return;
+
     for (struct packet **at = &net->ends[to].inbox; *at != NULL;) {
         struct packet *packet = *at;
         if (packet->from != from) {
@@ -190,6 +192,7 @@ static struct packet *packet_between(const struct sim_net *net, unsigned from, u
     unsigned peer = 0;
     while (peer < RAFT_MEMBERS_MAX && end->end_of[peer] != from) peer++;
     if (!end->attached || peer == RAFT_MEMBERS_MAX) return NULL;
+
     struct packet *packet = calloc(1, sizeof *packet);
     lk_assert(packet != NULL);
     packet->from = from;
@@ -219,6 +222,8 @@ void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
 {
     struct packet *packet = net->partitioned[from][to] ? NULL : packet_between(net, from, to, MESSAGE_HANGUP);
     if (packet == NULL) return;
+
+    /* As on TCP, the hang-up arrives after every message that the sender has in flight. */
     packet->due_ns = *net->now_ns + random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
     struct packet **at = &net->ends[to].inbox, **after = at;
     for (; *at != NULL; at = &(*at)->next) {
@@ -242,6 +247,7 @@ static bool listens(const struct end *end, unsigned peer)
 static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
+
     struct end *to = &end->net->ends[end->end_of[peer]];
     char *reason = end->reason[peer];
     unsigned dialled = peer;
@@ -250,11 +256,13 @@ static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_pee
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "connection refused");
         return false;
     }
+
     bool is_partitioned = end->net->partitioned[end->peer][to->peer] || end->net->partitioned[to->peer][end->peer];
     if (is_partitioned && end->accepted[peer] != to->handshake.member_id) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "no answer");
         return false;
     }
+
     struct transport_known known = {0};
     lk_assert(!end->net->judging);
     end->net->judging = true;
@@ -262,12 +270,13 @@ static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_pee
     if (end->handshake.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp/accept.c answers */
     end->refused[peer] = to->owner.handshake_check(to->owner.context, ret_peer, &end->handshake, reason);
     if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->handshake, &known);
-    if (end->refused[peer] == 0) known.leader[0] = 0; /* only a refusal has space for the name */
+    if (end->refused[peer] == 0) known.leader[0] = 0; /* only a rejection has space for the name */
     if (end->owner.self_known != NULL)
         end->refuses[peer] = end->owner.self_known(end->owner.context, peer, &known, reason);
     if (end->refused[peer] == 0 && end->refuses[peer] == 0)
         end->refuses[peer] = end->owner.handshake_check(end->owner.context, &dialled, &answer, reason);
     end->net->judging = false;
+
     bool accepted = end->refused[peer] == 0 && end->refuses[peer] == 0;
     if (accepted && end->accepted[peer] == 0) {
         if (end->owner.connected != NULL) end->owner.connected(end->owner.context, peer);
@@ -291,6 +300,7 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
                               .type = send->type,
                               .bytes = bytes};
     if (send->raft != NULL) packet->message = *send->raft;
+
     uint8_t *to = packet->body;
     if (send->body_bytes > 0) memcpy(to, send->body, send->body_bytes);
     to += send->body_bytes;
@@ -300,6 +310,7 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
         memcpy(to, ring_at(end->owner.ring(end->owner.context), send->ring_from), send->ring_bytes);
     for (size_t done = 0, i = 0; done < send->entries_bytes; done += send->entries[i++].iov_len)
         memcpy(to + done, send->entries[i].iov_base, send->entries[i].iov_len);
+
     if (send->type == MESSAGE_REPORT && end->net->edit_report[end->peer] != NULL)
         end->net->edit_report[end->peer](packet->body, &packet->bytes);
     return packet;
@@ -311,8 +322,12 @@ static int net_send(struct transport *t, const struct transport_send *send)
     struct sim_net *net = end->net;
     unsigned peer, to = end->end_of[send->peer];
     if (end->mute) return LOCKSTEP_EUNREACHABLE;
+
     if (net->watch.sent != NULL && to != RAFT_MEMBERS_MAX) net->watch.sent(net->watch.context, end->peer, to, send);
+
+    /* There are no lasting connections, so every send repeats the handshake. */
     if (!handshake_accepted(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
+
     struct end *other = &net->ends[to];
     bool lost = net->partitioned[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
     struct packet *packet = lost ? NULL : packet_of(end, send, peer, other->generation[peer]);
@@ -340,6 +355,7 @@ static bool net_next(struct transport *t, struct transport_message *ret)
 {
     struct end *end = (struct end *)t;
     lk_assert(end->handed == NULL);
+
     struct packet *packet;
     for (;;) {
         packet = end->inbox;
@@ -348,6 +364,7 @@ static bool net_next(struct transport *t, struct transport_message *ret)
         if (packet->generation == end->generation[packet->peer]) break;
         free(packet);
     }
+
     end->handed = packet;
     *ret = (struct transport_message){.peer = packet->peer,
                                       .member_id = packet->from_id,
@@ -378,6 +395,8 @@ static int net_peer_set(struct transport *t, unsigned number, const char *name, 
     char peer[sizeof end->peers[0]];
     snprintf(peer, sizeof peer, "%s %s", name, address);
     if (strcmp(peer, end->peers[number]) == 0) return 0;
+
+    /* The number now means another peer. A new generation drops the messages that are in flight from the old one. */
     memcpy(end->peers[number], peer, sizeof peer);
     end->generation[number]++;
     end->refused[number] = end->refuses[number] = 0;
@@ -397,6 +416,7 @@ static void net_peer_status(struct transport *t, unsigned peer, struct transport
     struct end *end = (struct end *)t;
     unsigned there;
     *ret = (struct transport_peer_status){0};
+
     /* While a handshake is being checked, report the earlier state and start no further handshake. */
     ret->connected_out = end->net->judging ? end->accepted[peer] != 0 : handshake_accepted(end, peer, &there);
     ret->connected_in = ret->connected_out;
@@ -449,10 +469,12 @@ void sim_net_detach(struct sim_net *net, unsigned number)
 {
     inbox_clear(&net->ends[number]);
     net->ends[number].attached = false;
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) net->links[i][number].busy_until_ns = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
             if (net->ends[i].end_of[peer] == number) net->ends[i].accepted[peer] = 0;
+
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) sim_net_hang_up(net, number, i);
 }
 

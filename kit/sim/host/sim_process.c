@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* sim_process.c - see sim_process.h. */
 #include "kit/sim/host/sim_process.h"
 
 #include <setjmp.h>
@@ -19,8 +20,8 @@ struct sim_process {
     struct runner *runner;
     bool hangs[RUNNER_THREADS];
     enum runner_thread thread; /* the thread that works */
-    uint64_t spent_ns;         /* in calls of the machine's thread */
-    jmp_buf way_out;
+    uint64_t spent_ns;         /* in calls of the state machine's thread */
+    jmp_buf way_out;           /* a simulated crash or hang jumps out of the state machine's call */
 };
 
 static _Thread_local struct sim_process *working;
@@ -87,11 +88,13 @@ static void sim_env_wake(void *context, enum runner_thread thread)
     sim_host_wake(((struct sim_process *)context)->host, thread == RUNNER_MACHINE ? NODE_MACHINE : NODE_SNAPSHOTS);
 }
 
+/* A single thread cannot wait for the node to empty a mailbox. */
 static void env_wait(void *context, enum runner_thread thread)
 {
     (void)context;
     (void)thread;
-    fprintf(stderr, "a snapshot of the machine is larger than 1 MiB, which cannot be simulated; use a smaller state\n");
+    fprintf(stderr,
+            "a snapshot of the state machine is larger than 1 MiB, which cannot be simulated; use a smaller state\n");
     abort();
 }
 
@@ -114,12 +117,15 @@ static void process_load(struct sim_process *process)
                                    .wait = env_wait,
                                    .now_ns = env_spent_ns,
                                    .log_at = process->host->cannot_map_log ? NULL : env_log_at};
+
+    /* Read the file even though the code is already loaded, so that a missing or corrupt plugin fails the start. */
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);
     free(file.bytes);
     if (rc == 0) rc = runner_open(board, process->host->load(process->host, &file.id), &env, &process->runner);
     if (rc == 0) return;
+
     channel_fail(board, CAUSE_FILE, rc, "");
     process_end(process, SIGKILL);
 }
@@ -127,6 +133,7 @@ static void process_load(struct sim_process *process)
 static bool process_work(struct sim_process *process)
 {
     if (setjmp(process->way_out) != 0) return false;
+
     if (process->runner == NULL && process->thread == RUNNER_MACHINE) process_load(process);
     if (process->runner == NULL) return false;
     if (process->thread == RUNNER_MACHINE) return runner_work(process->runner);
@@ -168,6 +175,7 @@ static void sim_process_on_close(struct node_process *face)
     struct sim_process *process = (struct sim_process *)face, **link = &process->host->processes;
     while (*link != process) link = &(*link)->next;
     *link = process->next;
+
     runner_close(process->runner);
     munmap(face->memory, channel_bytes(&((struct channel_board *)face->memory)->setup));
     free(process);
@@ -180,6 +188,7 @@ int sim_process_start(void *context, const char *directory, const struct runner_
     /* Mapped like a real channel: a checking malloc() would touch all of its many megabytes. */
     void *memory = mmap(NULL, channel_bytes(setup), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     lk_assert(process != NULL && memory != MAP_FAILED);
+
     *process = (struct sim_process){
         .face = {.memory = memory,
                  .wake = sim_process_on_wake,
@@ -190,6 +199,7 @@ int sim_process_start(void *context, const char *directory, const struct runner_
         .next = host->processes,
         .directory = directory,
     };
+
     channel_prepare(memory, setup);
     host->processes = process;
     sim_host_wake(host, NODE_MACHINE);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sim_process.h - the child processes of a simulated host: real runners and channels, on one thread.
- * The machines of a host work when its thread NODE_MACHINE does, their snapshot writers with NODE_SNAPSHOTS. */
+ * The state machines of a host work when its thread NODE_MACHINE does, their snapshot writers with NODE_SNAPSHOTS. */
 #ifndef LOCKSTEP_KIT_SIM_HOST_SIM_PROCESS_H
 #define LOCKSTEP_KIT_SIM_HOST_SIM_PROCESS_H
 
@@ -22,8 +22,9 @@ bool sim_processes_hang(const struct sim_host *host);
 /* Kill all processes of the host, as the memory killer would. */
 void sim_processes_kill(struct sim_host *host);
 
-/* For a machine, in any of its calls but close(): its process, a crash of that process, and a call that never returns.
- * The machine's close() is still called, and must free everything. */
+/* For a state machine, in any of its calls but close(): its process, a crash of that process, and a call that never
+ * returns.
+ * The state machine's close() is still called, and must free everything. */
 const struct node_process *sim_process_self(void);
 struct runner *sim_process_runner(void);
 _Noreturn void sim_process_crash(void);

@@ -76,7 +76,7 @@ foreach name : ['borders', 'forgets']
         include_directories: inc,
         gnu_symbol_visibility: 'hidden',
       ),
-      'machine replies otherwise at position',
+      'machine replies differently at position',
     ],
     suite: ['sim', 'slow'],
     env: cpu_limit['120s'],
