@@ -101,7 +101,7 @@ class Access(Case):
         self.assertIn("requires TLS", self.grpc_error(None).details())
         self.assertIn("requires TLS", self.curl("/metrics", scheme="http"))
         until(lambda: self.curl("/readyz", scheme="http") == "ok\n", settings.timeout(20), "a plain probe")
-        self.assertEqual([text for text in self.node.warnings() if "expire" in text], [])
+        self.assertFalse(self.node.has_problem("certificate_expiring"))
         cluster.stop()
 
     def test_tls_to_a_plain_port_is_explained_in_the_log(self):
@@ -119,7 +119,7 @@ class Access(Case):
             seconds = int(re.search(r"^lockstep_certificate_expiry_seconds (\d+)", output, re.M)[1])
             self.assertAlmostEqual(seconds, 660 / 2, delta=660 / 2)
             self.assertNotIn("unexpected eof", output)
-        self.assertIn("n1's certificate expires on", " ".join(self.node.warnings()))
+        self.assertTrue(self.node.has_problem("certificate_expiring", node="n1"))
         self.logged("this node's certificate expires on")
         value = self.random.randbytes(300_000).hex().encode()
         self.node.write(b"put large " + value)

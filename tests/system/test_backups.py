@@ -31,8 +31,8 @@ class BackupCase(Case):
         self.assertEqual(ended, code, out + errors)
         return out + errors
 
-    def json(self, *words):
-        return json.loads(self.lockstep(*words, "-o", "json").splitlines()[0])
+    def json(self, *words, **options):
+        return json.loads(self.lockstep(*words, "-o", "json", **options).splitlines()[0])
 
     def wait(self, condition, what):
         return until(condition, settings.timeout(60), what, pause=0.05)
@@ -67,7 +67,7 @@ class Single(BackupCase):
             position = leader.write(b"put key%d %s" % (number, value)).position
         self.wait(lambda: source.metric("snapshot_index") > 0, "a snapshot")
         status = ("status", "--to", leader.client_endpoint, *writer.flags())
-        self.assertIn("No backup is known.", self.lockstep(*status))
+        self.assertEqual(self.json(*status)["cluster"]["backup_ms"], 0)
 
         file = cluster.directory / "one"
         create = ("backup", "create", "--from", source.client_endpoint, "--to")
@@ -75,7 +75,8 @@ class Single(BackupCase):
         self.assertIn("--from", self.lockstep("backup", "create", "--to", source.client_endpoint, code=2))
         self.assertEqual(self.json(*create, file, *keeper.flags())["last_position"], position)
         self.assertIn("already exists", self.lockstep(*create, file, *keeper.flags(), code=5))
-        self.wait(lambda: "The newest backup is " in self.lockstep(*status), "the leader knows of the backup")
+        self.wait(lambda: self.json(*status)["cluster"]["backup_ms"] > 0, "the leader knows of the backup")
+        self.assertFalse(self.json(*status)["cluster"]["backup_is_continuous"])
 
         ours, theirs = pty.openpty()
         piped = subprocess.run(
@@ -89,7 +90,7 @@ class Single(BackupCase):
         self.assertRegex(os.read(ours, 65536).decode(), r"(?s)snapshot \[#+\] 100%.*standard output: cluster")
         os.close(ours)
         os.close(theirs)
-        self.assertIn("every byte was checked", self.lockstep("backup", "verify", "-", stdin=piped))
+        self.assertEqual(self.json("backup", "verify", "-", stdin=piped)["last_position"], position)
 
         for node in cluster.nodes:
             if node is not source:
@@ -215,7 +216,9 @@ class Continuous(BackupCase):
         self.assertIn("checks nothing", self.lockstep("backup", "verify", "--list", "--restore", self.folder, code=2))
         listed = self.lockstep("backup", "verify", "--list", self.folder).splitlines()[-1].split()[3]
         self.assertIn(f"position {end},", self.lockstep("backup", "verify", self.folder, "--until", listed))
-        self.assertIn("its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5))
+        self.assertIn(
+            "its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5)
+        )
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))
 
     def check_state(self, node, applied, position):

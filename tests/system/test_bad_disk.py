@@ -52,7 +52,9 @@ class BadDisks(Case):
                 self.assertEqual(code, 503)
                 self.assertIn(str(old.data), text)
                 until(
-                    lambda: old.status_now().role != "leader" and "does not complete a write" in str(old.warnings()),
+                    lambda: (
+                        old.status_now().role != "leader" and old.has_problem("disk_speed", level="bad", node=old.name)
+                    ),
                     settings.timeout(60),
                     old.tail,
                 )

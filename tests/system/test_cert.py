@@ -119,7 +119,7 @@ class Certificates(Case):
             file.write_text(file.read_text() + (here / more).read_text())
         publish("root")
         cluster.start().settled()
-        self.assertIn("revocation list is outdated", " ".join(node.warnings()))
+        self.assertTrue(node.has_problem("crl_outdated"))
         status(0)
         openssl("ca -config ca.cnf -cert root.pem -keyfile root.key -revoke issuing.pem")
         for signer, words, times, code in (

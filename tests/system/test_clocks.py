@@ -34,13 +34,13 @@ class Clocks(EntityCase):
         self.wait(lambda: self.phase("pump/1") == "done")
         for node in self.nodes.nodes:
             node.data.with_suffix(".ahead").unlink()
-        self.wait(lambda: any("log time is" in warning for warning in self.nodes.leader().warnings()))
+        self.wait(lambda: self.nodes.leader().has_problem("log_time_ahead"))
         self.lockstep("ask", "pump/3", "run", "ms=2000")
         self.lockstep("time", "rewind", code=5)
         self.assertIn("another name", self.lockstep("time", "rewind", "--confirm", "other", code=5))
         self.lockstep("time", "rewind", "--confirm", self.nodes.name)
         self.wait(lambda: self.phase("pump/3") == "done")
-        self.assertNotIn("log_time_ahead", self.lockstep("status"))
+        self.assertNotIn("log_time_ahead", [problem["code"] for problem in self.json("status")["problems"]])
 
         for node in self.nodes.nodes:
             node.kill()

@@ -43,7 +43,7 @@ def fill(path):
 
 def says_full(node):
     node.cluster.check_alive()
-    return any("the disk is full" in warning for warning in node.warnings())
+    return node.has_problem("disk_space", level="bad", node=node.name)
 
 
 def wait_full(node, full=True):

@@ -22,6 +22,7 @@ REFUSED, FAULT, CRASH, TIMER_CRASH = (f"level={level}" for level in (-1, -2, -3,
 RESUME, RESTART, STOP = (f"strategy={strategy}" for strategy in range(3))
 # A job that says when it has begun, and goes on when the test lets it.
 HELD = 'touch "begun-$JOB_ID"; until [ -e go ]; do sleep 0.05; done; echo set level=9'
+NO_RULE, FAULTED, ABSENT, OVER_QUOTA = 1000, 1002, 1004, 1007  # error codes of the entity runtime
 
 
 def pumps(directory, version):
@@ -187,7 +188,9 @@ class Commands(EntityCase):
         for key, strategy, level in (("resume", RESUME, 5), ("restart", RESTART, 0)):
             self.lockstep("ask", f"station/{key}", "station", strategy)
             self.lockstep("ask", f"pump/{key}", "set", "level=5")
-            self.assertIn("it leaks (code 1002)", self.lockstep("ask", f"pump/{key}", "set", FAULT, code=5))
+            error = self.json("ask", f"pump/{key}", "set", FAULT, code=5)
+            self.assertEqual(error["code"], FAULTED)
+            self.assertRegex(error["text"], "it leaks$")
             self.assertIn(f"  idle  level={level} ", self.lockstep("show", f"pump/{key}"))
 
     def test_a_person_resumes_a_stopped_entity_and_settles_its_dead_letters(self):  # Y14

@@ -11,7 +11,7 @@ import tarfile
 from harness import process, settings
 from harness.case import main
 from harness.shards import bucket_of
-from test_entities import FAULT, REFUSED, STOP, EntityCase, pumps
+from test_entities import ABSENT, FAULT, NO_RULE, OVER_QUOTA, REFUSED, STOP, EntityCase, pumps
 
 
 class LimitCase(EntityCase):
@@ -49,13 +49,13 @@ class Operator(LimitCase):
             self.lockstep("jobs", "q", "--failed"),
             rf"^job {ids[0]} of pump/q: service .*  failed \w+ ago, attempt 1: the program exited with code 3\n$",
         )
-        self.assertIn("has not failed", self.lockstep("jobs", "--retry", ids[1], code=5))
+        self.assertEqual(self.json("jobs", "--retry", ids[1], code=5)["code"], NO_RULE)
         self.fail_all("q")
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "q", "--failed")], ids)
         self.assertIn("failed jobs: 5,000", self.lockstep("jobs", "q"))
 
         self.assertEqual(self.lockstep("jobs", "--drop", ids[0]), f"job {ids[0]} was dropped\n")
-        self.assertIn("there is no job", self.lockstep("jobs", "--drop", ids[0], code=5))
+        self.assertEqual(self.json("jobs", "--drop", ids[0], code=5)["code"], ABSENT)
         self.assertEqual(
             self.json("jobs", "--retry", ids[1]),
             {"target": ids[1], "outcome": "retried", "count": 1, "left": count - 2, "phase": None},
@@ -101,7 +101,7 @@ class Operator(LimitCase):
         self.assertEqual(self.json("state", "quota")["quota"], 4 << 20)
         self.lockstep("ask", "pump/1", "set")
         self.assertIn("above its quota", self.lockstep("state", "quota", "1B"))
-        self.assertIn("(code 1007)", self.lockstep("ask", "pump/2", "set", code=5))
+        self.assertEqual(self.json("ask", "pump/2", "set", code=5)["code"], OVER_QUOTA)
         self.assertIn("may now need 4.00 MiB", self.lockstep("state", "quota", "1MiB"))
         self.lockstep("ask", "pump/2", "set")
         self.lockstep("state", "limits", "--messages", "77", "--turns", "5")

@@ -395,7 +395,7 @@ class Crate(LanguageCase):
         position = node.write(b"report").position
         self.wait(lambda: f'lockstep_app_position{{type="rust"}} {position}' in metric_lines(node))
         self.wait(lambda: "machine: a zero?in a line" in node.output.read_text())
-        self.assertIn("was skipped", self.lockstep("propose", "panic", "--timeout", "60s", code=5))
+        self.assertEqual(self.json("propose", "panic", "--timeout", "60s", code=5)["outcome"], "skipped")
         self.wait(lambda: "saying: panic: on purpose" in node.output.read_text())
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")

@@ -25,7 +25,7 @@ class Links(Case):
         links.partition_both(wrong.name, other.name)
 
         def replies_disagree():
-            return any("replies to commands" in warning for warning in leader.warnings())
+            return leader.has_problem("replies_disagree", node=leader.name)
 
         leader.write(b"pid")
         until(replies_disagree, settings.timeout(30), leader.tail)

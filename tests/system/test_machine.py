@@ -661,7 +661,7 @@ class Versions(BankCase):
         self.assertRegex(canary.stdout.readline(), "^4 commands on n., 2 answered differently")
 
         for _ in range(2):  # a repetition does no harm
-            self.assertIn("active from position", self.lockstep("machine", "upgrade", self.second))
+            self.assertEqual(self.json("machine", "upgrade", self.second)["step"], "done")
         self.lockstep("propose", "transfer alice bob 30")
         self.check_replicas("2", b"30")
         for end in ("terminate", "kill", "restart_host"):

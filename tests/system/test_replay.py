@@ -208,7 +208,7 @@ class Managed(ReplayCase):
         )
 
         self.assertEqual(self.found("different", "--machine", self.version(1)), after)
-        self.assertIn("the same answers", self.replay("--machine", self.version(2)))
+        self.assertEqual(len(self.records("same", "--machine", self.version(2))), 1)
         out = self.replay("--machine", self.version(2), "--until", crash, lines=[".unskip", "? k", "= 2"])
         self.assertRegex(out, r"takes the place of version 1(.*\n)*.*add k 1\n  ran     1\n(.*\n)*  now     2\n")
 

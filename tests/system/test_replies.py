@@ -112,7 +112,8 @@ class Commands(EntityCase):
         hasty = self.command("query", query, "--timeout", "500ms")  # a slow host may not even give the first answer
         self.wait(lambda: (ended := process.run(hasty, LONG))[0] == 6 and f"lockstep query '{query}'" in ended[2])
         self.lockstep("ask", "gate/lines", "deny")
-        self.assertIn("code 7: not today", self.lockstep("query", query, code=5))
+        answer = self.json("query", query, code=5)
+        self.assertEqual((answer["code"], answer["reply"]), (7, "not today"))
 
     def test_a_key_belongs_to_one_message(self):
         self.lockstep("ask", "gate/key", "knock", "--idempotency-key", "k")

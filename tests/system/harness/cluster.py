@@ -155,8 +155,15 @@ class Node:
         """Return the row of a member in this node's overview; by default the node's own row."""
         return next(row for row in self.overview().nodes if row.name == (name or self.name))
 
+    def has_problem(self, code, **fields):
+        """Return whether the node's overview lists a problem with this code and these fields, such as level or node."""
+        return any(
+            problem.code == code and all(getattr(problem, name) == value for name, value in fields.items())
+            for problem in self.overview().problems
+        )
+
     def warnings(self):
-        """Return all that the node's overview says about problems, as one text for each problem."""
+        """Return the text, advice and command of each problem. Use has_problem() unless the wording matters."""
         return [" ".join(filter(None, (p.text, p.advice, p.command))) for p in self.overview().problems]
 
     def metrics(self):
