@@ -226,7 +226,10 @@ class Corruption(Case):
         shutil.rmtree(node.data)
         node.start()
         until(
-            lambda: "no voter" in node.tail() and f"lockstep member replace {node.name}" in node.tail(),
+            lambda: (
+                node.has_problem("not_admitted", node=node.name)
+                and f"lockstep member replace {node.name}" in node.tail()
+            ),
             settings.timeout(30),
             node.tail,
         )

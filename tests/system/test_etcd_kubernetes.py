@@ -390,7 +390,7 @@ class Kubernetes(GuideCluster):
         shutil.rmtree(lost.data)
         writer.wait_for_progress()
         lost.start()
-        until(lambda: b"no voter" in lost.output.read_bytes(), SECONDS, lost.tail)
+        until(lambda: f"lockstep member replace {lost.name} --client" in lost.output.read_text(), SECONDS, lost.tail)
         self.nodes.change("replace", lost.name)
         self.nodes.hand_over(lost)
 

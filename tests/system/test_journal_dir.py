@@ -105,7 +105,11 @@ class JournalDir(Case):
         self.assertEqual(left.read_bytes(), before)
         left.unlink()
         lost.start()
-        until(lambda: b"no voter" in lost.output.read_bytes(), settings.timeout(30), lost.tail)
+        until(
+            lambda: f"lockstep member replace {lost.name} --client" in lost.output.read_text(),
+            settings.timeout(30),
+            lost.tail,
+        )
         code, out, errors = cluster.member("replace", lost.name)
         self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         self.assertTrue((self.journals / lost.name / "journal").exists())
