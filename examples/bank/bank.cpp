@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Version 1 of bank.c in C++20. The commands, the replies and the map are the same, so each can be upgraded to the other.
+// Version 1 of bank.c in C++20. Both have the same commands, replies and map, so you can upgrade from one to the other.
 #include <charconv>
 #include <lockstep/state.h>
 #include <optional>
@@ -10,18 +10,23 @@
 namespace
 {
 
-constexpr long long amount_max = 1'000'000'000'000, balance_max = 1'000'000'000'000'000'000;
-constexpr size_t name_bytes_max = 31, line_bytes_max = 127;
+constexpr long long amount_max = 1'000'000'000'000;
+constexpr long long balance_max = 1'000'000'000'000'000'000; // adding amount_max cannot overflow
+constexpr size_t name_bytes_max = 31;
+constexpr size_t line_bytes_max = 127;
+
 enum { bad_request = 1, no_such_account, account_exists, lack_of_funds, too_much };
 
 lockstep_bytes bytes(std::string_view text)
 {
     return {text.data(), text.size()};
 }
+
 std::string_view text(lockstep_bytes bytes)
 {
     return {static_cast<const char *>(bytes.at), bytes.count};
 }
+
 std::string key(std::string_view account)
 {
     return std::string("account/").append(account);
@@ -35,13 +40,19 @@ std::optional<long long> number(std::string_view word)
     return n;
 }
 
+// Returns no words if the line is too long or contains NUL.
 std::vector<std::string_view> split(std::string_view line)
 {
     constexpr std::string_view blanks = " \t\n\v\f\r";
     std::vector<std::string_view> words;
     if (line.size() > line_bytes_max || line.find('\0') != line.npos) return words;
-    for (size_t at = 0; (at = line.find_first_not_of(blanks, at)) != line.npos; at += words.back().size())
-        words.push_back(line.substr(at, line.find_first_of(blanks, at) - at));
+
+    size_t start = line.find_first_not_of(blanks);
+    while (start != line.npos) {
+        size_t end = line.find_first_of(blanks, start);
+        words.push_back(line.substr(start, end - start));
+        start = line.find_first_not_of(blanks, end);
+    }
     return words;
 }
 
@@ -49,12 +60,13 @@ std::optional<std::string_view> balance_of(lockstep_state *state, std::string_vi
 {
     lockstep_bytes value;
     if (!lockstep_get(state, bytes(key(account)), &value)) return std::nullopt;
-    return text(value); // valid until the call returns
+    return text(value); // valid until the handler returns
 }
 
 int open_account(lockstep_state *state, std::string_view account)
 {
     if (balance_of(state, account)) return lockstep_reject(state, account_exists, "the account exists");
+
     lockstep_put(state, bytes(key(account)), bytes("0"));
     return 0;
 }
@@ -62,22 +74,25 @@ int open_account(lockstep_state *state, std::string_view account)
 int show_balance(lockstep_state *state, std::string_view account)
 {
     auto balance = balance_of(state, account);
-    return balance ? lockstep_reply(state, bytes(*balance))
-                   : lockstep_reject(state, no_such_account, "no such account");
+    if (!balance) return lockstep_reject(state, no_such_account, "no such account");
+
+    return lockstep_reply(state, bytes(*balance));
 }
 
 int add(lockstep_state *state, std::string_view account, long long amount)
 {
     auto before = balance_of(state, account);
     if (!before) return lockstep_reject(state, no_such_account, "no such account");
+
     long long balance = number(*before).value() + amount;
     if (balance < 0) return lockstep_reject(state, lack_of_funds, "lack of funds");
     if (balance > balance_max) return lockstep_reject(state, too_much, "more than an account can hold");
+
     lockstep_put(state, bytes(key(account)), bytes(std::to_string(balance)));
     return 0;
 }
 
-// This serves commands and queries alike, because lockstep refuses a query that changes the map.
+// One handler can serve both commands and queries, because lockstep rejects a query that writes to the map.
 int run(lockstep_state *state, lockstep_bytes request)
 {
     const auto words = split(text(request));
@@ -89,12 +104,14 @@ int run(lockstep_state *state, lockstep_bytes request)
     if (is("deposit", 3) && has_amount) {
         if (int code = add(state, words[1], amount)) return code;
     } else if (is("transfer", 4) && has_amount) {
+        // A command is a transaction. If the credit is rejected, lockstep rolls back the debit.
         if (int code = add(state, words[1], -amount)) return code;
-        if (int code = add(state, words[2], amount)) return code; // lockstep undoes the line above
+        if (int code = add(state, words[2], amount)) return code;
     } else if (!is("balance", 2)) {
         return lockstep_reject(state, bad_request,
                                "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT");
     }
+
     return show_balance(state, words[1]);
 }
 
@@ -102,6 +119,7 @@ int run(lockstep_state *state, lockstep_bytes request)
 int convert(lockstep_state *state, const char *from_version)
 {
     if (std::string_view(from_version) != "2") return lockstep_reject(state, bad_request, "its format is unknown");
+
     for (lockstep_range accounts = {.prefix = bytes("account/")}; lockstep_next(state, &accounts);)
         if (text(accounts.value).starts_with('-'))
             return lockstep_reject(state, lack_of_funds, "an account is overdrawn");

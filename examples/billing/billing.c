@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* billing.c - counts what customers use, and lets a worker send each of them an invoice. docs/timers-and-jobs.md is the guide.
- *   used/CUSTOMER        the units since the last invoice. A timer of the same name ends the period
- *   invoice/JOB          the receipt of the worker, or why no invoice could be sent */
+/* billing.c - meters each customer's usage, and has a worker send the invoices. See docs/timers-and-jobs.md.
+ *
+ *   used/CUSTOMER        the units since the last invoice; a timer of the same name ends the billing period
+ *   invoice/JOB          the worker's receipt, or the reason why the invoice could not be sent */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -23,6 +24,7 @@ static int billing_apply(struct lockstep_state *state, struct lockstep_bytes com
     if (sscanf(lockstep_string(state, command), "use %31s %4hu %c", customer, &units, &extra) != 2)
         return lockstep_reject(state, 1, "the command is: use CUSTOMER UNITS");
 
+    /* A customer's first usage starts the billing period. */
     struct lockstep_bytes key = lockstep_format(state, "used/%s", customer);
     if (!lockstep_timer_get(state, key, NULL))
         lockstep_timer_set(state, key, state->command->time_ns + PERIOD_NS, lockstep_text(customer));
@@ -45,11 +47,13 @@ static int billing_on_answer(struct lockstep_state *state, const struct lockstep
     return 0;
 }
 
+/* Called when the job's last attempt has failed. */
 static int billing_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
 {
-    lockstep_put(
-        state, lockstep_format(state, "invoice/%s", job->id),
-        lockstep_format(state, "%s not sent: %s", lockstep_string(state, job->request), lockstep_string(state, why)));
+    const char *request = lockstep_string(state, job->request);
+    struct lockstep_bytes note = lockstep_format(state, "%s not sent: %s", request, lockstep_string(state, why));
+
+    lockstep_put(state, lockstep_format(state, "invoice/%s", job->id), note);
     return 0;
 }
 

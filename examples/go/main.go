@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// A client of examples/tickets/tickets.c that has only generated stubs and one address. It buys each seat that standard input names.
+
+// This client of examples/tickets buys each seat named on standard input. It needs only the generated gRPC stubs and
+// the address of one node, which forwards each call to the right shard and leader.
 package main
 
 import (
@@ -18,80 +20,170 @@ import (
 	pb "lockstep/v1"
 )
 
-// pause ends the program, unless another attempt may succeed.
-func pause(err error) {
-	if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded {
-		log.Fatal(err)
-	}
-	time.Sleep(100 * time.Millisecond)
+const (
+	attemptTimeout = 10 * time.Second
+	retryDelay     = 100 * time.Millisecond
+)
+
+func isRetryable(err error) bool {
+	code := status.Code(err)
+	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }
 
-// call repeats a call until it is answered. For a job that has ended already, the response is nil.
-func call[In, Out any](method func(context.Context, In, ...grpc.CallOption) (Out, error), request In, pairs ...string) Out {
+// retry calls a unary method until it succeeds or fails permanently. The request must be safe to repeat.
+func retry[Request, Response any](
+	ctx context.Context,
+	method func(context.Context, Request, ...grpc.CallOption) (Response, error),
+	request Request,
+) (Response, error) {
 	for {
-		ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(context.Background(), pairs...), 10*time.Second)
-		response, err := method(ctx, request)
+		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		response, err := method(attempt, request)
 		cancel()
-		if _, isFinish := any(request).(*pb.FinishRequest); err == nil || (isFinish && status.Code(err) == codes.NotFound) {
-			return response
+
+		if !isRetryable(err) {
+			return response, err
 		}
-		pause(err)
+		time.Sleep(retryDelay)
+	}
+}
+
+// ask sends a message to an entity, and returns the answer as JSON.
+func ask(entities pb.EntitiesClient, address, message, fields string) string {
+	// All attempts share an idempotency key, so the message is applied once. This key is unique only because the
+	// program never sends the same message to an entity twice.
+	ctx := metadata.AppendToOutgoingContext(context.Background(), "idempotency-key", address+"/"+message)
+
+	response, err := retry(ctx, entities.Ask, &pb.AskRequest{Address: address, Message: message, Fields: fields})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return response.Answer
+}
+
+func buy(entities pb.EntitiesClient, seat string) {
+	ask(entities, "ticket/"+seat, "stock", `{"cents":1999,"hold_seconds":600}`)
+	ask(entities, "cart/"+seat, "reserve", `{"seat":"`+seat+`"}`)
+
+	// The cart defers this reply until the worker has charged the card.
+	receipt := ask(entities, "cart/"+seat, "pay", `{"card":"4242"}`)
+	fmt.Println("bought", seat, receipt)
+}
+
+// watchTickets prints every change of a ticket. It closes started once the watch is established.
+func watchTickets(entities pb.EntitiesClient, started chan<- struct{}, onSold func()) {
+	bookmark := ""
+
+	readStream := func() error {
+		request := &pb.WatchEntitiesRequest{Address: "ticket", Bookmark: bookmark}
+		stream, err := entities.Watch(context.Background(), request)
+		if err != nil {
+			return err
+		}
+
+		for {
+			change, err := stream.Recv()
+			if err != nil {
+				return err
+			}
+
+			if bookmark == "" {
+				close(started)
+			}
+			bookmark = change.Bookmark
+
+			// A response without an entity only advances the bookmark.
+			if change.Entity == nil {
+				continue
+			}
+			fmt.Println("changed", change.Entity.Address, change.Entity.Phase)
+			if change.Entity.Phase == "sold" {
+				onSold()
+			}
+		}
+	}
+
+	// Each new stream resumes from the last bookmark, so no change is lost or repeated.
+	for {
+		if err := readStream(); !isRetryable(err) {
+			log.Fatal(err)
+		}
+		time.Sleep(retryDelay)
+	}
+}
+
+// processPayments is the worker for the queue "payments".
+func processPayments(jobs pb.JobsClient) {
+	ctx := context.Background()
+
+	for {
+		taken, err := retry(ctx, jobs.Take, &pb.TakeRequest{Queue: "payments", Count: 16, LeaseMs: 2000})
+		if err != nil {
+			log.Fatal(err)
+		}
+
+		for _, job := range taken.Jobs {
+			// A job can be delivered twice, so a real worker gives job.Id to the payment service as an idempotency key.
+			fmt.Println("charged", job.Origin, job.Id)
+
+			// NotFound means that the job is already finished, for example by an attempt whose response was lost.
+			answer := &pb.FinishRequest{Id: job.Id, Message: "charged", Fields: `{"payment":1}`}
+			_, err := retry(ctx, jobs.Finish, answer)
+			if err != nil && status.Code(err) != codes.NotFound {
+				log.Fatal(err)
+			}
+		}
+	}
+}
+
+func listTickets(entities pb.EntitiesClient) {
+	request := &pb.ListRequest{Type: "ticket", By: "key"}
+
+	for {
+		page, err := retry(context.Background(), entities.List, request)
+		if err != nil {
+			log.Fatal(err)
+		}
+		for _, ticket := range page.Entities {
+			fmt.Println("listed", ticket.Address, ticket.Phase)
+		}
+
+		// Any page may be empty, so only a missing page token marks the end.
+		if page.Next == "" {
+			return
+		}
+		request.Page = page.Next
 	}
 }
 
 func main() {
+	if len(os.Args) != 2 {
+		log.Fatal("usage: buy HOST:PORT < SEATS")
+	}
+
 	connection, err := grpc.Dial(os.Args[1], grpc.WithInsecure())
 	if err != nil {
 		log.Fatal(err)
 	}
-	entities, jobs := pb.NewEntitiesClient(connection), pb.NewJobsClient(connection)
-	watching, unsold := make(chan bool), sync.WaitGroup{}
-	go func() { // Watch all tickets. After a failure, go on from the last bookmark.
-		for request := (&pb.WatchEntitiesRequest{Address: "ticket"}); ; {
-			stream, err := entities.Watch(context.Background(), request)
-			for change := new(pb.WatchEntitiesResponse); err == nil; {
-				if err = stream.RecvMsg(change); err == nil {
-					if request.Bookmark == "" {
-						close(watching)
-					}
-					if request.Bookmark = change.Bookmark; change.Entity != nil {
-						fmt.Println("changed", change.Entity.Address, change.Entity.Phase)
-					}
-					if change.Entity.GetPhase() == "sold" {
-						unsold.Done()
-					}
-				}
-			}
-			pause(err)
-		}
-	}()
-	go func() { // Work off the payments. A job can come twice, so a real worker gives job.Id to the payment service.
-		for {
-			for _, job := range call(jobs.Take, &pb.TakeRequest{Queue: "payments", Count: 16, LeaseMs: 2000}).Jobs {
-				fmt.Println("charged", job.Origin, job.Id)
-				call(jobs.Finish, &pb.FinishRequest{Id: job.Id, Message: "charged", Fields: `{"payment":1}`})
-			}
-		}
-	}()
-	ask := func(address, message, fields string) string { // The key makes all attempts one command.
-		return call(entities.Ask, &pb.AskRequest{Address: address, Message: message, Fields: fields}, "idempotency-key", address+"/"+message).Answer
+	entities := pb.NewEntitiesClient(connection)
+	go processPayments(pb.NewJobsClient(connection))
+
+	// A watch shows only later changes, so it must be established before the first purchase.
+	var pending sync.WaitGroup
+	started := make(chan struct{})
+	go watchTickets(entities, started, pending.Done)
+	<-started
+
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
+		seat := lines.Text()
+		pending.Add(2) // one for the receipt, and one for the sale to appear in the watch
+		go func() {
+			defer pending.Done()
+			buy(entities, seat)
+		}()
 	}
-	<-watching
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		unsold.Add(2) // for the buyer and for the watch
-		go func(seat string) {
-			ask("ticket/"+seat, "stock", `{"cents":1999,"hold_seconds":600}`)
-			ask("cart/"+seat, "reserve", `{"seat":"`+seat+`"}`)
-			fmt.Println("bought", seat, ask("cart/"+seat, "pay", `{"card":"4242"}`)) // the reply is deferred until the worker has finished
-			unsold.Done()
-		}(lines.Text())
-	}
-	unsold.Wait()
-	for request, more := (&pb.ListRequest{Type: "ticket", By: "key"}), true; more; more = request.Page != "" {
-		page := call(entities.List, request)
-		for _, ticket := range page.Entities {
-			fmt.Println("listed", ticket.Address, ticket.Phase)
-		}
-		request.Page = page.Next
-	}
+
+	pending.Wait()
+	listTickets(entities)
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! seat.rs - a seat is held for a guest, and is free again unless the guest buys the seat within 10 minutes.
+//! seat.rs - a seat is held for a guest, and is released unless the guest buys it within 10 minutes.
 #![no_std]
 
 use core::time::Duration;
@@ -30,19 +30,17 @@ fn buy(turn: &Turn, seat: &mut Seat, buy: &Buy) -> Outcome {
     if buy.guest != seat.guest {
         return turn.refuse(1, format_args!("it is held for {}", seat.guest));
     }
-    turn.job(
-        "printer",
-        Ticket {
-            text: Text::new(format_args!("seat {} for {}", turn.this.key(), seat.guest)),
-        },
-    );
-    turn.answer(Receipt {
-        cents_each: seat.cents / buy.instalments,
-    }); // a bug to try: 0 instalments
+
+    let text = Text::new(format_args!("seat {} for {}", turn.this.key(), seat.guest));
+    turn.job("printer", Ticket { text });
+
+    // A deliberate bug: try 0 instalments, and see that the sandbox fails only that message.
+    let cents_each = seat.cents / buy.instalments;
+    turn.answer(Receipt { cents_each });
     Ok(())
 }
 
-// Nobody could buy during an outage of the cluster, so the guest has the whole time again after one.
+// Nobody can buy during a cluster outage, so the hold period restarts after one.
 fn release(turn: &Turn, _: &mut Seat, _: &()) -> Outcome {
     let end_ns = turn.resumed_ns + HOLD.as_nanos() as u64;
     if turn.time_ns >= end_ns {

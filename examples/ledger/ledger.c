@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ledger.c - accounts that move cents to each other, and may be in debt. The machine has a bug, which docs/finding-a-bug.md finds.
- * The key of an account is its name, and the value is its balance in decimal digits. */
+/* ledger.c - accounts that transfer cents, and may be in debt. It has a deliberate bug for docs/finding-a-bug.md.
+ * The map's keys are account names, and its values are balances as decimal text. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -31,13 +31,16 @@ static int ledger_query(struct lockstep_state *state, struct lockstep_bytes name
     return lockstep_printf(state, "%ld", ledger_balance(state, lockstep_string(state, name)));
 }
 
+/* A transfer neither creates nor destroys money, so all balances must add up to zero. */
 static int ledger_invariant(struct lockstep_state *state)
 {
     long sum = 0;
     for (struct lockstep_range all = {0}; lockstep_next(state, &all);)
         sum += strtol(lockstep_string(state, all.value), NULL, 10);
     if (sum == 0) return 0;
-    return lockstep_reject(state, 1, lockstep_string(state, lockstep_format(state, "the balances add up to %ld", sum)));
+
+    struct lockstep_bytes why = lockstep_format(state, "the balances add up to %ld", sum);
+    return lockstep_reject(state, 1, lockstep_string(state, why));
 }
 
 LOCKSTEP_MANAGED("ledger", "1", .apply = ledger_apply, .query = ledger_query, .invariant = ledger_invariant);

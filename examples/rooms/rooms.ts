@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// Meeting rooms. No two bookings of a room overlap, a series is booked whole or not at all, and each booking gets a reminder.
+// A state machine for booking meeting rooms. Bookings of a room never overlap, a weekly series is booked atomically,
+// and each booking gets a reminder.
 import { command, query, queue, refuse, table, timer } from 'lockstep-machine';
 import * as z from 'zod';
 
-const MINUTE = 60_000,
-  WEEK = 7 * 24 * 60 * MINUTE;
+const MINUTE = 60_000;
+const WEEK = 7 * 24 * 60 * MINUTE;
+const MINUTES_PER_DAY = 24 * 60;
+
 const Name = z.string().trim().min(1).max(40);
 const Series = z.object({
   room: Name,
   user: Name,
   from: z.coerce.date<Date | string>(),
-  minutes: z
-    .int()
-    .min(1)
-    .max(24 * 60),
+  minutes: z.int().min(1).max(MINUTES_PER_DAY),
   weeks: z.int().min(1).max(52),
 });
 
@@ -28,20 +28,29 @@ export interface Booking {
 
 export const bookings = table<Booking>().index('room', 'from').index('to');
 
-export const book = command(Series, ({ room, user, from: first, minutes, weeks }) =>
-  Array.from({ length: weeks }, (_, week) => {
-    const from = new Date(+first + week * WEEK),
-      to = new Date(+from + minutes * MINUTE);
+export const book = command(Series, ({ room, user, from: first, minutes, weeks }) => {
+  const series: Booking[] = [];
+
+  for (let week = 0; week < weeks; week++) {
+    const from = new Date(first.getTime() + week * WEEK);
+    const to = new Date(from.getTime() + minutes * MINUTE);
+
+    // Existing bookings never overlap, so it is enough to check the last one that starts before `to`.
+    // A command is a transaction: refuse() also rolls back the earlier weeks.
     const [other] = bookings.list({ where: { room }, orderBy: 'from', to, reverse: true, limit: 1 });
-    if (other && other.to > from) refuse(`${other.user} has ${room} in week ${week + 1}`); // undoes the earlier weeks, too
+    if (other && other.to > from) refuse(`${other.user} has ${room} in week ${week + 1}`);
+
     const booking = bookings.put({ id: bookings.nextId(), room, user, from, to });
-    remind.set(booking.id, +from - 10 * MINUTE);
-    return booking;
-  }),
-);
+    remind.set(booking.id, from.getTime() - 10 * MINUTE);
+    series.push(booking);
+  }
+
+  return series;
+});
 
 export const cancel = command(z.object({ id: z.int(), user: Name }), ({ id, user }) => {
   if (bookings.get(id)?.user !== user) refuse('you have no such booking');
+
   bookings.delete(id);
   remind.cancel(id);
 });
@@ -53,8 +62,10 @@ export const remind = timer((id: number) => {
   mail.add({ id, to: user, text: `Your meeting in ${room} begins at ${from.toISOString()}.` });
 });
 
+// A state machine cannot do I/O. The worker in server.ts sends the mail.
 export const mail = queue<{ id: number; to: string; text: string }>({
   onAnswer({ id }) {
+    // The booking may have been cancelled while the mail was being sent.
     const booking = bookings.get(id);
     if (booking) bookings.put({ ...booking, isReminded: true });
   },
@@ -63,8 +74,10 @@ export const mail = queue<{ id: number; to: string; text: string }>({
 // Tests check this after every command.
 export function invariant() {
   const ends = new Map<string, Date>();
+
   for (const { room, from, to } of bookings.scan({ orderBy: 'to' })) {
-    if (from < (ends.get(room) ?? from)) throw new Error(`two bookings of ${room} overlap`);
+    const previousEnd = ends.get(room);
+    if (previousEnd && from < previousEnd) throw new Error(`two bookings of ${room} overlap`);
     ends.set(room, to);
   }
 }

@@ -8,7 +8,7 @@ const loader = require('@grpc/proto-loader');
 
 const { Bank } = grpc.loadPackageDefinition(loader.loadSync(`${__dirname}/bank.proto`, { longs: String })).bank.v1;
 
-// gRPC itself takes any node that answers, and repeats a call that ends with UNAVAILABLE.
+// gRPC picks any reachable node, and retries a call that fails with UNAVAILABLE.
 function connect(endpoints) {
   const options = { 'grpc.service_config': JSON.stringify(require('./retries.json')) };
   return new Bank(`ipv4:${endpoints}`, grpc.credentials.createInsecure(), options);

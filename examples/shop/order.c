@@ -32,8 +32,11 @@ static int order_place(struct lockstep_turn *turn, void *record, const void *mes
     struct order *order = record;
     const struct place *place = message;
     if (place->cents == 0) return lockstep_refuse(turn, 1, "an order needs a price");
+
     order->customer = place->customer;
     order->cents = place->cents;
+
+    /* A handler cannot do I/O. A worker takes this job, and answers with `charged` or `declined`. */
     LOCKSTEP_JOB(turn, "payments", charge, .cents = order->cents);
     return 0;
 }
@@ -42,23 +45,27 @@ static int order_refund(struct lockstep_turn *turn, void *record, const void *me
 {
     const struct order *order = record;
     (void)message;
+
     LOCKSTEP_JOB(turn, "payments", refund, .payment = order->payment);
     return 0;
 }
 
-/* A payment that comes too late is given back. */
+/* The order may have been cancelled while the worker was charging. Such a late payment is refunded. */
 static int order_charged(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct order *order = record;
     const struct charged *charged = message;
+
     order->payment = charged->payment;
-    return turn->phase == CANCELLED ? order_refund(turn, order, NULL) : 0;
+    if (turn->phase == CANCELLED) return order_refund(turn, order, NULL);
+    return 0;
 }
 
 static int order_ship(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct order *order = record;
     (void)message;
+
     LOCKSTEP_TELL(turn, "customer", order->customer, bought, .cents = order->cents);
     return 0;
 }
@@ -92,6 +99,7 @@ static int customer_bought(struct lockstep_turn *turn, void *record, const void 
     struct customer *customer = record;
     const struct bought *bought = message;
     if (bought->cents > UINT64_MAX - customer->cents) return lockstep_fail(turn, "the sum is too large");
+
     customer->orders++;
     customer->cents += bought->cents;
     return 0;
@@ -105,7 +113,7 @@ static const struct lockstep_behaviour customer = {
     .record = &customer_layout,
     .phases = customer_phases,
     .rules = customer_rules,
-    .on_fault = LOCKSTEP_STOP, /* a sum that misses an order is wrong, so a person has to look */
+    .on_fault = LOCKSTEP_STOP, /* a total that misses an order is wrong, so stop until an operator intervenes */
 };
 
 LOCKSTEP_ENTITIES("shop", "1", &order, &customer);

@@ -10,10 +10,12 @@ import lockstep
 
 
 def pay(job: lockstep.Job) -> lockstep.Answer:
-    """After an exception the job is tried again later."""
+    """Process one job. If this raises an exception, the job is retried later."""
+    # The ledger simulates a payment service. If a job runs twice, the link exists, and the first payment is reused.
     os.makedirs("ledger", exist_ok=True)
-    with contextlib.suppress(FileExistsError):  # this stands for a payment service; see README.md
+    with contextlib.suppress(FileExistsError):
         os.symlink(str(random.randrange(1, 10**9)), f"ledger/{job.id}")
+
     payment = int(os.readlink(f"ledger/{job.id}"))
     print(job.address, job.message, payment, flush=True)
     return ("charged", {"payment": payment}) if job.message == "charge" else None

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Stand-ins for two services outside the cluster. Real services would keep these facts on their own disks.
+// Simulations of two external services. Real ones would store this state durably.
 import { randomInt } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -9,6 +9,8 @@ export const bank = {
     await sleep(1000);
     if (!/^(\d ?){16}$/.test(card)) return { why: 'a card number has 16 digits' };
     if (card.endsWith('0002')) return { why: 'the bank has declined this card' };
+
+    // A repeated key charges nothing, and returns the first payment.
     if (!this.payments.has(idempotencyKey)) this.payments.set(idempotencyKey, { payment: randomInt(1e5, 1e6), cents });
     return this.payments.get(idempotencyKey);
   },
@@ -19,8 +21,11 @@ export const printer = {
   printed: new Map(),
   async print(token, idempotencyKey, seat) {
     await sleep(20);
+
+    // Fencing: a lower token comes from a worker that has lost the lock.
     if (token < this.highestToken)
       throw new Error(`the printer has seen the token ${this.highestToken}, and refuses ${token}`);
+
     this.highestToken = token;
     this.printed.set(idempotencyKey, seat);
   },

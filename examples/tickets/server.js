@@ -1,20 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-// The web service. It keeps no state, so any number of copies may run, and each may die at any time.
+// The web service. It is stateless: you can run any number of copies, and kill them at any time.
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { Client, Invalid, OutcomeUnknown, Refused, Unavailable } from 'lockstep-client';
 
+const BODY_BYTES_MAX = 1000;
+
 const endpoints = (process.env.LOCKSTEP_ENDPOINTS ?? '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403').split(',');
 const client = new Client(endpoints);
 const page = readFileSync(new URL('page.html', import.meta.url));
 
-// Reserve, pay or cancel. The reply may need a ticket's answer, the bank's answer and a new leader; ask() waits for all of them.
+// Reserves, pays or cancels. The reply may depend on a ticket, the bank or a leader election; ask() waits for them all.
 async function tellCart(request, visitor, message) {
-  if (!(request.headers['content-length'] <= 1000)) throw new Invalid('the body needs a length of at most 1,000 bytes');
+  const length = Number(request.headers['content-length'] ?? Infinity);
+  if (length > BODY_BYTES_MAX) throw new Invalid(`Content-Length is required, and must be at most ${BODY_BYTES_MAX}`);
+
   const fields = await json(request).catch(() => {
-    throw new Invalid('the body is no JSON');
+    throw new Invalid('the body is not valid JSON');
   });
+
+  // The browser chooses the idempotency key, so its retries are safe even if they reach another copy of this service.
   const { answer } = await client.ask(`cart/${visitor}`, message, fields, {
     idempotencyKey: request.headers['idempotency-key'],
   });
@@ -23,40 +29,60 @@ async function tellCart(request, visitor, message) {
 
 // Server-sent events: all seats and the visitor's cart as they are now, and then each change.
 async function sendEvents(response, visitor) {
-  const left = new AbortController(),
-    { signal } = left;
-  response.on('close', () => left.abort()).setHeader('content-type', 'text/event-stream');
+  const disconnected = new AbortController();
+  const { signal } = disconnected;
+  response.on('close', () => disconnected.abort());
+  response.setHeader('content-type', 'text/event-stream');
+
+  // Waiting for each write lets a slow browser slow down the watch, instead of filling this process's memory.
   const send = (event, data) =>
     new Promise((sent) => response.write(`event: ${event}\ndata: ${toJson(data)}\n\n`, sent));
 
   const sendSeat = ({ key, phase, record }) =>
     send('seat', { seat: key, phase, cents: record.cents, token: record.token, isMine: record.visitor === visitor });
+
   async function sendSeats() {
-    const changes = await client.watch('ticket', { signal }); // before the list, so that no change is missed
+    // Open the watch before listing, so that no change is missed in between.
+    const changes = await client.watch('ticket', { signal });
     for await (const ticket of client.list('ticket', { signal })) await sendSeat(ticket);
     for await (const ticket of changes) await sendSeat(ticket);
   }
+
   async function sendCart() {
-    for await (const { phase, record, timerNs } of await client.watch(`cart/${visitor}`, { signal })) {
-      await send('cart', { phase, items: record.items, leftMs: timerNs && Number(timerNs / 1000000n) - Date.now() });
+    // A watch of a single entity begins with its current state.
+    const changes = await client.watch(`cart/${visitor}`, { signal });
+    for await (const { phase, record, timerNs } of changes) {
+      const leftMs = timerNs && Number(timerNs / 1_000_000n) - Date.now();
+      await send('cart', { phase, items: record.items, leftMs });
     }
   }
+
   await Promise.all([sendSeats(), sendCart()]);
 }
 
-// Each node says what it is. Only the demonstration needs this: the client finds the leader by itself.
+async function fetchStatus(endpoint) {
+  const response = await fetch(`http://${endpoint}/status.json`, { signal: AbortSignal.timeout(1000) });
+  return response.json();
+}
+
+// Asks each node for its role. Only the demo's display needs this: the client finds the leader automatically.
 async function describeCluster() {
-  const ask = async (endpoint) =>
-    (await fetch(`http://${endpoint}/status.json`, { signal: AbortSignal.timeout(1000) })).json();
-  const views = await Promise.all(endpoints.map((endpoint) => ask(endpoint).catch(() => null)));
-  const roleOf = (name) =>
-    views.find((view) => view?.node === name)?.nodes.find((node) => node.name === name)?.role ?? 'down';
-  return views.find(Boolean)?.nodes.map(({ name }) => ({ name, role: roleOf(name) })) ?? [];
+  const answers = await Promise.all(endpoints.map((endpoint) => fetchStatus(endpoint).catch(() => null)));
+  const views = answers.filter((view) => view !== null);
+  if (views.length === 0) return [];
+
+  return views[0].nodes.map(({ name }) => {
+    const ownView = views.find((view) => view.node === name);
+    const self = ownView?.nodes.find((node) => node.name === name);
+    return { name, role: self?.role ?? 'down' };
+  });
 }
 
 const toJson = (value) => JSON.stringify(value, (_, item) => (typeof item === 'bigint' ? String(item) : item));
 const reply = (response, status, value) =>
   response.writeHead(status, { 'content-type': 'application/json' }).end(toJson(value));
+
+// The page retries after 503 and 504.
 const statuses = new Map([
   [Invalid, 400],
   [Refused, 409],
@@ -66,6 +92,7 @@ const statuses = new Map([
 
 async function route(request, response) {
   const [, visitor, action] = request.url.match(/^\/carts\/(\w{1,32})\/(events|reserve|pay|cancel)$/) ?? [];
+
   switch (`${request.method} ${action ?? request.url}`) {
     case 'GET /':
       return response.setHeader('content-type', 'text/html; charset=utf-8').end(page);
@@ -82,17 +109,17 @@ async function route(request, response) {
   }
 }
 
-const server = createServer((request, response) =>
-  route(request, response).catch((error) => {
-    if (response.hasHeader('content-type'))
-      response.destroy(); // the browser opens the events again
-    else
-      reply(response, statuses.get(error.constructor) ?? 500, {
-        code: error.code,
-        reason: error.reason ?? error.message,
-      });
-  }),
-);
+function replyWithError(response, error) {
+  // An event stream can no longer change its status. Close it, and the browser reconnects.
+  if (response.hasHeader('content-type')) return response.destroy();
+
+  const status = statuses.get(error.constructor) ?? 500;
+  return reply(response, status, { code: error.code, reason: error.reason ?? error.message });
+}
+
+const server = createServer((request, response) => {
+  route(request, response).catch((error) => replyWithError(response, error));
+});
 server.listen(process.env.PORT ?? 3000, '127.0.0.1', () =>
   console.log(`The shop is open: http://127.0.0.1:${server.address().port}/`),
 );

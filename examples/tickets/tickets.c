@@ -7,7 +7,7 @@
 #include <lockstep/entity.h>
 #include <string.h>
 
-enum { CART_SEATS_MAX = 4, WAITERS_MAX = 100 };
+enum { CART_SEATS_MAX = 4, WAITERS_MAX = 100, PRICE_CENTS_MAX = 1000000 };
 enum { TAKEN = 1, NO_SUCH_SEAT, CART_IS_FULL, DECLINED, NOT_THE_HOLDER, TOO_MANY_WAITERS, INVALID };
 
 /* clang-format off */
@@ -56,42 +56,54 @@ static const char *const ticket_phases[] = {"unlisted", "free", "held", "sold", 
 
 static int ticket_stock(struct lockstep_turn *turn, void *record, const void *message)
 {
+    struct ticket *ticket = record;
     const struct stock *stock = message;
-    if (stock->cents > 1000000) return lockstep_refuse(turn, INVALID, "a ticket costs 10,000.00 at most");
-    *(struct ticket *)record = (struct ticket){.cents = stock->cents, .hold_seconds = stock->hold_seconds};
+    if (stock->cents > PRICE_CENTS_MAX) return lockstep_refuse(turn, INVALID, "a ticket costs 10,000.00 at most");
+
+    *ticket = (struct ticket){.cents = stock->cents, .hold_seconds = stock->hold_seconds};
     return 0;
 }
 
-/* A refused message goes back to the cart, with the code. */
+/* If this handler rejects the message, lockstep returns it to the cart with the code: see cart_not_held(). */
 static int ticket_hold(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct ticket *ticket = record;
     const struct hold *hold = message;
-    if (turn->phase != FREE) return turn->phase == UNLISTED ? NO_SUCH_SEAT : TAKEN;
+
+    if (turn->phase == UNLISTED) return NO_SUCH_SEAT;
+    if (turn->phase != FREE) return TAKEN;
     if (strlen(turn->sender.text) >= sizeof ticket->visitor) return INVALID;
+
     strcpy(ticket->visitor, turn->sender.text);
-    LOCKSTEP_TELL(turn, "cart", turn->sender.text, held, hold->reply, ticket->cents, ticket->hold_seconds);
+    LOCKSTEP_TELL(turn, "cart", turn->sender.text, held, .reply = hold->reply, .cents = ticket->cents,
+                  .hold_seconds = ticket->hold_seconds);
     return 0;
 }
 
 static int ticket_free(struct lockstep_turn *turn, void *record, const void *message)
 {
+    struct ticket *ticket = record;
     (void)turn, (void)message;
-    ((struct ticket *)record)->visitor[0] = 0;
+
+    ticket->visitor[0] = '\0';
     return 0;
 }
 
 static int ticket_sell(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)record, (void)message;
+
     LOCKSTEP_JOB(turn, "printing", print, 0);
     return 0;
 }
 
 static int ticket_done(struct lockstep_turn *turn, void *record, const void *message)
 {
+    struct ticket *ticket = record;
+    const struct printed *printed = message;
     (void)turn;
-    ((struct ticket *)record)->token = ((const struct printed *)message)->token;
+
+    ticket->token = printed->token;
     return 0;
 }
 
@@ -135,11 +147,13 @@ static int cart_total(struct lockstep_turn *turn, void *record, const void *mess
     return 0;
 }
 
-/* Only the ticket knows whether it is free. So the reply's number travels there and back. */
+/* Only the ticket knows whether it is free. So the cart defers its reply, and sends the reply's number to the
+ * ticket, which passes it back. */
 static int cart_reserve(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct reserve *reserve = message;
     (void)record;
+
     if (reserve->seat[0] == 0) return lockstep_refuse(turn, NO_SUCH_SEAT, "there is no such seat");
     LOCKSTEP_TELL(turn, "ticket", reserve->seat, hold, .reply = lockstep_defer(turn, LOCKSTEP_SECONDS(30)));
     return 0;
@@ -149,26 +163,33 @@ static int cart_not_held(struct lockstep_turn *turn, void *record, const void *m
 {
     const struct hold *hold = message;
     (void)record;
+
     lockstep_refuse_deferred(turn, hold->reply, turn->code == TAKEN ? TAKEN : NO_SUCH_SEAT,
                              turn->code == TAKEN ? "somebody else has this seat" : "there is no such seat");
     return 0;
 }
 
-/* The first ticket starts the reservation's timer. */
+/* A ticket confirms that it is now held for this cart. */
 static int cart_held(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct cart *cart = record;
     const struct held *held = message;
+
+    /* The cart may be full, or may have started to pay while the message was in flight. Then it releases the ticket. */
     if (turn->phase == PAYING || cart->items.count == CART_SEATS_MAX) {
         LOCKSTEP_TELL(turn, "ticket", turn->sender.text, unhold, 0);
         lockstep_refuse_deferred(turn, held->reply, CART_IS_FULL, "the cart takes no more tickets");
         return 0;
     }
+
     struct item *item = &cart->items.items[cart->items.count++];
     strcpy(item->seat, turn->sender.text);
     item->cents = held->cents;
+
+    /* Only the first ticket starts the timer, so adding tickets does not extend a reservation. */
     lockstep_become(turn, HOLDING);
     if (turn->phase == EMPTY) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_SECONDS(held->hold_seconds));
+
     struct bill bill = cart_bill(cart);
     lockstep_answer_deferred(turn, held->reply, &bill_layout, &bill);
     return 0;
@@ -179,6 +200,7 @@ static int cart_empty(struct lockstep_turn *turn, struct cart *cart, const struc
 {
     for (uint32_t i = 0; i < cart->items.count; i++)
         lockstep_tell(turn, lockstep_address_text("ticket", cart->items.items[i].seat), message, NULL);
+
     *cart = (struct cart){0};
     return 0;
 }
@@ -193,9 +215,12 @@ static int cart_cancel(struct lockstep_turn *turn, void *record, const void *mes
 static int cart_pay(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct cart *cart = record;
+    const struct pay *pay = message;
+
     struct charge charge = {.cents = cart_bill(cart).cents};
-    strcpy(charge.card, ((const struct pay *)message)->card);
+    strcpy(charge.card, pay->card);
     lockstep_turn_job(turn, "payments", &charge_layout, &charge);
+
     cart->reply = lockstep_defer(turn, LOCKSTEP_HOURS(2));
     return 0;
 }
@@ -207,12 +232,14 @@ static int cart_charged(struct lockstep_turn *turn, void *record, const void *me
     return cart_empty(turn, cart, &sell_layout);
 }
 
-/* The visitor gets a minute to try another card. A job that has failed in all its attempts is different: one attempt
- * may have charged the card. So no rule takes that job back, and the cart waits for `lockstep jobs --retry`. */
+/* The visitor gets a minute to try another card. A job that has exhausted its attempts is different, because one of
+ * them may have charged the card. So no rule handles that failure, and the cart waits for `lockstep jobs --retry`. */
 static int cart_declined(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct cart *cart = record;
-    lockstep_refuse_deferred(turn, cart->reply, DECLINED, ((const struct declined *)message)->why);
+    const struct declined *declined = message;
+
+    lockstep_refuse_deferred(turn, cart->reply, DECLINED, declined->why);
     cart->reply = 0;
     return 0;
 }
@@ -234,8 +261,8 @@ static const struct lockstep_rule cart_rules[] = {
 };
 /* clang-format on */
 
-/* For `lockstep machine test`: each seat in a cart is held for that cart, so no seat is in two carts. Once all messages have
- * arrived, no further seat is held. */
+/* For `lockstep machine test`: each seat in a cart is held for that cart, so no seat is in two carts. Once all
+ * messages have been delivered, no other seat is held. */
 static int cart_invariant(struct lockstep_view *view)
 {
     struct lockstep_entity seat;
@@ -261,8 +288,10 @@ static const struct lockstep_behaviour cart = {.size = sizeof cart,
                                                .rules = cart_rules,
                                                .invariant = cart_invariant};
 
-/* --- lock/NAME: a lease with a fencing token. Each grant has a higher token, so the guarded device can refuse a holder
- * whose lease has ended. Source: Kleppmann, "How to do distributed locking" (2016). --- */
+/* --- lock/NAME --- */
+
+/* The lock is a lease with a fencing token. Each grant has a higher token, so the guarded device can reject a holder
+ * after its lease has expired. Source: Kleppmann, "How to do distributed locking" (2016). */
 
 #define LEASE_NS LOCKSTEP_SECONDS(10)
 #define WAIT_NS  LOCKSTEP_MINUTES(1)
@@ -270,14 +299,17 @@ static const struct lockstep_behaviour cart = {.size = sizeof cart,
 enum { OPEN, LOCKED };
 static const char *const lock_phases[] = {"open", "locked", NULL};
 
-/* Grant the lock to the first client that still waits. */
+/* Grant the lock to the first client that has not timed out. */
 static int lock_pass_on(struct lockstep_turn *turn, struct lock *lock)
 {
     while (lock->waiters.count > 0) {
         struct waiter first = lock->waiters.items[0];
-        memmove(lock->waiters.items, lock->waiters.items + 1, --lock->waiters.count * sizeof first);
+        lock->waiters.count--;
+        memmove(lock->waiters.items, lock->waiters.items + 1, lock->waiters.count * sizeof first);
         if (first.until_ns < turn->time_ns) continue;
-        LOCKSTEP_ANSWER_DEFERRED(turn, first.reply, grant, .token = ++lock->token);
+
+        lock->token++;
+        LOCKSTEP_ANSWER_DEFERRED(turn, first.reply, grant, .token = lock->token);
         lockstep_become(turn, LOCKED);
         lockstep_timer_at(turn, turn->time_ns + LEASE_NS);
         break;
@@ -289,27 +321,37 @@ static int lock_acquire(struct lockstep_turn *turn, void *record, const void *me
 {
     struct lock *lock = record;
     (void)message;
+
     if (lock->waiters.count == WAITERS_MAX) return lockstep_refuse(turn, TOO_MANY_WAITERS, "too many clients wait");
-    lock->waiters.items[lock->waiters.count++] =
-        (struct waiter){lockstep_defer(turn, WAIT_NS), turn->time_ns + WAIT_NS};
-    return turn->phase == OPEN ? lock_pass_on(turn, lock) : 0;
+
+    /* Every client joins the queue, even if the lock is open, so that only one function grants the lock. */
+    struct waiter waiter = {.reply = lockstep_defer(turn, WAIT_NS), .until_ns = turn->time_ns + WAIT_NS};
+    lock->waiters.items[lock->waiters.count++] = waiter;
+
+    if (turn->phase == OPEN) return lock_pass_on(turn, lock);
+    return 0;
 }
 
 static int lock_release(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct lock *lock = record;
-    if (((const struct release *)message)->token != lock->token)
+    const struct release *release = message;
+
+    if (release->token != lock->token)
         return lockstep_refuse(turn, NOT_THE_HOLDER, "the lease of this token has ended");
     return lock_pass_on(turn, lock);
 }
 
-/* After an outage, the holder gets its whole lease again. */
+/* The holder cannot release the lock during a cluster outage, so the lease restarts after one. */
 static int lock_expire(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)message;
-    if (turn->resumed_ns + LEASE_NS <= turn->time_ns) return lock_pass_on(turn, record);
+
+    uint64_t earliest_expiry_ns = turn->resumed_ns + LEASE_NS;
+    if (earliest_expiry_ns <= turn->time_ns) return lock_pass_on(turn, record);
+
     lockstep_become(turn, LOCKED);
-    lockstep_timer_at(turn, turn->resumed_ns + LEASE_NS);
+    lockstep_timer_at(turn, earliest_expiry_ns);
     return 0;
 }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Version 1 of bank.c in Rust. The commands, the replies and the map are the same, so each can be upgraded to the other.
+//! Version 1 of bank.c in Rust. Both have the same commands, replies and map, so you can upgrade between them.
 #![forbid(unsafe_code)]
 
 use lockstep_state::{Refusal, Result, State, View};
@@ -25,8 +25,9 @@ fn apply(state: &State, command: &[u8]) -> Result {
             show_balance(state, account)
         }
         [b"transfer", from, to, n] => {
+            // A command is a transaction. If the credit is rejected, lockstep rolls back the debit.
             add(state, from, -amount(n)?)?;
-            add(state, to, amount(n)?)?; // lockstep undoes a refused command, so `from` has its money back
+            add(state, to, amount(n)?)?;
             show_balance(state, from)
         }
         _ => query(state, command),
@@ -45,11 +46,9 @@ fn convert(state: &State, from_version: &str) -> Result {
     if from_version != "2" {
         return Err(Refusal::new(BAD_REQUEST, "its format is unknown"));
     }
-    if state
-        .pairs()
-        .prefix("account/")
-        .any(|(_, balance)| balance.starts_with(b"-"))
-    {
+
+    let mut accounts = state.pairs().prefix("account/");
+    if accounts.any(|(_, balance)| balance.starts_with(b"-")) {
         return Err(Refusal::new(LACK_OF_FUNDS, "an account is overdrawn"));
     }
     Ok(())
@@ -59,6 +58,7 @@ fn open(state: &State, account: &[u8]) -> Result {
     if state.get(key(account)).is_some() {
         return Err(Refusal::new(ACCOUNT_EXISTS, "the account exists"));
     }
+
     state.put(key(account), "0");
     Ok(())
 }
@@ -71,6 +71,7 @@ fn add(state: &State, account: &[u8], amount: i64) -> Result {
     if balance > BALANCE_MAX {
         return Err(Refusal::new(TOO_MUCH, "more than an account can hold"));
     }
+
     state.put(key(account), balance.to_string());
     Ok(())
 }
@@ -94,6 +95,7 @@ fn words(line: &[u8]) -> Result<Vec<&[u8]>> {
     if line.len() > LINE_BYTES_MAX || line.contains(&0) {
         return Err(usage());
     }
+
     Ok(line
         .split(|byte| b" \t\n\x0b\x0c\r".contains(byte))
         .filter(|word| !word.is_empty())
@@ -101,6 +103,7 @@ fn words(line: &[u8]) -> Result<Vec<&[u8]>> {
 }
 
 fn amount(word: &[u8]) -> Result<i64> {
+    // parse() accepts a leading plus sign, which bank.c rejects.
     number(word)
         .filter(|n| word[0] != b'+' && (1..=AMOUNT_MAX).contains(n))
         .ok_or_else(usage)
