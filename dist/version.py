@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""The one version of all that this tree ships.
+"""Reads or sets the version number that all released artifacts share.
 
 version.py           prints the version, and fails unless every file has the same
 version.py VERSION   writes a version into every file: 0.3.0 for a release, and 0.4.0-dev in the commit after it
@@ -11,7 +11,7 @@ import re
 import sys
 
 TREE = pathlib.Path(__file__).resolve().parent.parent
-# The text before each place that has the version.
+# For each file, a pattern for the text that precedes the version.
 PLACES = {
     "meson.build": r"^  version: '",
     "dist/chart/Chart.yaml": r"^(?:version|appVersion): ",
@@ -26,25 +26,26 @@ VERSION = r"\d+\.\d\d?\.\d+(?:-dev)?"
 
 
 def read():
-    found = {
-        name: set(re.findall(f"{before}({VERSION})", (TREE / name).read_text(), re.M))
-        for name, before in PLACES.items()
-    }
-    if any(len(versions) != 1 or versions != found["meson.build"] for versions in found.values()):
-        sys.exit(
-            "the versions differ; run dist/version.py VERSION\n"
-            + "\n".join(f"  {name}: {' '.join(found[name])}" for name in found)
-        )
-    return found["meson.build"].pop()
+    found = {}
+    for name, prefix in PLACES.items():
+        text = (TREE / name).read_text()
+        found[name] = set(re.findall(f"{prefix}({VERSION})", text, re.M))
+
+    expected = found["meson.build"]
+    if len(expected) != 1 or any(versions != expected for versions in found.values()):
+        listing = "\n".join(f"  {name}: {' '.join(versions)}" for name, versions in found.items())
+        sys.exit(f"the versions differ; run dist/version.py VERSION\n{listing}")
+    return expected.pop()
 
 
 def write(version):
     if not re.fullmatch(VERSION, version):
-        sys.exit(f"'{version}' is no version; write 0.3.0 or 0.3.0-dev")
-    for name, before in PLACES.items():
-        (TREE / name).write_text(
-            re.sub(f"({before}){VERSION}", rf"\g<1>{version}", (TREE / name).read_text(), flags=re.M)
-        )
+        sys.exit(f"'{version}' is not a valid version; use the form 0.3.0 or 0.3.0-dev")
+
+    for name, prefix in PLACES.items():
+        file = TREE / name
+        updated = re.sub(f"({prefix}){VERSION}", rf"\g<1>{version}", file.read_text(), flags=re.M)
+        file.write_text(updated)
 
 
 if __name__ == "__main__":
