@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# lockstep: every external dependency is found here, once; each folder below makes one library and one dep_<folder>.
+# All external dependencies are resolved here. Each subdirectory defines one library, and a dep_<directory> for it.
 project(
   'lockstep',
   'c',
@@ -38,7 +38,7 @@ add_project_arguments(
   ), # check's macros expand to ", ##__VA_ARGS__"
   language: 'c',
 )
-add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c') # else x86 prefetches only to read
+add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c') # enables write prefetches on x86
 add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp')
 
 inc = include_directories('.', 'sdk/include')
@@ -78,13 +78,14 @@ if not dep_llhttp.found() # some distributions have only the generated sources, 
 endif
 dep_protobuf_c = dependency('libprotobuf-c', version: '>=1.4', include_type: 'system')
 dep_protobuf = dependency('protobuf', version: '>=3.21', include_type: 'system')
-dep_isal = dependency('libisal', include_type: 'system', required: false) # not on every machine; else a table
+dep_isal = dependency('libisal', include_type: 'system', required: false) # optional, for faster checksums
 dep_xxhash = dependency('libxxhash', include_type: 'system')
 dep_zstd = dependency('libzstd', version: '>=1.5', include_type: 'system')
 dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
-# Machines in TypeScript get these static libraries into their files. The program only carries them.
+
+# TypeScript plugins are linked with these static libraries. The binary only embeds them for `machine build`.
 quickjs_archive = run_command(cc.cmd_array(), '-print-file-name=quickjs/libquickjs.a', check: false).stdout().strip()
 musl_name = host_machine.cpu_family() + '-linux-musl/libc.a'
 musl_archive = run_command(cc.cmd_array(), '-print-file-name=' + musl_name, check: false).stdout().strip()
@@ -127,8 +128,8 @@ subdir('sdk')
 subdir('kit')
 subdir('cli')
 
-# The machines that are shipped, beside the program: build/kv.so. Their files are listed in statemachine/machines. They
-# see the public headers and their own folder alone, and are compiled as a user's machine is.
+# The bundled state machines, next to the binary: build/kv.so. statemachine/machines lists their sources. They are
+# compiled like a user's plugin, and see only the public headers and their own directory.
 foreach name, sources : machine_sources
   machine = shared_module(
     name,
@@ -142,7 +143,7 @@ foreach name, sources : machine_sources
   set_variable('machine_' + name.underscorify(), machine)
 endforeach
 
-# The program loads this module at the first call with JSON (proto/transcode.h), from its own folder or the installed one.
+# The binary loads this module on the first JSON call (proto/transcode.h), from its own directory or the installed one.
 transcode_module = shared_module(
   'lockstep-transcode',
   name_prefix: '',
@@ -152,7 +153,7 @@ transcode_module = shared_module(
   install_dir: transcode_directory,
 )
 
-# The program is at the top of the build folder: build/lockstep. Its files are listed in cli/meson.build.
+# Defined here so that the binary is at the top of the build directory. cli/meson.build lists its sources.
 if cli_sources.length() > 0
   lockstep_exe = executable('lockstep', cli_sources, dependencies: dep_cli, install: true, export_dynamic: false)
 endif
@@ -165,7 +166,7 @@ lockstep_demo = executable(
   dependencies: dep_cli,
 )
 
-# The program writes its own manual.
+# The manual pages are generated from the binary's help texts.
 if writes_manuals
   foreach page, section : {'lockstep': '1', 'lockstep.toml': '5'}
     custom_target(

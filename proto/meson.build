@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# The .proto files become protobuf-c code for the cold messages, and one descriptor set for server reflection. Both are
-# made in the build folder and never committed. protoc is given each file's own folder, so that its output has no path.
+# The build generates three things from the .proto files: field tables for the frequent messages (api/), protobuf-c
+# code for the others, and a descriptor set for server reflection.
 
 api_protos = files(
   'lockstep/v1/lockstep.proto',
@@ -118,7 +118,7 @@ dep_http = declare_dependency(
   link_with: static_library('http', 'http/http1.c', dependencies: [dep_base, dep_llhttp], include_directories: inc),
 )
 
-# A program in C lacks the sanitizers' checks for C++, and ASan needs libstdc++ from the start to follow exceptions.
+# A C executable lacks the sanitizers' C++ runtime checks, and ASan must load libstdc++ at startup to track exceptions.
 lib_transcode = static_library(
   'transcode',
   'transcode.cc',

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# What a machine's author needs: the headers, the runtimes, and the flags to compile with.
+# The SDK for writing a state machine: the headers, the runtimes, and the compiler flags.
 subdir('include')
 
 runtime_objects = []

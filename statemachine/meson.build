@@ -1,14 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
 
-# A struct may have another struct as an unnamed member, as in runtime/background/background.h and server/node/common/common.h.
+# These flags let a struct embed another as an unnamed member, as in runtime/background/background.h and
+# server/node/common/common.h.
 embedding_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
 
 subdir('records')
 subdir('runtime/background')
 subdir('runtime/entities')
 subdir('runtime/managed')
-# sdk/ makes the runtimes of machines from this library. The server uses only records/.
+# sdk/ builds the state machine runtimes from this library. The server uses only records/.
 lib_runtime = static_library(
   'runtime',
   'runtime/hash.c',
@@ -18,7 +19,11 @@ lib_runtime = static_library(
   records_sources,
   entities_sources,
   managed_sources,
-  c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'] + embedding_args,
+  c_args: [
+    '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
+    '-DXXH_NAMESPACE=runtime_',
+    '-ffunction-sections',
+  ] + embedding_args,
   gnu_symbol_visibility: 'hidden',
   include_directories: inc,
   dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)],

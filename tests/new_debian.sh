@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
-# new_debian.sh RELEASE COMMAND - runs a shell command as a new user would: in a minimal Debian of that release (bookworm,
-# trixie), as an ordinary user with sudo, in a copy of this tree. Needs root. The new root is removed afterwards.
+# new_debian.sh RELEASE COMMAND - runs a shell command as a new user would: in a minimal Debian of that release
+# (bookworm, trixie), as an ordinary user with sudo, in a copy of this tree. Needs root. The new root is removed
+# afterwards.
 set -euo pipefail
 release=$1 command=$2
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

@@ -28,7 +28,7 @@ dep_client = declare_dependency(
   dependencies: [dep_base, dep_proto, dep_threads],
 )
 
-# For users: one shared library with base/ and proto/ inside. It exports the functions of client.h alone.
+# The installed client is one shared library that includes base/ and proto/. It exports only the functions of client.h.
 lib_client_shared = shared_library(
   'lockstep-client',
   link_whole: lib_client,

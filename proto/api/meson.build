@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The runtimes of machines contain this library, so it needs nothing but base/.
+# This library is linked into users' plugins as part of the runtime, so it may depend only on base/.
 pb_messages = custom_target(
   input: ['generate.py', api_descriptors],
   output: ['pb_messages.h', 'pb_tables.h'],

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# These files are embedded in the program, and compiled by `lockstep machine build`.
+# These files are embedded in the binary, and compiled by `lockstep machine build`.
 sandbox_files = files(
   'bridge.c',
   '../build.sh',

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# These files are embedded in the program: the package for `machine new`, and the others for `machine build`.
+# These files are embedded in the binary: the package for `machine new`, and the others for `machine build`.
 typescript_package = []
 foreach name : [
   'package.json',

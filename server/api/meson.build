@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The client port, against node.h alone.
+# The API server on the client port. It reaches the node through node.h.
 page_source = custom_target(
   'page_source',
   input: ['../../proto/embed.py', 'monitoring/page.html'],

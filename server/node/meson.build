@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 
-# The node alone, without loop, threads or sockets: what the simulator runs too.
+# The node has no event loop, threads or sockets of its own, so the simulator can run the same code.
 lib_node = static_library(
   'node',
   'common/common.c',

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-# One target a parser: tests/fuzz/fuzz_<name>.c with LLVMFuzzerTestOneInput. Built twice: as a normal test that runs the
-# files of corpus/<name>/ and mutations of them from a fixed seed, or (-Dfuzz=true, clang) with libFuzzer.
+# Each parser has a target fuzz_<name>.c with LLVMFuzzerTestOneInput. Normally it is built as a test that runs the
+# files of corpus/<name>/, and mutations of them from a fixed seed. With -Dfuzz=true and clang, it is linked with
+# libFuzzer.
 fuzz_targets = {
   'config': [dep_base],
   'entry': [dep_proto],
@@ -38,7 +39,7 @@ fuzz_link_args = {
   'tail': ['-Wl,--wrap=client_now_ns'],
 }
 
-# These targets reserve so much, anew for each input, that filling it with a pattern would be most of the time.
+# These targets allocate so much for each input that filling the memory with a pattern would dominate their run time.
 # An input of tail or observer costs many system calls, so these two run all their mutations only with LOCKSTEP_FULL.
 fuzz_env = {
   'entity_text': {'MALLOC_PERTURB_': '0'},
@@ -51,7 +52,7 @@ fuzz_env = {
   'observer': {'MALLOC_PERTURB_': '165', 'LOCKSTEP_SHORT': '1'},
 }
 
-# An input of these targets is a long run, so they get only one in so many mutations.
+# Each input of these targets runs for a long time, so their number of mutations is divided by the given factor.
 fuzz_thinning = {
   'entity_methods': '80',
   'entity_state': '2',

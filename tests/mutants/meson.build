@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-if get_option('b_sanitize') == 'none' # the other builds lack some of the finders
+if get_option('b_sanitize') == 'none' # sanitizer builds omit some of the tests that detect mutants
   test(
     'mutants_apply',
     python3,

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-# In a program with this dependency, a second thread is a failure. TSan finds no race there, so its build omits the program.
+# A test with this dependency fails if it starts a second thread. It cannot have data races, so TSan builds omit it.
 dep_one_thread = threads_alone ? disabler() : declare_dependency(
   link_whole: static_library('one_thread', 'one_thread.c'),
 )
 # lld links a large test much faster, but cannot do gcc's link-time optimisation.
 quick_link = get_option('b_lto') ? [] : cc.get_supported_link_arguments('-fuse-ld=lld')
-# A test spends its time in the product, so its own source is not worth the optimiser's time. check puts an assertion into a
-# string after its macros are expanded, and those of pb.h are long.
+# Tests spend their time in the product, so their own sources are not optimised. check turns each assertion into a
+# string after macro expansion, and the macros of pb.h make those strings very long.
 dep_unit_threads = declare_dependency(
   include_directories: inc,
   dependencies: [dep_check, dep_threads],
@@ -22,7 +22,7 @@ dep_fault_filter = declare_dependency(
   dependencies: dep_transport,
   link_with: static_library('fault_filter', 'fault_filter.c', dependencies: dep_transport, include_directories: inc),
 )
-# The program with a fault filter before its peer port. Only the link differs.
+# The lockstep binary with fault injection on its peer port. Only the link step differs.
 lockstep_faults = executable(
   'lockstep-faults',
   'fault_program.c',
@@ -40,7 +40,7 @@ dep_certificates = declare_dependency(
   dependencies: dep_proto,
   link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc),
 )
-# A machine without a runner around it, and kv not as a plugin but linked in.
+# Calls a state machine directly, without a runner. kv is linked in instead of loaded as a plugin.
 dep_kv_inside = declare_dependency(
   include_directories: inc,
   dependencies: dep_statemachine,

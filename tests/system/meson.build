@@ -20,7 +20,7 @@ system_stubs = custom_target(
   build_by_default: true,
 )
 
-# name: the file test_FILE.py, and its classes; none = all
+# Each entry is NAME: [FILE, CLASS...], and runs those classes of test_FILE.py, or all of them if none is listed.
 system_tests = {
   'access': ['access'],
   'backtraces': ['backtraces'],
@@ -169,7 +169,7 @@ longest_tests = [
   'shards_tickets',
 ]
 sanitized_tests = {
-  # Each parser of the program gets input, and each kind of machine runs until its node ends in order.
+  # These tests feed every parser, and run each kind of state machine until its node shuts down cleanly.
   'address,undefined': [
     'backups',
     'calls',
@@ -197,7 +197,7 @@ sanitized_tests = {
     'typescript_engine',
     'watch',
   ],
-  # Each thread of a node and of its machine has work, also while the node starts and ends.
+  # These tests exercise every thread of a node and its state machine, including during startup and shutdown.
   'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],
 }
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# In tests/unit/<folder>/meson.build, one line a test:
+# Declare each test in tests/unit/<directory>/meson.build, like this:
 #   test('raft_log', executable('test_raft_log', 'test_log.c', dependencies: [dep_raft, dep_unit]),
 #     suite: 'unit', env: test_env, timeout: 120)
 foreach folder : ['base', 'proto', 'storage', 'transport', 'statemachine', 'entities', 'server', 'client', 'cli']

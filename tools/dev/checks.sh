@@ -40,7 +40,7 @@ check_with() {
     if type -P "$1" >/dev/null; then check "${@:2}"; else skip "$2" "$1 is not installed"; fi
 }
 
-# suites DIRECTORY JOBS [OPTION...]: runs and counts meson's tests in DIRECTORY, and prints the end of each failed test's output
+# suites DIRECTORY JOBS [OPTION...]: runs and counts meson's tests, and shows the end of each failure's output
 suites() {
     local directory=$1 jobs=$2 results=$1/meson-logs/testlog-timed.json
     local status=0 failed_before=${#failures[@]} result name ms reason

@@ -94,7 +94,7 @@ clang_format() {
 
 # format_c [FORMATTER]
 format_c() {
-    sources '*.[ch]' '*.cc' |
+    sources '*.[ch]' '*.cc' '*.[ch]pp' |
         on_files -P "$processors" -n 100 "${1:-$(clang_format)}" --Werror "$(by_mode --dry-run -i)"
 }
 

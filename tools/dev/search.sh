@@ -1,25 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
 # The commands that search for bugs: fuzzers, the simulator, model checkers, power cuts and mutants.
 
+# fuzz [TARGET] [SECONDS]
 fuzz() {
     local wanted=${1:-} seconds=${2:-10} found=0 status=0 program name
     if [[ $wanted =~ ^[0-9]+$ ]]; then seconds=$wanted wanted=; fi
     [[ $seconds =~ ^[0-9]+$ ]] || die "fuzz: '$seconds' is not a number of seconds; run ./dev help"
+
     ensure build test sanitize
-    step "build the fuzz targets" make build/fuzz clang -Dtests=enabled -Dfuzz=true -Db_sanitize=address,undefined -Db_lundef=false \
+    step "build the fuzz targets" make build/fuzz clang -Dtests=enabled -Dfuzz=true \
+        -Db_sanitize=address,undefined -Db_lundef=false \
         '-Dc_args=-fno-sanitize-recover=all -fsanitize=fuzzer-no-link'
+
     for program in build/fuzz/tests/fuzz/fuzz_*; do
         if [ ! -f "$program" ]; then continue; fi # the directories of object files have such names too
         name=${program##*/fuzz_}
         if [ -n "$wanted" ] && [ "$name" != "$wanted" ]; then continue; fi
         found=$((found + 1))
+
         mkdir -p "build/fuzz/corpus/$name" build/fuzz/findings
         say "fuzz $name for $seconds s; the corpus is kept in build/fuzz/corpus/$name"
         local corpora=("build/fuzz/corpus/$name")
         if [ -d "tests/fuzz/corpus/$name" ]; then corpora+=("tests/fuzz/corpus/$name"); fi
-        "${no_aslr[@]}" "$program" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 -verbosity=0 \
+        "${no_aslr[@]}" "$program" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 \
+            -print_final_stats=1 -verbosity=0 \
             -artifact_prefix="build/fuzz/findings/$name-" "${corpora[@]}" || status=1
     done
+
     [ "$found" -gt 0 ] || die "fuzz: no target '$wanted'; they are tests/fuzz/fuzz_NAME.c"
     [ "$status" -eq 0 ] || say "the failing inputs are in build/fuzz/findings/"
     return "$status"

@@ -17,7 +17,7 @@ step_line() {
     printf '%-9s %2d:%02d  %s' "$1" $((elapsed / 60)) $((elapsed % 60)) "$2"
 }
 
-# show_progress NAME START LOG: redraws the step's line with the latest "done/total" of ninja or meson, until it is killed
+# show_progress NAME START LOG: redraws the step's line with the latest "done/total" of ninja or meson, until killed
 show_progress() {
     local count
     trap 'exit 0' TERM
@@ -30,7 +30,7 @@ show_progress() {
     done 2>/dev/null
 }
 
-# logged NAME COMMAND...: runs the command without input, prints one line for it, and sets $log to the file with its output
+# logged NAME COMMAND...: runs the command without input, prints one line for it, and sets $log to its log file
 logged() {
     local name=$1 start=$SECONDS status=0 state=ok progress=''
     local words=${name//[^[:alnum:]]/ } file_name

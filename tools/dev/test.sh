@@ -30,8 +30,9 @@ test_sanitized() {
     local -x LOCKSTEP_SHORT=1 ASAN_OPTIONS=halt_on_error=1:abort_on_error=1:detect_leaks=1
     local -x UBSAN_OPTIONS=halt_on_error=1:abort_on_error=1:print_stacktrace=1
     local -x TSAN_OPTIONS=halt_on_error=1:abort_on_error=1:second_deadlock_stack=1
-    check "$1: clang" make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
-        '-Dc_args=-fno-sanitize-recover=all -g1' || return
+
+    check "$1: clang" make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" \
+        -Db_lundef=false '-Dc_args=-fno-sanitize-recover=all -g1' || return
     suites "$1" $((jobs + 1)) "${@:4}"
 }
 
@@ -43,7 +44,8 @@ test_all() {
     test_system
     check "build/O2: gcc" compile_optimised cost kit/sim/lockstep-sim && suites build/O2 1 cost
     test_sanitized build/asan address,undefined 1 --no-suite slow --no-suite explore &&
-        check "sim: the same runs with gcc and clang" "${no_aslr[@]}" tests/model/sim/same.sh 6 build build/O2 build/asan
+        check "sim: the same runs with gcc and clang" \
+            "${no_aslr[@]}" tests/model/sim/same.sh 6 build build/O2 build/asan
     test_sanitized build/tsan thread 0
 }
 

@@ -86,7 +86,8 @@ long_etcd() {
     check "import from etcd 3.5" system_python tests/system/test_etcd_import.py Import
     check "export to etcd 3.5" system_python tests/system/test_etcd_export.py
     check "the benchmark of etcd's troubles, briefly" system_python tests/system/test_etcd_import.py Troubles
-    check "the benchmarks of docs/performance.md, briefly" system_python tests/system/test_etcd_import.py PerformancePage
+    check "the benchmarks of docs/performance.md, briefly" \
+        system_python tests/system/test_etcd_import.py PerformancePage
 }
 
 long_programs() {

@@ -46,7 +46,7 @@ foreach plant : ['doorbell-before-publish', 'flag-after-look']
   )
 endforeach
 
-# A model of X5. The same run shows that each weaker form of the rule is broken.
+# A model of the decision to skip a command (X5). The same run shows that each weaker form of the rule is unsafe.
 skip_exe = executable('skip', 'skip.c', 'intern.c', dependencies: dep_base)
 if get_option('b_sanitize') == 'none' # the model runs no code of the product
   test(

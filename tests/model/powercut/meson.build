@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# Power cuts on real files. The recorder is preloaded and sees the system calls of program and libraries; it is never instrumented.
+# Power cuts on real files. The recorder is preloaded, so it sees the system calls of both the binary and its
+# libraries. It is never built with sanitizers.
 recorder = shared_module(
   'recorder',
   'recorder.c',

@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 dep_rig = declare_dependency(
   dependencies: [dep_statemachine, dep_direct, dep_shards],
-  link_with: static_library('shards_rig', 'purses.c', 'rig.c', dependencies: [dep_statemachine, dep_direct, dep_shards]),
+  link_with: static_library(
+    'shards_rig',
+    'purses.c',
+    'rig.c',
+    dependencies: [dep_statemachine, dep_direct, dep_shards],
+  ),
 )
 foreach name : ['rules', 'simulation']
   test(

@@ -15,7 +15,7 @@ test(
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
 )
-# A plain machine; kv is a managed one.
+# A plain state machine, because kv covers only the managed kind.
 test(
   'sim_counter',
   find_program('short.sh'),
@@ -24,7 +24,7 @@ test(
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
 )
-# Machines in two versions, with the number of their seeds.
+# State machines that have two versions, each with its number of seeds.
 foreach name, seeds : {'accounts': '16', 'locks': '8'}
   builds = []
   foreach version : ['1', '2']
@@ -53,7 +53,7 @@ test(
   env: test_env + cpu_limit['60s'],
   timeout: blocked_timeout,
 )
-# Clocks beyond what leases bear, which has to be found.
+# The simulator must detect a violation when clocks drift more than leases tolerate.
 test(
   'sim_lease',
   executable('test_sim_lease', 'test_lease.c', dependencies: [dep_simulator, dep_one_thread]),
@@ -62,7 +62,7 @@ test(
   env: cpu_limit['120s'],
   timeout: blocked_timeout,
 )
-# Machines with a mistake, which has to be found.
+# The simulator must detect the deliberate bugs in these state machines.
 foreach name : ['borders', 'forgets']
   test(
     'sim_finds_' + name,

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
-# kubernetes_host.sh HOME ADDRESS GATEWAY CONTROLLERS IMAGE... - a host of kubernetes.py. It is process 1 of new namespaces.
+# kubernetes_host.sh HOME ADDRESS GATEWAY CONTROLLERS IMAGE... - a host of kubernetes.py. It is process 1 of new
+# namespaces.
 set -eu
 home=$1 address=$2 gateway=$3 controllers=$4
 shift 4
@@ -20,11 +21,14 @@ if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
     sed 's/\w\+/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
 else
     mount -t tmpfs none /sys/fs/cgroup
-    for name in $controllers; do mount --mkdir -t cgroup -o "${name/systemd/none,name=systemd}" none "/sys/fs/cgroup/$name"; done
+    for name in $controllers; do
+        mount --mkdir -t cgroup -o "${name/systemd/none,name=systemd}" none "/sys/fs/cgroup/$name"
+    done
 fi
 
 # A kubelet sets these for the whole computer, so it gets files in their place.
-for setting in kernel/panic kernel/panic_on_oops kernel/keys/root_maxbytes kernel/keys/root_maxkeys vm/overcommit_memory vm/panic_on_oom; do
+for setting in kernel/panic kernel/panic_on_oops kernel/keys/root_maxbytes kernel/keys/root_maxkeys \
+    vm/overcommit_memory vm/panic_on_oom; do
     cat "/proc/sys/$setting" >"/run/${setting##*/}"
     mount --bind "/run/${setting##*/}" "/proc/sys/$setting"
 done

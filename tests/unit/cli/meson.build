@@ -7,7 +7,7 @@ foreach name : ['entity_text', 'output']
     env: test_env,
   )
 endforeach
-# Under TSan the default map of 1 TiB finds no place wherever the kernel puts the libraries low.
+# Under TSan, the default 1 TiB map does not fit if the kernel loads the libraries at low addresses.
 program_env = test_env + {'LOCKSTEP_TESTING_MAP': '16GiB', 'LOCKSTEP_BUILD': meson.project_build_root()}
 test(
   'cli_program',

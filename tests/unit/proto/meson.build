@@ -102,7 +102,11 @@ test(
 )
 test(
   'proto_ring_stress',
-  executable('test_proto_ring_stress', 'test_ring_stress.c', dependencies: [dep_storage, dep_entries, dep_unit_threads]),
+  executable(
+    'test_proto_ring_stress',
+    'test_ring_stress.c',
+    dependencies: [dep_storage, dep_entries, dep_unit_threads],
+  ),
   suite: 'unit',
   env: test_env,
   timeout: 120,

@@ -4,18 +4,34 @@
 
 #include <vector>
 
-struct toy { bool is_new; double weight; }; LOCKSTEP_LAYOUT(toy, is_new, weight);
-struct child { LOCKSTEP_LIST(int16_t, 2) list; LOCKSTEP_LIST(toy, 3) toys; };
+struct toy {
+    bool is_new;
+    double weight;
+};
+LOCKSTEP_LAYOUT(toy, is_new, weight);
+struct child {
+    LOCKSTEP_LIST(int16_t, 2) list;
+    LOCKSTEP_LIST(toy, 3) toys;
+};
 LOCKSTEP_LAYOUT(child, LIST(list), STRUCT_LIST(toys, toy));
-struct poke { uint8_t at; };       LOCKSTEP_LAYOUT(poke, REQUIRED(at));
+struct poke {
+    uint8_t at;
+};
+LOCKSTEP_LAYOUT(poke, REQUIRED(at));
 LOCKSTEP_LAYOUT_EMPTY(wake);
 
 static const std::vector<int16_t> prices = {-5, -7};
 
 /* These two operators have the same name in WebAssembly's text format. */
 struct rack {
-    [[gnu::noinline]] int operator()(int at) const { return at + 1; }
-    [[gnu::noinline]] int operator[](int at) const { return at - 1; }
+    [[gnu::noinline]] int operator()(int at) const
+    {
+        return at + 1;
+    }
+    [[gnu::noinline]] int operator[](int at) const
+    {
+        return at - 1;
+    }
 };
 
 static int child_poke(lockstep_turn *turn, void *record, const void *message)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# build/tests/unit/scenario/scenario --rewrite tests/unit/scenario/*.txt writes what happens now; review it as a diff.
+# To update the transcripts, run build/tests/unit/scenario/scenario --rewrite tests/unit/scenario/*.txt, and review the
+# diff.
 dep_show = declare_dependency(
   include_directories: inc,
   dependencies: [dep_raft, dep_one_thread],
