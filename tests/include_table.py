@@ -387,6 +387,8 @@ WORDINGS = {
     ".md": re.compile(r"\*\*([A-Z]{1,2}\d+)( [^*]+)?\*\*|^\| (T\d+) \| \w"),
     ".c": re.compile(r"^ \* ([A-Z]{1,2}\d+)( +\w+(?:-\w+)+): "),
 }
+# The Markdown formatter may break a line between a label and its short name.
+WRAPPED_LABEL = re.compile(r"(\*\*[A-Z]{1,2}\d+)\n *([\w-]+\*\*)")
 RULE = re.compile(r"^- \*\*([A-Z]{1,2}\d+) [^*]+\*\*(.*\n(?:  .*\n)*)", re.MULTILINE)
 RULE_WORDS_MAX = 60
 USER_FILES = re.compile(r"(docs|dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
@@ -399,7 +401,8 @@ def rule_labels(files):
     places = {}
     for path, text in texts.items():
         wording = WORDINGS.get(".c" if path.endswith(".h") else os.path.splitext(path)[1])
-        for number, line in enumerate(text.splitlines() if wording else [], 1):
+        unwrapped = WRAPPED_LABEL.sub(r"\1 \2\n", text) if path.endswith(".md") else text
+        for number, line in enumerate(unwrapped.splitlines() if wording else [], 1):
             for match in wording.finditer(line):
                 label = match[1] or match[3]
                 if match[1] and not match[2]:

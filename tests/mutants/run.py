@@ -20,6 +20,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from concurrent import futures
 
@@ -234,9 +235,9 @@ def record(mutants, findings, summary):
     ]
     table = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |\n" for row in rows]
     text = "".join(README.read_text(encoding="utf-8").partition("## What was found\n")[:2])
+    note = textwrap.fill(f"`./dev mutants --record` writes this section from one whole run: {summary}.", 120)
     README.write_text(
-        f"{text}`./dev mutants --record` writes this section from one whole run: {summary}.\n\n"
-        f"| mutant | what it does wrong | rule | found by |\n|---|---|---|---|\n{''.join(table)}",
+        f"{text}\n{note}\n\n| mutant | what it does wrong | rule | found by |\n|---|---|---|---|\n{''.join(table)}",
         encoding="utf-8",
     )
 

@@ -317,7 +317,7 @@ class TypeScript(GuideCase):
             ["node", "--import", "tsx", "app.ts"], settings.timeout(60), self.environment, folder
         )
         self.assertEqual((code, out.splitlines()), (0, re.findall(r"console\.log.*; // (.*)", app)), errors)
-        (call,) = re.findall(r"In Python, that is `(.*?)`", (settings.SOURCE / self.document).read_text())
+        (call,) = re.findall(r"In\s+Python,\s+that\s+is\s+`(.*?)`", (settings.SOURCE / self.document).read_text())
         code, out, errors = process.run(
             [sys.executable, "-c", f"import json, lockstep\nwith lockstep.Client() as client: print({call}['id'])"],
             settings.timeout(60),

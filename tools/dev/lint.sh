@@ -104,7 +104,9 @@ format_python() { python_files | on_files "$conda_bin/ruff" format "$(by_mode --
 
 lint_python() { python_files | on_files "$conda_bin/ruff" check --output-format concise; }
 
-prettier() { on_files "$npm_prefix/node_modules/.bin/prettier" --log-level warn "$(by_mode --check --write)" "$@"; }
+prettier() {
+    on_files "$npm_prefix/node_modules/.bin/prettier" --log-level warn "$(by_mode --check --write)" "$@"
+}
 
 format_javascript() { javascript_files | prettier; }
 

@@ -14,9 +14,27 @@ function preserveTables(node, text) {
   return node;
 }
 
+// `./dev bench` rewrites the text between these markers, and its output must pass the format check as it is.
+function preserveBenchmarks(root, text) {
+  for (const match of text.matchAll(/^<!-- bench: \w+ -->$.*?^<!-- bench: end -->$/gms)) {
+    const endOffset = match.index + match[0].length;
+    const inside = root.children.filter(
+      ({ position }) => position.start.offset >= match.index && position.start.offset < endOffset,
+    );
+    if (inside.length === 0) continue; // the markers are in a code block
+
+    const position = { start: inside[0].position.start, end: inside.at(-1).position.end };
+    root.children.splice(root.children.indexOf(inside[0]), inside.length, { type: 'html', value: match[0], position });
+  }
+}
+
 export const parsers = {
   markdown: {
     ...builtin.markdown,
-    parse: async (text, options) => preserveTables(await builtin.markdown.parse(text, options), text),
+    async parse(text, options) {
+      const root = await builtin.markdown.parse(text, options);
+      preserveBenchmarks(root, text);
+      return preserveTables(root, text);
+    },
   },
 };

@@ -4,8 +4,8 @@
 import readline from 'node:readline';
 import puppeteer from 'puppeteer-core';
 
-const WIDE = 1120,
-  NARROW = 390;
+const WIDE = 1120;
+const NARROW = 390;
 const [executablePath, userDataDir] = process.argv.slice(2);
 const browser = await puppeteer.launch({
   executablePath,
@@ -89,8 +89,8 @@ function overflowing() {
 
 // Runs in the page. The boxes and labels of the diagram of phases that cover another, or are smaller than their text.
 function colliding() {
-  const groups = [...document.querySelectorAll('.phase, .arrow')],
-    frameOf = (group) => group.querySelector('rect').getBBox();
+  const groups = [...document.querySelectorAll('.phase, .arrow')];
+  const frameOf = (group) => group.querySelector('rect').getBBox();
   const meet = (a, b) => a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height && b.y < a.y + a.height;
   return groups
     .filter(
@@ -104,7 +104,8 @@ function colliding() {
 const resize = (width) => page.setViewport({ width, height: 800 });
 
 const actions = {
-  // With an answer, the page gets that object instead of the node's status.json. With a denial, /v1/ refuses with that body.
+  // With an answer, the page gets that object instead of the node's status.json. With a denial, /v1/ refuses with that
+  // body.
   async open(url, answer = null, denial = null) {
     await page?.close();
     page = await openTab(new URL(url).origin, answer, denial);

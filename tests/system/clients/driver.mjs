@@ -5,8 +5,8 @@ import readline from 'node:readline';
 import { Client, Worker } from 'lockstep-client';
 import wire from '../../../clients/node/lib/wire.js';
 
-const named = new Map(),
-  workers = [];
+const named = new Map();
+const workers = [];
 const ms = (seconds) => (seconds == null ? undefined : Math.round(1000 * seconds));
 const options = (request) => ({ timeoutMs: ms(request.timeout), idempotencyKey: request.idempotency_key });
 const entity = (found) =>
@@ -60,8 +60,8 @@ const operations = {
   },
   unwatch: ({ watch }) => watch.watch.close(),
   work({ client, name, queue, concurrency, lease }) {
-    const running = new Map(),
-      begun = new EventEmitter();
+    const running = new Map();
+    const begun = new EventEmitter();
     const worker = new Worker(
       client,
       queue,

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// survive.js ENDPOINT... - holds a lock, a lease and a watch with the npm package etcd3. It prints "ok" when it has them,
-// and again for each line of standard input, after it has checked that all three still work.
+// survive.js ENDPOINT... - holds a lock, a lease and a watch with the npm package etcd3. It prints "ok" when it has
+// them, and again for each line of standard input, after it has checked that all three still work.
 import assert from 'node:assert/strict';
 import readline from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';

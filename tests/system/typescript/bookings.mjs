@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// bookings.mjs SYSTEM ADDRESS ROOMS CLIENTS SECONDS - for the benchmark: each client books an hour in a random room, again and again.
-// With 0 clients, gives each room 100 bookings instead, because PostgreSQL's transactions conflict whenever they meet in a page of an index.
-// Prints the figures as JSON. PostgreSQL does what `book` of examples/rooms does: it looks for an overlap, and stores a booking and a reminder.
+// bookings.mjs SYSTEM ADDRESS ROOMS CLIENTS SECONDS - for the benchmark: each client books an hour in a random room,
+// again and again. With 0 clients, gives each room 100 bookings instead, because PostgreSQL's transactions conflict
+// whenever they meet in a page of an index. Prints the figures as JSON. PostgreSQL does what `book` of examples/rooms
+// does: it looks for an overlap, and stores a booking and a reminder.
 import { Client, Machine, Refused } from 'lockstep-client';
 import pg from 'pg';
 
-const [system, address, ...numbers] = process.argv.slice(2),
-  [rooms, clients, seconds] = numbers.map(Number);
-const HOUR = 3_600_000,
-  FIRST = Date.UTC(2100, 0),
-  WARM_UP_MS = 1000;
+const [system, address, ...numbers] = process.argv.slice(2);
+const [rooms, clients, seconds] = numbers.map(Number);
+const HOUR = 3_600_000;
+const FIRST = Date.UTC(2100, 0);
+const WARM_UP_MS = 1000;
 
 const FIND = 'SELECT ends > $2 AS overlaps FROM bookings WHERE room = $1 AND begins < $3 ORDER BY begins DESC LIMIT 1';
 const INSERT = `WITH booking AS (INSERT INTO bookings (room, begins, ends, person) VALUES ($1, $2, $3, 'ada') RETURNING *),
@@ -81,11 +82,11 @@ async function open() {
 }
 
 if (clients === 0) await prepare().then(() => process.exit());
-const bookers = await open(),
-  begin = performance.now() + WARM_UP_MS,
-  end = begin + 1000 * seconds,
-  tookMs = [],
-  below = (count) => Math.floor(Math.random() * count);
+const bookers = await open();
+const begin = performance.now() + WARM_UP_MS;
+const end = begin + 1000 * seconds;
+const tookMs = [];
+const below = (count) => Math.floor(Math.random() * count);
 setTimeout(() => {
   retries = 0;
 }, WARM_UP_MS);

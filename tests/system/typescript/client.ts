@@ -4,8 +4,8 @@ import assert from 'node:assert/strict';
 import { Client, Code, Invalid, Machine } from 'lockstep-client';
 import type * as Vandal from './vandal.js';
 
-const client = new Client(undefined, { timeoutMs: 120_000 }),
-  vandal = new Machine<typeof Vandal>(client);
+const client = new Client(undefined, { timeoutMs: 120_000 });
+const vandal = new Machine<typeof Vandal>(client);
 
 const value = { big: -(2n ** 70n), list: [new Date(5), new Uint8Array([0, 255])], text: '"$date', $ref: null };
 assert.deepEqual(await vandal.command('echo', value), value);
@@ -28,8 +28,8 @@ await assert.rejects(vandal.command('add'), { code: Code.MALFORMED });
 await assert.rejects(vandal.command('peek'), { code: Code.MALFORMED });
 await assert.rejects(vandal.command('exception'), { code: Code.FAULTED, reason: /at inner \(vandal\.ts:14\)/ });
 
-const all = await vandal.watch('notes'),
-  one = await vandal.watch('notes', { id: 'sum' });
+const all = await vandal.watch('notes');
+const one = await vandal.watch('notes', { id: 'sum' });
 await vandal.command('echo', 1);
 await vandal.command('add', [2n ** 64n, 1n], { idempotencyKey: 'once' });
 const worker = vandal.worker('sums', async (numbers) => ({ sum: numbers.reduce((sum, number) => sum + number) }));

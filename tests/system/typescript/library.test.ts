@@ -34,14 +34,14 @@ function machineOf<Exports extends object>(exports: Exports) {
 }
 
 test('every range of every index is that of a sorted array', () => {
-  const app = new Simulation(model),
-    first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;
+  const app = new Simulation(model);
+  const first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;
   for (let seed = first; seed < first + 100; seed++) assert.equal(app.command('compare', { seed }), 'equal');
 });
 
 test('bigint, Date and bytes survive, and a value that would change is an error', () => {
-  const things = table<{ id: bigint; value: unknown }>(),
-    [app, run] = machineOf({ things }).start();
+  const things = table<{ id: bigint; value: unknown }>();
+  const [app, run] = machineOf({ things }).start();
   const bytes = [0, 1, 2, 3, 4, 5, 300].map((length) => Uint8Array.from({ length }, (_, at) => 255 - at));
   const value = {
     list: [2n ** 80n, new Date(5), bytes, null, '"$date'],
@@ -67,9 +67,9 @@ test('bigint, Date and bytes survive, and a value that would change is an error'
 });
 
 test('a refusal and an exception undo rows, indexes, ids, timers and jobs', () => {
-  const users = table<User>().index('team'),
-    mail = queue<number>(),
-    wake = timer((_: number) => refuse('fired'));
+  const users = table<User>().index('team');
+  const mail = queue<number>();
+  const wake = timer((_: number) => refuse('fired'));
   const [app, run] = machineOf({ users, mail, wake }).start();
   for (const [end, expected] of [
     [() => refuse('no', 7), { code: 7, message: 'no' }],
@@ -89,8 +89,8 @@ test('a refusal and an exception undo rows, indexes, ids, timers and jobs', () =
 });
 
 test('an id is above those of all rows, and of the rows that are gone', () => {
-  const users = table<User>(),
-    [, run] = machineOf({ users }).start();
+  const users = table<User>();
+  const [, run] = machineOf({ users }).start();
   assert.deepEqual(
     run(() => [
       users.nextId(),
@@ -105,8 +105,8 @@ test('an id is above those of all rows, and of the rows that are gone', () => {
 });
 
 test('a unique index refuses a second row before it changes anything, and exempts absent values', () => {
-  const users = table<User>().index('team').unique('email'),
-    [, run] = machineOf({ users }).start();
+  const users = table<User>().index('team').unique('email');
+  const [, run] = machineOf({ users }).start();
   run(() =>
     [{ id: 1, email: 'a' }, { id: 1, email: 'a', team: 't' }, { id: 2 }, { id: 3 }].map((row) => users.put(row)),
   );
@@ -120,8 +120,8 @@ test('a unique index refuses a second row before it changes anything, and exempt
 });
 
 test('a range without an index names the index that it needs', () => {
-  const users = table<User>().index('team'),
-    [, run] = machineOf({ users }).start();
+  const users = table<User>().index('team');
+  const [, run] = machineOf({ users }).start();
   assert.throws(
     () => run(() => users.list({ where: { team: 'a' }, orderBy: 'email' })),
     /declare \.index\('team', 'email'\)/,
@@ -130,8 +130,8 @@ test('a range without an index names the index that it needs', () => {
 });
 
 test('a range with an unknown part, or with an id in place of a row, is an error', () => {
-  const users = table<User>(),
-    [, run] = machineOf({ users }).start();
+  const users = table<User>();
+  const [, run] = machineOf({ users }).start();
   assert.throws(() => run(() => users.list({ team: 'a' } as any)), /a range has no 'team'/);
   assert.throws(() => run(() => users.list({ after: 7 as any })), /must be a row/);
 });
@@ -160,13 +160,13 @@ test('a wrong argument is refused with its path, and the handler gets the output
 });
 
 test('timers fire in the order of their times, and see their moment as the date', () => {
-  const fired: unknown[] = [],
-    ring = timer((key: string, rounds: number) => {
-      fired.push([key, +new Date() - begin]);
-      if (rounds > 1) ring.set(key, Date.now() + 10, rounds - 1);
-    });
-  const [app, run] = machineOf({ ring }).start(),
-    begin = +app.now;
+  const fired: unknown[] = [];
+  const ring = timer((key: string, rounds: number) => {
+    fired.push([key, +new Date() - begin]);
+    if (rounds > 1) ring.set(key, Date.now() + 10, rounds - 1);
+  });
+  const [app, run] = machineOf({ ring }).start();
+  const begin = +app.now;
   run(
     () =>
       [
@@ -192,16 +192,16 @@ test('timers fire in the order of their times, and see their moment as the date'
 });
 
 test('a broken invariant fails its command', () => {
-  const users = table<User>(),
-    [app, run] = machineOf({ users, invariant: () => assert.ok(users.count() < 2, 'too many') }).start();
+  const users = table<User>();
+  const [app, run] = machineOf({ users, invariant: () => assert.ok(users.count() < 2, 'too many') }).start();
   run(() => users.put({ id: 1 }));
   assert.throws(() => run(() => users.put({ id: 2 })), /too many/);
   assert.equal(app.rows('users').length, 1);
 });
 
 function withUsers() {
-  const users = table<User>().index('email'),
-    [app, run] = machineOf({ users }).start();
+  const users = table<User>().index('email');
+  const [app, run] = machineOf({ users }).start();
   run(() => [1, 2].map((id) => users.put({ id, email: 'same' })));
   const upgrade = (exports: object) => {
     const next = machineOf(exports);
@@ -211,8 +211,8 @@ function withUsers() {
 }
 
 test('an upgrade builds new indexes, and runs each new migration once, in order', () => {
-  const { app, upgrade } = withUsers(),
-    users = table<User>().index('team');
+  const { app, upgrade } = withUsers();
+  const users = table<User>().index('team');
   const append = (letter: string) => () => {
     for (const user of users.scan()) users.put({ ...user, team: (user.team ?? '') + letter });
   };
@@ -229,9 +229,9 @@ test('an upgrade builds new indexes, and runs each new migration once, in order'
 });
 
 test('an index that was dropped comes back without stale entries', () => {
-  const { upgrade } = withUsers(),
-    without = table<User>(),
-    again = table<User>().index('email');
+  const { upgrade } = withUsers();
+  const without = table<User>();
+  const again = table<User>().index('email');
   upgrade({ users: without })(() => without.put({ id: 1, email: 'other' }));
   assert.deepEqual(
     upgrade({ users: again })(() => again.list({ orderBy: 'email' }).map(({ id }) => id)),
@@ -240,8 +240,8 @@ test('an index that was dropped comes back without stale entries', () => {
 });
 
 test('a new unique index refuses the upgrade, unless a migration removes the duplicates', () => {
-  const { upgrade } = withUsers(),
-    users = table<User>().unique('email');
+  const { upgrade } = withUsers();
+  const users = table<User>().unique('email');
   assert.throws(() => upgrade({ users }), /the same email/);
   upgrade({ users, migrations: { 2: () => users.delete(2) } });
 });

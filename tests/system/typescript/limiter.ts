@@ -38,9 +38,9 @@ export const setPlan = command(
 export const consume = command(
   z.object({ customer: z.string().max(64), units: z.int().positive() }),
   ({ customer, units }) => {
-    const account = accounts.get(customer) ?? refuse('no such customer'),
-      now = Date.now(),
-      wanted = units * 1000;
+    const account = accounts.get(customer) ?? refuse('no such customer');
+    const now = Date.now();
+    const wanted = units * 1000;
     account.milliTokens = Math.min(
       account.burst * 1000,
       account.milliTokens + (now - account.filledMs) * account.perSecond,

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// A table beside an array, under random changes and ranges. library.test.ts runs this in Node.js, and test_typescript.py in QuickJS.
+// A table beside an array, under random changes and ranges. library.test.ts runs this in Node.js, and
+// test_typescript.py in QuickJS.
 import { command, query, table } from 'lockstep-machine';
 import * as v from 'valibot';
 
@@ -23,23 +24,23 @@ const rank = (field: Field, value: unknown) => (VALUES[field] as unknown[]).inde
 const show = (value: unknown) => JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `${part}n` : part));
 
 export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
-  const below = (count: number) => (seed = (seed * 48271 + 1) % 0x7fffffff) % count,
-    pick = <T>(list: T[]) => list[below(list.length)]!;
+  const below = (count: number) => (seed = (seed * 48271 + 1) % 0x7fffffff) % count;
+  const pick = <T>(list: T[]) => list[below(list.length)]!;
   const model = new Map<number, Row>();
   for (const { id } of rows.scan()) rows.delete(id);
   for (let step = 0; step < 60; step++) {
-    const id = below(40) - 20,
-      row: any = { id };
+    const id = below(40) - 20;
+    const row: any = { id };
     for (const field of FIELDS) if (below(5) > 0) row[field] = pick<unknown>(VALUES[field].slice(0, below(2) ? 2 : 99));
     if (below(4) > 0) model.set(id, rows.put(row));
     else if (rows.delete(id) !== model.delete(id)) throw new Error(`delete(${id}) is wrong`);
   }
   for (let step = 0; step < 30; step++) {
-    const [first, second] = rows.indexes[below(FIELDS.length)]!.fields as [Field, Field],
-      isNarrow = below(2) > 0;
-    const orderBy = isNarrow ? second : first,
-      equal = pick<unknown>([undefined, ...VALUES[first].slice(0, 2)]),
-      reverse = below(2) > 0;
+    const [first, second] = rows.indexes[below(FIELDS.length)]!.fields as [Field, Field];
+    const isNarrow = below(2) > 0;
+    const orderBy = isNarrow ? second : first;
+    const equal = pick<unknown>([undefined, ...VALUES[first].slice(0, 2)]);
+    const reverse = below(2) > 0;
     const [from, to] = [0, 1].map(() => (below(2) ? pick<any>(VALUES[orderBy]) : undefined));
     const expected = [...model.values()]
       .filter(
@@ -55,8 +56,8 @@ export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
             rank(second, a[second]) - rank(second, b[second]) ||
             a.id - b.id),
       );
-    const range = { where: isNarrow ? { [first]: equal } : {}, orderBy, from, to, reverse },
-      page = rows.list({ ...range, limit: 3 });
+    const range = { where: isNarrow ? { [first]: equal } : {}, orderBy, from, to, reverse };
+    const page = rows.list({ ...range, limit: 3 });
     const found = [...page, ...(page.length === 3 ? rows.list({ ...range, after: page[2] }) : [])];
     if (show(found) !== show(expected) || rows.count(range) !== expected.length)
       throw new Error(`${show(range)} gives ${show(found.map(({ id }) => id))}`);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Mistakes that must cost one command, and leave all replicas equal. vandal.txt has the expected results, with the numbers of these lines.
+// Mistakes that must fail only one command, on every replica. vandal.txt has the results, with these line numbers.
 import { command, query, queue, table, timer } from 'lockstep-machine';
 import { nanoid } from 'nanoid';
 import * as v from 'valibot';
