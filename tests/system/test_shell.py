@@ -84,12 +84,12 @@ class Manual(Terminal):
             for path in settings.SOURCE.glob(pattern)
         ] + [self.lockstep("explain", "-o", "json")]
         mention = (
-            r"(?<![\w/.])((?:raft|limits|storage|transport|runner|tls)\.(?!yaml)[a-z_]{3,})\b`?(?:\s\((\d[^)]*)\))?"
+            r"(?<![\w/.])((?:raft|limits|storage|transport|runner|tls)\.(?!yaml)[a-z_]{3,})\b`?(?:\s+\((\d[^)]*)\))?"
         )
         for key, value in re.findall(mention, "\n".join(texts)):
             self.assertIn(key, defaults)
             if value:
-                self.assertEqual(re.sub(r"[ ,]", "", value).replace("min", "m"), defaults[key], key)
+                self.assertEqual(re.sub(r"[\s,]", "", value).replace("min", "m"), defaults[key], key)
 
 
 class Completion(Terminal):
