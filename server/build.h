@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* build.h - names this build. Only the small build.c.in is compiled again after a commit. */
+/* build.h - the version and commit of this build. They live in build.c.in, so a commit recompiles only that file. */
 #ifndef LOCKSTEP_SERVER_BUILD_H
 #define LOCKSTEP_SERVER_BUILD_H
 
-extern const char build_version[]; /* "0.2.0" in a release; "0.3.0-dev" on the way to the next release */
-extern const char
-    build_commit[]; /* 12 digits, or "unknown" if the sources are neither a checkout nor a release's archive */
+/* "0.2.0" in a release; "0.3.0-dev" between releases. */
+extern const char build_version[];
+
+/* 12 hex digits, or "unknown" if the sources are neither a checkout nor a release archive. */
+extern const char build_commit[];
 
 #endif

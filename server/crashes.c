@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crashes.c - see crashes.h. The child is `lockstep --backtrace-process DATA_DIRECTORY HEX`, where HEX is a struct backtrace.
- * Owns: a ring of the newest backtraces, which is both the queue and the cache. */
+/* crashes.c - see crashes.h. The resolver is `lockstep --backtrace-process DATA_DIRECTORY HEX`, where HEX encodes a
+ * struct backtrace. One ring of recent backtraces serves as both the work queue and the cache of results. */
 #include "server/crashes.h"
 
 #include <fcntl.h>
@@ -23,7 +23,7 @@ struct crashes {
     struct diagnostics *log; /* NULL = closed */
     const char *directory;
     uv_process_t resolver; /* works on the crash `resolved`, if resolved < added */
-    int output;
+    int output;            /* memfd that receives the resolver's output */
     uint64_t resolved, added;
     struct crash {
         struct backtrace backtrace;
@@ -36,10 +36,12 @@ void crashes_main(int argc, char **argv)
 {
     struct backtrace backtrace;
     char path[PATH_MAX];
+
     if (argc != 4 || strcmp(argv[1], CRASHES_PROCESS_FLAG) != 0) return;
     if (strlen(argv[3]) != 2 * sizeof backtrace ||
         !text_parse_hex(argv[3], 2 * sizeof backtrace, (uint8_t *)&backtrace))
         _exit(1);
+
     snprintf(path, sizeof path, "%s/" VERSION_FOLDER "/%s.so", argv[2], version_hex(&backtrace.file).text);
     backtrace_resolve(&backtrace, open(path, O_RDONLY), CRASHES_FD_OUTPUT);
 }
@@ -48,6 +50,8 @@ static void crashes_log_frames(struct diagnostics *log, const struct frames *fra
 {
     char text[FRAMES_TEXT_BYTES] = "";
     frames_append(frames, "\n", text, sizeof text);
+
+    /* Every frame is preceded by a newline, so skip the first one. */
     for (struct word rest = word_of(text + 1); rest.bytes > 0;) {
         const struct word line = word_split(&rest, '\n');
         diagnostics_format(log, NODE_LOG_WARN, "backtrace", "%.*s", (int)line.bytes, line.text);
@@ -62,10 +66,13 @@ static void crashes_resolver_closed(uv_handle_t *handle)
     struct crash *crash = &all->ring[all->resolved++ % CRASHES_KEPT];
     backtrace_read(&crash->backtrace, all->output, &crash->frames);
     if (all->output >= 0) (void)close(all->output);
+
+    /* crashes_close() was called while this resolver was running, and left the cleanup to this callback. */
     if (all->log == NULL) {
         free(all);
         return;
     }
+
     if (crash->is_for_log) crashes_log_frames(all->log, &crash->frames);
     if (all->resolved < all->added) crashes_start_resolver(all);
 }
@@ -81,6 +88,7 @@ static void crashes_start_resolver(struct crashes *all)
     char name[] = "lockstep", flag[] = CRASHES_PROCESS_FLAG, hex[2 * sizeof(struct backtrace) + 1];
     char *arguments[] = {name, flag, (char *)(uintptr_t)all->directory, hex, NULL};
     *text_write_hex(hex, &all->ring[all->resolved % CRASHES_KEPT].backtrace, sizeof(struct backtrace)) = 0;
+
     all->output = memfd_create("lockstep-backtrace", MFD_CLOEXEC);
     uv_stdio_container_t descriptors[] = {[CRASHES_FD_OUTPUT] = {.flags = UV_INHERIT_FD, .data.fd = all->output}};
     const uv_process_options_t options = {.exit_cb = crashes_resolver_exited,
@@ -88,13 +96,18 @@ static void crashes_start_resolver(struct crashes *all)
                                           .args = arguments,
                                           .stdio_count = CRASHES_FD_OUTPUT + 1,
                                           .stdio = descriptors};
+
     all->resolver.data = all;
+
+    /* A failed spawn counts as a resolver without output, so that the queue keeps moving. */
     if (uv_spawn(all->loop, &all->resolver, &options) != 0) crashes_resolver_exited(&all->resolver, 0, 0);
 }
 
+/* Queue a backtrace for resolution, unless the ring is full of unresolved ones. */
 static void crashes_add(struct crashes *all, const char *directory, const struct backtrace *backtrace, bool is_for_log)
 {
     if (all->added - all->resolved == CRASHES_KEPT) return;
+
     all->directory = directory;
     all->ring[all->added++ % CRASHES_KEPT] = (struct crash){.backtrace = *backtrace, .is_for_log = is_for_log};
     if (all->added - all->resolved == 1) crashes_start_resolver(all);
@@ -108,11 +121,14 @@ void crashes_log_backtrace(struct crashes *all, const char *directory, const str
 const struct frames *crashes_find_backtrace(struct crashes *all, const char *directory,
                                             const struct backtrace *backtrace)
 {
-    for (uint64_t i = all->added > CRASHES_KEPT ? all->added - CRASHES_KEPT : 0; i < all->added; i++) {
+    const uint64_t oldest = all->added > CRASHES_KEPT ? all->added - CRASHES_KEPT : 0;
+
+    for (uint64_t i = oldest; i < all->added; i++) {
         const struct crash *crash = &all->ring[i % CRASHES_KEPT];
         if (memcmp(&crash->backtrace, backtrace, sizeof *backtrace) == 0)
             return i < all->resolved ? &crash->frames : NULL;
     }
+
     crashes_add(all, directory, backtrace, false);
     return NULL;
 }
@@ -121,6 +137,7 @@ int crashes_open(uv_loop_t *loop, struct diagnostics *log, struct crashes **ret)
 {
     struct crashes *all = calloc(1, sizeof *all);
     if (all == NULL) return LOCKSTEP_ENOMEM;
+
     all->loop = loop;
     all->log = log;
     *ret = all;
@@ -133,6 +150,8 @@ void crashes_close(struct crashes *all)
         free(all);
         return;
     }
+
+    /* libuv still uses the resolver's handle, so crashes_resolver_closed() frees the struct. */
     all->log = NULL;
     if (!uv_is_closing((uv_handle_t *)&all->resolver)) (void)uv_process_kill(&all->resolver, SIGKILL);
 }
@@ -151,25 +170,38 @@ static void crashes_read_setting(const char *path, char text[256])
 void crashes_log_dump(struct diagnostics *log, int pid)
 {
     char pattern[256] = "core", uses_pid[256] = "0", program[PATH_MAX] = "", path[PATH_MAX] = "";
+
     crashes_read_setting("/proc/sys/kernel/core_pattern", pattern);
     crashes_read_setting("/proc/sys/kernel/core_uses_pid", uses_pid);
+
+    /* The kernel passes the dump to a program or a socket, so there is no path to report. */
     if (pattern[0] == '|' || pattern[0] == '@') {
-        diagnostics_format(log, NODE_LOG_WARN, "core",
-                           "the machine's core dump goes to %.*s; with systemd-coredump, run: coredumpctl debug %d",
-                           (int)strcspn(pattern + 1, " "), pattern + 1, pid);
+        diagnostics_format(
+            log, NODE_LOG_WARN, "core",
+            "the state machine's core dump goes to %.*s; with systemd-coredump, run: coredumpctl debug %d",
+            (int)strcspn(pattern + 1, " "), pattern + 1, pid);
         return;
     }
+
+    /* Expand the pattern as the kernel does. */
     if (uses_pid[0] != '0' && strstr(pattern, "%p") == NULL) text_append(pattern, sizeof pattern, ".%%p");
     if (pattern[0] != '/' && getcwd(path, sizeof path) != NULL) text_append(path, sizeof path, "/");
+
     for (const char *at = pattern; *at != 0; at++) {
-        if (at[0] != '%' || at[1] == 0)
+        if (at[0] != '%' || at[1] == 0) {
             text_append(path, sizeof path, "%c", *at);
-        else if (*++at == 'p')
+            continue;
+        }
+
+        /* Only the pid is known here. Other specifiers become a wildcard for the user's shell. */
+        at++;
+        if (*at == 'p')
             text_append(path, sizeof path, "%d", pid);
         else
-            text_append(path, sizeof path, "*"); /* the shell finds the parts that only the kernel knows */
+            text_append(path, sizeof path, "*");
     }
+
     (void)!readlink("/proc/self/exe", program, sizeof program - 1);
-    diagnostics_format(log, NODE_LOG_WARN, "core", "the machine's core dump goes to %s; run: gdb %s %s", path, program,
-                       path);
+    diagnostics_format(log, NODE_LOG_WARN, "core", "the state machine's core dump goes to %s; run: gdb %s %s", path,
+                       program, path);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crashes.h - what a node can tell about a crash of its machine: the frames of the backtrace, and the core dump.
- * X1: child processes resolve the backtraces, one after the other, and the loop waits for none. Thread: loop. */
+/* crashes.h - diagnostics for a crashed state machine: symbolized backtraces, and the location of the core dump.
+ * Backtraces are resolved one at a time in child processes, so the loop never waits for them (X1). Thread: loop. */
 #ifndef LOCKSTEP_SERVER_CRASHES_H
 #define LOCKSTEP_SERVER_CRASHES_H
 
@@ -10,10 +10,12 @@
 
 struct crashes;
 
-/* ENOMEM. */
+/* Returns 0 or ENOMEM. */
 int crashes_open(uv_loop_t *loop, struct diagnostics *log, struct crashes **ret);
-/* The loop must run afterwards, until a child process has ended. Takes NULL. */
+
+/* The loop must keep running until a resolver that is still active has exited. Accepts NULL. */
 void crashes_close(struct crashes *all);
+
 /* `backtrace_log` and `backtrace_find` of struct node_env. `directory` must stay valid until crashes_close(). */
 void crashes_log_backtrace(struct crashes *all, const char *directory, const struct backtrace *backtrace);
 const struct frames *crashes_find_backtrace(struct crashes *all, const char *directory,
@@ -22,7 +24,7 @@ const struct frames *crashes_find_backtrace(struct crashes *all, const char *dir
 /* Log where the kernel puts the core dump of this child process, and the command that opens the dump. */
 void crashes_log_dump(struct diagnostics *log, int pid);
 
-/* If the arguments are those of the child process, be that process and never return. Like machine_process_main(). */
+/* If the arguments select the resolver process, run the resolver and never return. See machine_process_main(). */
 void crashes_main(int argc, char **argv);
 
 #endif

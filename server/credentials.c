@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* credentials.c - watches the files of [tls] and the configuration file. Thread: loop. Owns: the access table, and a
+/* credentials.c - watches the [tls] files and the configuration file. Thread: loop. Owns: the access table, and a
  * reference to the current TLS context.
- * 1  Files are polled with stat(), which also notices a switched symbolic link, as in a Kubernetes secret.
- * 2  Changed files are read when two looks in a row find them the same, so that a writer can finish.
- * 3  Certificates and [access] are separate sources: a bad certificate must not delay the removal of a client.
- * 4  A refused source is tried again, because a certificate can become valid without a change of any file, and
- *    at once after the other source was read, because certificate and certificate_name must fit each other. */
+ *
+ * Files are polled with stat(), which also notices a switched symbolic link, as in a Kubernetes secret. Certificates
+ * and [access] are reloaded as two independent sources, because a bad certificate must not delay the removal of a
+ * client. */
 #include "server/credentials.h"
 
 #include <errno.h>
@@ -31,18 +30,18 @@ struct file_stamp {
 
 struct outcome_text {
     char text[SERVER_WHY_BYTES_MAX];
-    char lists_why[TLS_WHY_BYTES_MAX]; /* TL6: all files but the revocation lists are in force; "" = no such fault */
+    char lists_why[TLS_WHY_BYTES_MAX]; /* set if everything but the revocation lists was loaded (TL6) */
 };
 
 struct credentials_source {
     const char *name;
-    /* Put the files in force and describe them, or change nothing and give the reason. */
+    /* On success, activate the files and describe them. On failure, change nothing and give the reason. */
     bool (*read)(struct credentials *credentials, struct outcome_text *outcome);
     const char *paths[SOURCE_FILES_MAX];
     struct file_stamp stamps[SOURCE_FILES_MAX];
-    uint64_t read_ns;                   /* when to read the files; UINT64_MAX = they are in force */
-    char refusal[SERVER_WHY_BYTES_MAX]; /* of the last reading; "" = none */
-    const char *refused;                /* the name of the files that the refusal is about */
+    uint64_t read_ns;                   /* when to read the files; UINT64_MAX = up to date */
+    char refusal[SERVER_WHY_BYTES_MAX]; /* why the last reload failed; "" = success */
+    const char *refused;                /* the kind of file that was rejected */
 };
 
 struct credentials {
@@ -54,22 +53,30 @@ struct credentials {
     uint64_t look_ns, generation;
 };
 
-/* TL6: the default file need not exist. But a file that disappears must not make revoked certificates valid again. */
+/* The revocation list to load, or NULL. The default file is optional until first loaded: after that, a file that
+ * disappears must not make revoked certificates valid again (TL6). */
 static const char *credentials_crl_path(const struct credentials *credentials)
 {
     const struct server_tls_options *tls = &credentials->options->tls;
     const struct tls_context *context = credentials->policy.context;
     struct stat about;
-    bool is_needed = tls->needs_crl || (context != NULL && tls_context_revocations(context)->has_file);
-    return is_needed || stat(tls->crl, &about) == 0 || errno != ENOENT ? tls->crl : NULL;
+
+    if (tls->needs_crl) return tls->crl;
+    if (context != NULL && tls_context_revocations(context)->has_file) return tls->crl;
+
+    const bool is_absent = stat(tls->crl, &about) != 0 && errno == ENOENT;
+    return is_absent ? NULL : tls->crl;
 }
 
-/* TL6: a fault of the revocation lists must not block a renewal, or all certificates would expire. */
+/* Load the TLS files. At startup all must be valid; a reload tolerates a bad revocation list. */
 static bool credentials_open_context(const struct credentials *credentials, struct tls_files files,
                                      struct tls_context **ret, struct outcome_text *outcome)
 {
     const struct tls_context *previous = credentials->policy.context;
     if (tls_context_open(&files, ret, previous != NULL ? outcome->lists_why : outcome->text) == 0) return true;
+
+    /* A bad revocation list must not block a renewal, or all certificates would eventually expire. Retry without the
+     * file, and keep the previous revocations (TL6). */
     files.crl = NULL;
     if (previous == NULL || tls_context_open(&files, ret, outcome->text) != 0) return false;
     tls_context_keep_revocations(*ret, previous);
@@ -85,6 +92,7 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     struct tls_context *context;
     int64_t ca_expires_s;
     char why[TLS_WHY_BYTES_MAX];
+
     if (!credentials_open_context(credentials, files, &context, outcome)) return false;
     tls_context_use_map(context, &credentials->access.map);
     if (tls_context_check_node(context, o->node.cluster, o->node.members[o->node.self].name, &ca_expires_s, why) != 0) {
@@ -92,17 +100,21 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
         tls_context_close(context);
         return false;
     }
+
+    /* Connections compare contexts to detect a reload, so keep the current context if nothing has changed. */
     if (policy->context != NULL && tls_context_equals(policy->context, context)) {
-        tls_context_close(context); /* so that no connection counts as old */
+        tls_context_close(context);
     } else {
         tls_context_close(policy->context);
         policy->context = context;
     }
+
     const struct certificate *own = tls_context_certificate(policy->context);
     policy->expires_s = own->expires_s;
     policy->ca_expires_s = ca_expires_s;
     policy->warn_s = certificate_warn_s(own->begins_s, own->expires_s);
     policy->ca_warn_s = tls_context_warn_s(policy->context, ca_expires_s);
+
     text_append(outcome->text, sizeof outcome->text, "%s, signed by CA %s, valid until %s", certificate_title(own).text,
                 own->issuer, certificate_date(own->expires_s).text);
     if (files.crl != NULL)
@@ -111,18 +123,20 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     return true;
 }
 
-/* A map that does not know this node's own certificate would part the node from its cluster. */
+/* Reject a certificate map that does not recognise this node's certificate, which would isolate the node. */
 static bool credentials_check_map(const struct credentials *credentials, const struct certificate_map *map,
                                   struct outcome_text *outcome)
 {
     const struct node_options *o = &credentials->options->node;
     const char *name = o->members[o->self].name;
     char why[TLS_WHY_BYTES_MAX];
+
     if (credentials->policy.context == NULL ||
         tls_context_check_map(credentials->policy.context, map, o->cluster, name, why) == 0)
         return true;
+
     text_append(outcome->text, sizeof outcome->text,
-                "%.200s would refuse this node's own certificate (%.*s); list the old and the new certificate_name of "
+                "%.200s would reject this node's own certificate (%.*s); list the old and the new certificate_name of "
                 "%s until the certificate is replaced",
                 credentials->options->config_path, text_split_error(why).problem_bytes, why, name);
     return false;
@@ -133,16 +147,19 @@ static bool credentials_read_access(struct credentials *credentials, struct outc
     struct config *config = NULL;
     struct config_error error = {""};
     struct access fresh = {.generation = credentials->access.generation};
+
     /* The whole file is checked, because a misspelt table or key would silently drop permissions or names. */
     bool good = config_read(credentials->options->config_path, &config, &error) == 0 &&
                 server_file_check(config, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
     config_close(config);
     text_append(outcome->text, sizeof outcome->text, "%s", error.text);
+
     text_append(fresh.map.cluster, sizeof fresh.map.cluster, "%s", credentials->options->node.cluster);
     if (!good || !credentials_check_map(credentials, &fresh.map, outcome)) {
         access_close(&fresh);
         return false;
     }
+
     access_close(&credentials->access);
     credentials->access = fresh;
     text_append(outcome->text, sizeof outcome->text, "clients=%zu", fresh.count);
@@ -158,6 +175,7 @@ static bool credentials_source_changed(struct credentials_source *source)
         if (stat(source->paths[i], &about) == 0)
             stamps[i] = (struct file_stamp){about.st_ino, about.st_size, about.st_ctim};
     }
+
     bool changed = memcmp(stamps, source->stamps, sizeof stamps) != 0;
     memcpy(source->stamps, stamps, sizeof stamps);
     return changed;
@@ -168,6 +186,7 @@ static void credentials_read_relay_dates(struct credentials *credentials)
     struct certificate_file file;
     char why[TLS_WHY_BYTES_MAX];
     struct tls_policy *policy = &credentials->policy;
+
     bool is_read = certificate_file_read(credentials->relay.paths[0], &file, why) == 0;
     policy->relay_expires_s = is_read ? file.certificates[0].expires_s : 0;
     policy->relay_warn_s = is_read ? certificate_warn_s(file.certificates[0].begins_s, policy->relay_expires_s) : 0;
@@ -177,25 +196,38 @@ uint64_t credentials_look(struct credentials *credentials, struct diagnostics *l
 {
     if (credentials == NULL) return UINT64_MAX;
     if (!forced && now_ns < credentials->look_ns) return credentials->look_ns;
+
     credentials->look_ns = now_ns + LOOK_NS;
     if (credentials_source_changed(&credentials->relay)) credentials_read_relay_dates(credentials);
+
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];
+
+        /* Wait until two consecutive checks find the same files, so that a writer can finish. */
         if (credentials_source_changed(source)) source->read_ns = credentials->look_ns;
         if (!forced && now_ns < source->read_ns) continue;
+
         struct outcome_text outcome = {0};
         bool good = source->read(credentials, &outcome);
         source->refused = good ? "revocation lists" : source->name;
         source->refusal[0] = 0;
         text_append(source->refusal, sizeof source->refusal, "%s", good ? outcome.lists_why : outcome.text);
+
+        /* Retry a rejected source periodically: a certificate can become valid without any file changing. */
         source->read_ns = source->refusal[0] == 0 ? UINT64_MAX : now_ns + RETRY_NS;
-        credentials->generation += good;
-        struct credentials_source *other = &credentials->sources[(i + 1) % SOURCES];
-        if (good && other->read_ns != UINT64_MAX) other->read_ns = MIN(other->read_ns, credentials->look_ns);
-        if (good) diagnostics_format(log, NODE_LOG_INFO, "tls", "%s reloaded: %s", source->name, outcome.text);
+
+        if (good) {
+            credentials->generation++;
+
+            /* The certificate and certificate_name must match, so this reload may have fixed the other source. */
+            struct credentials_source *other = &credentials->sources[(i + 1) % SOURCES];
+            if (other->read_ns != UINT64_MAX) other->read_ns = MIN(other->read_ns, credentials->look_ns);
+            diagnostics_format(log, NODE_LOG_INFO, "tls", "%s reloaded: %s", source->name, outcome.text);
+        }
+
         if (source->refusal[0] != 0)
-            diagnostics_format(log, NODE_LOG_WARN, "tls", "%s refused, the previous ones stay in force: %s",
-                               source->refused, source->refusal);
+            diagnostics_format(log, NODE_LOG_WARN, "tls", "%s rejected, keeping the previous ones: %s", source->refused,
+                               source->refusal);
     }
     return credentials->look_ns;
 }
@@ -215,12 +247,13 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
     }
 }
 
-/* TL5: without TLS, only this computer may reach the ports. */
+/* Without TLS, every port must be bound to loopback, unless `insecure` is set (TL5). */
 static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_capacity)
 {
     const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
+
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                      "%s is not a loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
                      "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
@@ -231,6 +264,7 @@ int credentials_open(const struct server_options *options, struct credentials **
 {
     const struct server_tls_options *tls = &options->tls;
     if (!tls->on) return credentials_check_exposure(options, why, why_capacity);
+
     struct credentials *credentials = malloc(sizeof *credentials);
     if (credentials == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory");
     *credentials = (struct credentials){
@@ -238,23 +272,28 @@ int credentials_open(const struct server_options *options, struct credentials **
         .policy = {.peers = tls->peers, .clients = tls->clients},
         .relay = {.paths = {tls->relay_certificate}},
         .sources = {
-            /* first, because the map says whose certificate this node has */
+            /* First, because the certificate is checked against the map in [access]. */
             {.name = "permissions", .read = credentials_read_access, .paths = {options->config_path}},
             {.name = "certificates",
              .read = credentials_read_certificates,
              .paths = {tls->ca, tls->certificate, tls->key, tls->crl}},
         }};
+
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];
         struct outcome_text outcome = {0};
+
+        /* Record the stamps before reading, so that a change during the read is noticed later. */
         (void)credentials_source_changed(source);
         source->read_ns = UINT64_MAX;
         if (source->read(credentials, &outcome)) continue;
-        /* Every fault of a certificate can pass by itself: the clock is set, or an agent brings or renews the files. */
+
+        /* Certificate errors may be transient: the clock gets set, or an agent delivers or renews the files. */
         int error = source->read == credentials_read_certificates ? LOCKSTEP_EIO : LOCKSTEP_EINVAL;
         credentials_close(credentials);
         return text_fail(error, why, why_capacity, "%s", outcome.text);
     }
+
     *ret = credentials;
     return 0;
 }

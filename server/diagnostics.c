@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* diagnostics.c - see diagnostics.h. Thread: any, and the thread that writes the lines.
- * O_NONBLOCK would not do instead of a thread: the flag would also apply to the shell and other nodes that share the
- * terminal. Nor would poll(): with several writers to a pipe, the pipe may be full again before the write. */
+/* diagnostics.c - see diagnostics.h. Thread: any, and the writer thread.
+ * O_NONBLOCK cannot replace the thread, because the flag would also affect the shell and other nodes that share the
+ * terminal. Nor can poll(): a pipe with several writers may be full again before the write. */
 #include "server/diagnostics.h"
 
 #include <errno.h>
@@ -25,7 +25,7 @@ enum { CLOSE_MS = 500 };
 
 struct line {
     uint16_t bytes;
-    uint16_t node_at; /* where the text goes on after time and level */
+    uint16_t node_at; /* offset of the node name, after the time and level */
     enum node_log_level level;
     bool is_of_machine;
     char text[DIAGNOSTICS_LINE_BYTES_MAX + 1];
@@ -41,8 +41,11 @@ struct diagnostics {
     char node[64];
     _Atomic uint64_t dropped;
     _Atomic bool closing;
-    /* How many of two have left: the thread at its end, diagnostics_close() when it gives up. The second frees the memory. */
+
+    /* The exiting thread increments this, and so does diagnostics_close() on timeout. The second to do so frees the
+     * struct. */
     _Atomic unsigned left;
+
     pthread_mutex_t kept_lock;
     uint64_t kept_count; /* since the start */
     struct line kept[DIAGNOSTICS_LINES_KEPT];
@@ -69,34 +72,39 @@ static void log_line_keep(struct diagnostics *log, const struct line *line)
 bool diagnostics_copy_kept(struct diagnostics *log, struct buffer *to)
 {
     if (pthread_mutex_trylock(&log->kept_lock) != 0) return false;
+
     uint64_t first = log->kept_count > DIAGNOSTICS_LINES_KEPT ? log->kept_count - DIAGNOSTICS_LINES_KEPT : 0;
     for (uint64_t i = first; i < log->kept_count; i++) {
         const struct line *line = &log->kept[i % DIAGNOSTICS_LINES_KEPT];
         (void)buffer_append(to, line->text, line->bytes);
     }
+
     pthread_mutex_unlock(&log->kept_lock);
     return true;
 }
 
-/* The journal records the time itself, and takes the level from a prefix with the number of syslog. */
+/* journald adds its own timestamp, and takes the level from a syslog priority prefix. */
 static void log_line_write(struct diagnostics *log, struct line *line)
 {
     static const char *const prefixes[] = {"<3>", "<4>", "<6>", "<7>"};
     size_t from = 0;
+
     if (!line->is_of_machine) log_line_keep(log, line);
     if (log->to_journal) {
+        /* Overwrite the end of the time and level with the prefix, and write from there. */
         from = line->node_at - strlen(prefixes[line->level]);
         memcpy(line->text + from, prefixes[line->level], line->node_at - from);
     }
     log_write_all(log->fd, line->text + from, line->bytes - from);
 }
 
-/* A process inherits the variable even if its stderr is redirected, so the variable names device and inode. */
+/* JOURNAL_STREAM is inherited even if stderr is redirected, so compare the device and inode. */
 static bool log_is_journal(int fd)
 {
     const char *stream = getenv("JOURNAL_STREAM");
     struct stat about;
     char own[48];
+
     if (stream == NULL || fstat(fd, &about) != 0) return false;
     (void)snprintf(own, sizeof own, "%ju:%ju", (uintmax_t)about.st_dev, (uintmax_t)about.st_ino);
     return strcmp(stream, own) == 0;
@@ -111,13 +119,17 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
     line->node_at = (uint16_t)at;
     line->level = level;
     line->is_of_machine = strcmp(module, NODE_MODULE_MACHINE) == 0 || strcmp(module, NODE_MODULE_DRY_RUN) == 0;
+
     int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, module, text);
     size_t bytes = at + (size_t)more;
     if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
+
+    /* The text may come from a client or a plugin, and must not forge log lines or send terminal escapes. */
     for (size_t i = 0; i < bytes; i++) {
         unsigned char c = (unsigned char)line->text[i];
         if (c < 0x20 || c == 0x7f) line->text[i] = ' ';
     }
+
     line->text[bytes] = '\n';
     line->bytes = (uint16_t)(bytes + 1);
 }
@@ -132,23 +144,27 @@ static void log_free(struct diagnostics *log)
 static void *log_thread_run(void *context)
 {
     struct diagnostics *log = context;
-    uint64_t told = 0;
+    uint64_t reported = 0;
+
     for (bool closing = false; !closing;) {
         /* acquire: pairs with the release in diagnostics_close(); all earlier lines are in the queue. */
         closing = atomic_load_explicit(&log->closing, memory_order_acquire);
         struct line line;
         while (mpsc_try_pop(&log->lines, &line)) log_line_write(log, &line);
+
         uint64_t dropped = atomic_load_explicit(&log->dropped, memory_order_relaxed);
-        if (dropped != told) {
+        if (dropped != reported) {
             char text[64];
             (void)snprintf(text, sizeof text, "lines dropped: count=%llu total=%llu",
-                           (unsigned long long)(dropped - told), (unsigned long long)dropped);
-            told = dropped;
+                           (unsigned long long)(dropped - reported), (unsigned long long)dropped);
+            reported = dropped;
             line_make(log, &line, NODE_LOG_WARN, "log", text);
             log_line_write(log, &line);
         }
+
         if (!closing) park_sleep(&log->park, UINT64_MAX);
     }
+
     if (atomic_fetch_add(&log->left, 1) == 1) log_free(log);
     return NULL;
 }
@@ -157,15 +173,18 @@ int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **
 {
     struct diagnostics *log = calloc(1, sizeof *log);
     if (log == NULL) return LOCKSTEP_ENOMEM;
+
     pthread_mutex_init(&log->kept_lock, NULL);
     log->fd = fd;
     log->debug = debug;
     log->to_journal = log_is_journal(fd);
     (void)snprintf(log->node, sizeof log->node, "%s", node);
+
     if (!mpsc_open(&log->lines, DIAGNOSTICS_LINES_MAX, sizeof(struct line))) goto fail;
     if (park_thread_start(&log->thread, "ls-log", log_thread_run, log) != 0) goto fail;
     *ret = log;
     return 0;
+
 fail:
     log_free(log);
     return LOCKSTEP_ENOMEM;
@@ -179,17 +198,21 @@ uint64_t diagnostics_dropped(const struct diagnostics *log)
 void diagnostics_close(struct diagnostics *log)
 {
     if (log == NULL) return;
+
     /* release: pairs with the acquire load in log_thread_run(). */
     atomic_store_explicit(&log->closing, true, memory_order_release);
     park_wake(&log->park);
     for (int ms = 0; ms < CLOSE_MS && atomic_load(&log->left) == 0; ms++)
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+
     if (atomic_load(&log->left) == 1) {
         (void)pthread_join(log->thread, NULL);
         log_free(log);
         return;
     }
-    (void)pthread_detach(log->thread); /* the thread hangs in write(); the process is about to end */
+
+    /* The thread is blocked in write(), which must not delay the exit of the process. */
+    (void)pthread_detach(log->thread);
     if (atomic_fetch_add(&log->left, 1) == 1) log_free(log);
 }
 
@@ -197,6 +220,7 @@ void diagnostics_line(struct diagnostics *log, enum node_log_level level, const 
 {
     struct line line;
     if (level == NODE_LOG_DEBUG && !log->debug) return;
+
     line_make(log, &line, level, module, text);
     if (!mpsc_try_push(&log->lines, &line)) atomic_fetch_add_explicit(&log->dropped, 1, memory_order_relaxed);
     park_wake(&log->park);
@@ -206,6 +230,7 @@ void diagnostics_format(struct diagnostics *log, enum node_log_level level, cons
 {
     char text[DIAGNOSTICS_LINE_BYTES_MAX];
     va_list arguments;
+
     va_start(arguments, format);
     (void)vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* digests.c - see digests.h. A digest is a sum of hashes, so order does not count. It finds mistakes, not attacks:
- * members trust each other's reports anyway. */
+/* digests.c - see digests.h. A digest is a sum of hashes, and therefore independent of order. Digests detect
+ * mistakes, not attacks: members trust each other's reports anyway. */
 #include "server/digests.h"
 
 #include <fnmatch.h>
@@ -16,18 +16,21 @@ static uint64_t digest_extend(uint64_t hash, const char *text, size_t bytes)
     return hash;
 }
 
-/* A value with commas is a set. */
+/* A comma-separated value is hashed as a set. */
 static void digests_add_value(void *context, const char *key, const char *value, const char *origin)
 {
     struct setting_digests *digests = context;
     const uint64_t of_key = digest_extend(UINT64_C(0xcbf29ce484222325), key, strlen(key) + 1);
     (void)origin;
+
     for (unsigned i = 0; i < EQUAL_SETTINGS; i++) {
         if (equal_setting_kinds[i].keys == NULL || fnmatch(equal_setting_kinds[i].keys, key, 0) != 0) continue;
-        for (const char *item = value; *item != 0; item += *item == ',') {
+
+        for (const char *item = value; *item != 0;) {
             size_t bytes = strcspn(item, ",");
             digests->of[i] += digest_extend(of_key, item, bytes);
             item += bytes;
+            if (*item == ',') item++;
         }
     }
 }
@@ -35,11 +38,14 @@ static void digests_add_value(void *context, const char *key, const char *value,
 struct setting_digests digests_compute(const struct server_options *options, const struct credentials *credentials)
 {
     struct setting_digests ret = {{0}};
-    /* A node without [tls] differs in tls.peers. Its lack of credentials is no further difference. */
+
+    /* A zero digest is not compared. A node without [tls] already differs in tls.peers, so the digests of
+     * credentials stay zero there. */
     for (unsigned i = 0; i < EQUAL_SETTINGS; i++)
         ret.of[i] = credentials != NULL || !equal_setting_kinds[i].is_reloaded;
     server_values_visit(options, credentials_access(credentials), digests_add_value, &ret);
     if (credentials == NULL) return ret;
+
     const struct tls_context *context = credentials_policy(credentials)->context;
     ret.of[EQUAL_CAS] += tls_context_digest_cas(context);
     ret.of[EQUAL_REVOCATIONS] += tls_context_revocations(context)->checksum;

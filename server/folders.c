@@ -20,6 +20,7 @@
 #include "base/volume.h"
 #include "lockstep/errors.h"
 
+/* The result is overwritten by the next call. */
 static const char *user_name(uid_t id)
 {
     static char number[16];
@@ -32,15 +33,17 @@ int folder_check_owner(const char *directory, char *why, size_t why_capacity)
 {
     static const char *const names[] = {"",          "/lock",          "/identity", "/boot",
                                         "/data.mdb", "/data.mdb-lock", "/journal",  "/plugins"};
+
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         char path[4096 + 16], self[33];
         struct stat about;
         (void)snprintf(path, sizeof path, "%s%s", directory, names[i]);
         if (access(path, R_OK | W_OK) == 0 || errno != EACCES) continue;
         if (stat(path, &about) != 0 || about.st_uid == geteuid()) continue;
+
         (void)snprintf(self, sizeof self, "%s", user_name(geteuid()));
         return text_fail(LOCKSTEP_EIO, why, why_capacity,
-                         "%.300s belongs to %s, and this node runs as %s; give it its files: chown -R %s %.300s", path,
+                         "%.300s belongs to %s, and this node runs as %s; change the owner: chown -R %s %.300s", path,
                          user_name(about.st_uid), self, self, directory);
     }
     return 0;
@@ -52,15 +55,16 @@ int folder_check_mount(const char *directory, char *why, size_t why_capacity)
     (void)snprintf(copy, sizeof copy, "%s", directory);
     const char *existing = access(directory, F_OK) == 0 ? directory : dirname(copy);
     if (access(existing, W_OK) == 0 || errno != EROFS) return 0;
+
     return text_fail(
         LOCKSTEP_EIO, why, why_capacity,
-        "%.300s is on a read-only file system; mount it for writing, or under systemd add ReadWritePaths=%.300s "
+        "%.300s is on a read-only file system; mount it read-write, or under systemd add ReadWritePaths=%.300s "
         "to the unit",
         existing, existing);
 }
 
-/* Z5: whether a group stands for this node alone. Many systems give each user a group with the user's name and no other
- * members. Kubernetes gives a pod and its volumes a group that has only a number (fsGroup). */
+/* Whether only this node belongs to the file's group (Z5). Many systems give each user a group of the same name with
+ * no other members. Kubernetes gives a pod and its volumes an unnamed group (fsGroup). */
 static bool group_is_private(const struct stat *about)
 {
     const struct group *group = getgrgid(about->st_gid);
@@ -74,13 +78,17 @@ static int writers_check(const char *what, const char *path, char *why, size_t w
 {
     struct stat about;
     if (stat(path, &about) != 0 || (S_ISDIR(about.st_mode) && volume_is_read_only(path))) return 0;
-    if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
-    bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
+
+    const bool others_can_write =
+        (about.st_mode & S_IWOTH) != 0 || ((about.st_mode & S_IWGRP) != 0 && !group_is_private(&about));
+    if (!others_can_write) return 0;
+
+    /* The sticky bit marks a shared directory such as /tmp, where chmod would be bad advice. */
+    bool is_public = (about.st_mode & S_ISVTX) != 0;
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                      "%s %.300s: other users may write it; on a volume that only this node can reach, set "
                      "check_file_modes = false; otherwise %s: chmod go-w %.300s",
-                     what, path,
-                     is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that",
+                     what, path, is_public ? "use a private directory, or if no other program uses this one" : "run",
                      path);
 }
 
@@ -88,8 +96,9 @@ int folders_check_plugin(const struct server_options *options, const char *path,
 {
     char copy[4096];
     if (!options->checks_file_modes) return 0;
+
     (void)snprintf(copy, sizeof copy, "%s", path);
-    int rc = writers_check("plug-in folder", dirname(copy), why, why_capacity);
+    int rc = writers_check("plugin directory", dirname(copy), why, why_capacity);
     return rc != 0 ? rc : writers_check("machine", path, why, why_capacity);
 }
 
@@ -98,9 +107,10 @@ int folders_check_writers(const struct server_options *options, char *why, size_
     const struct node_options *o = &options->node;
     char stored[4096 + 16];
     if (!options->checks_file_modes) return 0;
+
     (void)snprintf(stored, sizeof stored, "%s/plugins", o->data_directory);
     int rc = writers_check("data directory", o->data_directory, why, why_capacity);
-    if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_capacity);
+    if (rc == 0) rc = writers_check("plugin directory", stored, why, why_capacity);
     if (rc == 0) rc = writers_check("journal directory", o->journal_directory, why, why_capacity);
     return rc;
 }
@@ -112,10 +122,11 @@ bool folder_is_own(const char *directory)
         char path[4096 + 128];
         struct stat about;
         (void)snprintf(path, sizeof path, "%s%s", directory, names[i]);
-        if (lstat(path, &about) != 0 || !S_ISDIR(about.st_mode) || about.st_uid != geteuid() ||
-            (about.st_mode & (S_IWGRP | S_IWOTH)) != 0)
-            return false;
+
+        if (lstat(path, &about) != 0 || !S_ISDIR(about.st_mode)) return false;
+        if (about.st_uid != geteuid() || (about.st_mode & (S_IWGRP | S_IWOTH)) != 0) return false;
     }
+
     return fds_user_is_known(geteuid());
 }
 
@@ -126,6 +137,8 @@ static int nameless_file_open(const char *directory)
     char path[4096 + 16];
     int fd = open(directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
     if (fd >= 0 || errno != EOPNOTSUPP) return fd;
+
+    /* The file system does not support O_TMPFILE. */
     (void)snprintf(path, sizeof path, "%s/flush-XXXXXX", directory);
     fd = mkostemp(path, O_CLOEXEC);
     if (fd >= 0) (void)unlink(path);
@@ -136,10 +149,13 @@ static bool flushes_run(int fd, uint64_t *took_ns, unsigned count)
 {
     enum { PAGE_BYTES = 4096 };
     uint8_t page[PAGE_BYTES] = {0};
+
+    /* Allocate the blocks first, as the journal does, so that the timed flushes need no metadata updates. */
     errno = ENOSPC; /* a short write sets no errno */
     for (unsigned i = 0; i < count; i++)
         if (write(fd, page, PAGE_BYTES) != PAGE_BYTES) return false;
     if (fsync(fd) != 0) return false;
+
     memset(page, 0xa5, sizeof page);
     for (unsigned i = 0; i < count; i++) {
         uint64_t begin_ns = uv_hrtime();
@@ -159,6 +175,7 @@ int folder_time_flushes(const char *directory, uint64_t *took_ns, unsigned count
 {
     int fd = nameless_file_open(directory);
     if (fd < 0) return errno;
+
     int error = flushes_run(fd, took_ns, count) ? 0 : errno;
     (void)close(fd);
     if (error == 0) qsort(took_ns, count, sizeof *took_ns, flush_time_compare);

@@ -16,7 +16,8 @@
 #include "server/system.h"
 #include "storage/backup/backup.h"
 
-enum { LISTED_A_LOOK = 1000 }; /* descriptors, on average; listing them takes about a millisecond */
+/* The average number of descriptors listed per sample, which takes about a millisecond. */
+enum { LISTED_PER_SAMPLE = 1000 };
 
 struct host_disk {
     char path[4096]; /* "" = none */
@@ -32,7 +33,7 @@ struct host {
     /* Written by the thread. */
     struct host_disk data, journal;
     _Atomic uint32_t descriptors;
-    uint32_t looks_unlisted;
+    uint32_t looks_unlisted; /* samples since the descriptors were last listed */
 };
 
 static void host_disk_look(struct host_disk *disk)
@@ -43,7 +44,7 @@ static void host_disk_look(struct host_disk *disk)
     disk->size_bytes = (uint64_t)about.f_blocks * about.f_frsize;
 }
 
-/* Linux 6.2 and later tell the count as the size of the folder. With older kernels the folder has to be listed. */
+/* Linux 6.2 and later report the count as the size of /proc/self/fd. On older kernels, list the directory. */
 static void host_descriptors_look(struct host *host)
 {
     struct stat about;
@@ -51,13 +52,18 @@ static void host_descriptors_look(struct host *host)
         host->descriptors = (uint32_t)about.st_size;
         return;
     }
-    if (host->looks_unlisted++ < host->descriptors / LISTED_A_LOOK) return;
+
+    /* The more descriptors are open, the less often they are listed. */
+    if (host->looks_unlisted++ < host->descriptors / LISTED_PER_SAMPLE) return;
     DIR *folder = opendir("/proc/self/fd");
     if (folder == NULL) return;
+
     uint32_t count = 0;
-    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) count += entry->d_name[0] != '.';
+    for (const struct dirent *entry = readdir(folder); entry != NULL; entry = readdir(folder))
+        if (entry->d_name[0] != '.') count++;
     (void)closedir(folder);
-    host->descriptors = count - 1; /* without the descriptor of the folder */
+
+    host->descriptors = count - 1; /* excluding the descriptor used for the listing */
     host->looks_unlisted = 0;
 }
 
@@ -71,17 +77,22 @@ static void host_look(struct host *host)
 static void *host_thread_run(void *context)
 {
     struct host *host = context;
-    for (; !host->closing; park_sleep(&host->park, HOST_LOOK_NS)) host_look(host);
+
+    while (!host->closing) {
+        host_look(host);
+        park_sleep(&host->park, HOST_LOOK_NS);
+    }
     return NULL;
 }
 
-/* Only the time at the start counts: the node itself knows of later backups. */
+/* Read once at startup. The node tracks later backups in memory. */
 static void host_read_backup_mark(const struct host_disk *data, struct node_host *facts)
 {
     char path[sizeof data->path + sizeof BACKUP_MARK];
     struct stat about;
     (void)snprintf(path, sizeof path, "%s/" BACKUP_MARK, data->path);
     if (stat(path, &about) != 0) return;
+
     facts->backup_s = about.st_mtime;
     facts->backup_is_continuous = about.st_size > 0;
 }
@@ -90,16 +101,19 @@ int host_open(const struct node_options *options, struct host **ret)
 {
     struct host *host = calloc(1, sizeof *host);
     if (host == NULL) return LOCKSTEP_ENOMEM;
+
     (void)snprintf(host->data.path, sizeof host->data.path, "%s", options->data_directory);
     (void)snprintf(host->journal.path, sizeof host->journal.path, "%s", options->journal_directory);
     host->facts.started_ns = clock_read_ns(CLOCK_REALTIME);
     host_read_backup_mark(&host->data, &host->facts);
     host->facts.memory_bytes_max = system_memory_bytes();
     host_look(host);
+
     if (park_thread_start(&host->thread, "ls-host", host_thread_run, host) != 0) {
         free(host);
         return LOCKSTEP_ENOMEM;
     }
+
     *ret = host;
     return 0;
 }
@@ -107,9 +121,12 @@ int host_open(const struct node_options *options, struct host **ret)
 void host_close(struct host *host)
 {
     if (host == NULL) return;
+
     host->closing = true;
     park_wake(&host->park);
-    if (pthread_timedjoin_np(host->thread, NULL, &(struct timespec){.tv_sec = time(NULL) + 5}) == 0) free(host);
+
+    const struct timespec deadline = {.tv_sec = time(NULL) + 5};
+    if (pthread_timedjoin_np(host->thread, NULL, &deadline) == 0) free(host);
 }
 
 struct node_host host_read(struct host *host, uint64_t machine_spent_ns)
@@ -117,10 +134,12 @@ struct node_host host_read(struct host *host, uint64_t machine_spent_ns)
     struct node_host *facts = &host->facts;
     struct rlimit files;
     size_t resident_bytes;
+
     host->facts.cpu_ns = clock_read_ns(CLOCK_PROCESS_CPUTIME_ID);
     host->facts.machine_cpu_ns += machine_spent_ns;
     if (uv_resident_set_memory(&resident_bytes) == 0) facts->memory_bytes = resident_bytes;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) facts->descriptors_max = (uint32_t)files.rlim_cur;
+
     facts->descriptors = host->descriptors;
     facts->data = (struct disk_space){host->data.free_bytes, host->data.size_bytes};
     facts->journal = (struct disk_space){host->journal.free_bytes, host->journal.size_bytes};

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host.h - finds out the facts about this process and its disks for struct node_host.
- * Thread: loop. Owns: a thread for the questions that may take long. While a disk hangs, its last values stay. */
+/* host.h - samples the resource usage of this process and its disks, for struct node_host.
+ * Thread: loop. System calls that can block run on a helper thread. While a disk hangs, the last values are
+ * reported. */
 #ifndef LOCKSTEP_SERVER_HOST_H
 #define LOCKSTEP_SERVER_HOST_H
 
@@ -10,12 +11,14 @@
 
 struct host;
 
-/* Waits for the first answer of the disks, so call this before the loop runs. ENOMEM. */
+/* Takes the first sample synchronously, so call this before the loop runs. Returns 0 or ENOMEM. */
 int host_open(const struct node_options *options, struct host **ret);
-/* A thread that hangs in a disk is left running, and keeps its memory. Takes NULL. */
+
+/* If the helper thread is stuck on a disk, the thread and the struct are leaked. Accepts NULL. */
 void host_close(struct host *host);
-/* The facts about build, process, disks and backup; the other fields are zero. Never waits for a disk.
- * machine_spent_ns  the processor time of the machine's processes since the previous call */
+
+/* The latest sample of the process, disks and backup; the other fields are zero. Never waits for a disk.
+ * machine_spent_ns  the CPU time of the state machine processes since the previous call */
 struct node_host host_read(struct host *host, uint64_t machine_spent_ns);
 
 #endif

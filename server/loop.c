@@ -20,7 +20,8 @@
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
-/* While the loop writes the journal, the journal's thread looks this often, and runs the loop if a write is older. */
+/* While the loop thread writes the journal, the journal thread polls at this interval, and takes over the loop if a
+ * write has been running for longer. */
 static const uint64_t STAND_IN_NS = 5000000;
 
 struct loop {
@@ -40,11 +41,17 @@ struct loop {
     struct diagnostics *log;
     _Atomic bool asleep, woken;
 
-    pthread_mutex_t running; /* held by the thread that is the loop; also protects the next line */
-    bool ending, journal_due, is_stand_in;
-    pthread_mutex_t journal; /* held by the thread that does the journal's work; also protects the next line */
-    bool is_watched;         /* the journal's thread will wake up within STAND_IN_NS */
-    _Atomic uint64_t writing_since_ns; /* 0 = the caller of loop_run() does not write the journal */
+    /* Held by the thread that currently runs the loop. Protects the three flags below. */
+    pthread_mutex_t running;
+    bool ending;
+    bool journal_due; /* the iteration has produced journal work */
+    bool is_stand_in; /* the journal thread is running the loop */
+
+    /* Held by the thread that does the journal work. Protects is_watched. */
+    pthread_mutex_t journal;
+    bool is_watched; /* the journal thread will wake up within STAND_IN_NS */
+
+    _Atomic uint64_t writing_since_ns; /* when the caller of loop_run() began a journal write; 0 = not writing */
 };
 
 static _Thread_local const struct loop *own; /* the loop that runs on this thread */
@@ -76,15 +83,20 @@ static uint64_t env_random(void *context)
 static void env_wake(void *context, enum node_thread thread)
 {
     struct loop *loop = context;
-    if (thread == NODE_JOURNAL && loop == own) { /* after the iteration, so that the peers hear of the entries first */
+
+    /* Defer the journal write to the end of the iteration, so that the entries are sent to the peers first. */
+    if (thread == NODE_JOURNAL && loop == own) {
         loop->journal_due = true;
         return;
     }
+
     if (thread != NODE_LOOP) {
         if (loop->threads != NULL) threads_wake(loop->threads, thread);
         return;
     }
-    if (loop == own && loop->woken) return; /* each command wakes the loop, so spare the locked instruction */
+
+    /* Every command wakes the loop, so avoid the locked instruction where possible. */
+    if (loop == own && loop->woken) return;
     bool was_woken = atomic_exchange(&loop->woken, true);
     if (!was_woken && loop != own && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->doorbell);
 }
@@ -123,22 +135,30 @@ static const struct frames *env_backtrace_find(void *context, const char *direct
 
 /* --- the journal's work, on either thread --- */
 
-/* Do the journal's work on the thread of loop_run(), outside of libuv, so that another thread may run libuv meanwhile. */
+/* Write the journal on the thread of loop_run(). This happens outside uv_run(), so a stand-in can enter libuv
+ * meanwhile. */
 static void journal_write_here(struct loop *loop)
 {
     loop->journal_due = false;
     if (pthread_mutex_trylock(&loop->journal) != 0) {
+        /* The journal thread is already working, so leave this write to that thread too. */
         threads_wake(loop->threads, NODE_JOURNAL);
         return;
     }
+
+    /* The journal thread must be polling, to notice a write that hangs. */
     if (!loop->is_watched) threads_wake(loop->threads, NODE_JOURNAL);
     loop->is_watched = true;
+
+    /* Give up the loop for the duration of the write. */
     own = NULL;
     loop->writing_since_ns = env_now_ns(loop);
     pthread_mutex_unlock(&loop->running);
-    (void)loop->work(loop->work_context, NODE_JOURNAL); /* the watching thread does what is due later */
+    (void)loop->work(loop->work_context, NODE_JOURNAL); /* the journal thread handles work that is due later */
     pthread_mutex_unlock(&loop->journal);
     loop->writing_since_ns = 0;
+
+    /* Take the loop back. A stand-in may be asleep in libuv; once woken, the stand-in sees that the write is done. */
     if (pthread_mutex_trylock(&loop->running) != 0) {
         (void)uv_async_send(&loop->doorbell);
         pthread_mutex_lock(&loop->running);
@@ -146,23 +166,26 @@ static void journal_write_here(struct loop *loop)
     own = loop;
 }
 
-/* Run the loop on the journal's thread, if a write keeps the other thread. Returns whether that happened. */
+/* Run the loop on the journal thread if the loop thread is stuck in a write. Returns whether the loop ran. */
 static bool loop_stand_in(struct loop *loop)
 {
     uint64_t since_ns = loop->writing_since_ns;
-    if (since_ns == 0 || env_now_ns(loop) - since_ns < STAND_IN_NS || pthread_mutex_trylock(&loop->running) != 0)
-        return false;
-    bool runs = loop->is_stand_in = !loop->ending;
+    if (since_ns == 0 || env_now_ns(loop) - since_ns < STAND_IN_NS) return false;
+    if (pthread_mutex_trylock(&loop->running) != 0) return false;
+
+    const bool runs = !loop->ending;
+    loop->is_stand_in = runs;
     own = loop;
     if (runs) (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
     own = NULL;
     loop->is_stand_in = false;
+
     pthread_mutex_unlock(&loop->running);
     return runs;
 }
 
-/* The kernel leaves signals to the first thread, even while that thread waits for a disk. Another thread takes them in
- * the moment in which it unblocks them. */
+/* The kernel assigns signals to the main thread, even while that thread waits for a disk. Briefly unblocking them
+ * delivers the pending signals to the calling thread instead. */
 static void signals_take(void)
 {
     sigset_t none, blocked;
@@ -175,20 +198,25 @@ static uint64_t loop_thread_work(void *context, enum node_thread which)
 {
     struct loop *loop = context;
     if (which != NODE_JOURNAL) return loop->work(loop->work_context, which);
+
+    /* If the lock is taken, the loop thread is writing, and this thread acts as the watchdog. */
     if (pthread_mutex_trylock(&loop->journal) != 0) return loop_stand_in(loop) ? 0 : STAND_IN_NS;
+
     uint64_t ns = loop->work(loop->work_context, which);
     loop->is_watched = ns <= STAND_IN_NS;
     pthread_mutex_unlock(&loop->journal);
     return ns;
 }
 
-/* After an iteration: leave libuv if this thread has something else to do. */
+/* After an iteration, decide which thread writes the journal. The loop thread must leave uv_run() to write, and a
+ * stand-in must leave uv_run() to hand the loop back. */
 static void journal_dispatch(struct loop *loop)
 {
     if (loop->is_stand_in) {
         signals_take();
         if (loop->writing_since_ns == 0) uv_stop(&loop->uv);
     }
+
     if (!loop->journal_due || loop->threads == NULL) return;
     loop->journal_due =
         !loop->is_stand_in && loop->owner.journal_is_quick != NULL && loop->owner.journal_is_quick(loop->owner.context);
@@ -200,7 +228,7 @@ static void journal_dispatch(struct loop *loop)
 
 /* --- the round --- */
 
-static void nothing(uv_timer_t *timer)
+static void loop_timer_fired(uv_timer_t *timer)
 {
     (void)timer; /* the timer only wakes the loop */
 }
@@ -208,18 +236,24 @@ static void nothing(uv_timer_t *timer)
 static void before_sleep(uv_prepare_t *prepare)
 {
     struct loop *loop = prepare->data;
-    (void)atomic_exchange(&loop->woken, false); /* this iteration sees all that was queued before the wake-up */
+
+    /* Clear the flag first, so that a wake-up during the iteration causes another iteration. */
+    (void)atomic_exchange(&loop->woken, false);
     processes_awake(loop->processes);
     uint64_t deadline = loop->owner.iterate(loop->owner.context);
     journal_dispatch(loop);
-    if (loop->journal_due) return; /* libuv does not sleep, so nobody needs to ring */
+    if (loop->journal_due) return; /* uv_stop() was called, so libuv will not sleep */
+
+    /* Round up, or the loop would spin during the last millisecond. */
     uint64_t now = env_now_ns(loop), ms = 0;
     if (deadline > now) ms = (deadline - now + 999999) / 1000000;
     if (ms > SLEEP_MS_MAX) ms = SLEEP_MS_MAX;
+
+    /* Set `asleep` before reading `woken`; see the top of this file. */
     atomic_store(&loop->asleep, true);
     if (atomic_load(&loop->woken) || !processes_let_sleep(loop->processes)) ms = 0;
     uv_update_time(&loop->uv); /* without this, libuv would subtract the iteration's duration from the sleep */
-    (void)uv_timer_start(&loop->timer, nothing, ms, 0);
+    (void)uv_timer_start(&loop->timer, loop_timer_fired, ms, 0);
 }
 
 static void after_sleep(uv_check_t *check)
@@ -228,7 +262,7 @@ static void after_sleep(uv_check_t *check)
     atomic_store(&loop->asleep, false);
 }
 
-static void signalled(uv_signal_t *signal, int number)
+static void loop_signal_received(uv_signal_t *signal, int number)
 {
     struct loop *loop = signal->data;
     loop->owner.stop(loop->owner.context, number);
@@ -249,6 +283,7 @@ int loop_open(struct diagnostics *log, struct loop **ret)
         free(loop);
         return LOCKSTEP_EIO;
     }
+
     /* These calls never fail. */
     (void)uv_prepare_init(&loop->uv, &loop->prepare);
     (void)uv_check_init(&loop->uv, &loop->check);
@@ -256,6 +291,7 @@ int loop_open(struct diagnostics *log, struct loop **ret)
     (void)uv_signal_init(&loop->uv, &loop->terminate);
     (void)uv_signal_init(&loop->uv, &loop->interrupt);
     loop->prepare.data = loop->check.data = loop->terminate.data = loop->interrupt.data = loop;
+
     loop->log = log;
     loop->running = loop->journal = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     loop->env = (struct node_env){
@@ -270,6 +306,7 @@ int loop_open(struct diagnostics *log, struct loop **ret)
         .backtrace_log = env_backtrace_log,
         .backtrace_find = env_backtrace_find,
     };
+
     int rc = processes_open(&loop->uv, log, &loop->processes);
     if (rc == 0) rc = crashes_open(&loop->uv, log, &loop->crashes);
     if (rc == 0)
@@ -312,16 +349,19 @@ void loop_run(struct loop *loop, const struct loop_owner *owner)
     loop->owner = *owner;
     (void)uv_prepare_start(&loop->prepare, before_sleep);
     (void)uv_check_start(&loop->check, after_sleep);
-    (void)uv_signal_start(&loop->terminate, signalled, SIGTERM);
-    (void)uv_signal_start(&loop->interrupt, signalled, SIGINT);
+    (void)uv_signal_start(&loop->terminate, loop_signal_received, SIGTERM);
+    (void)uv_signal_start(&loop->interrupt, loop_signal_received, SIGINT);
+
     pthread_mutex_lock(&loop->running);
     own = loop;
-    for (loop->ending = false; !loop->ending;) {
+    loop->ending = false;
+    while (!loop->ending) {
         (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
         if (loop->journal_due && loop->threads != NULL) journal_write_here(loop);
     }
     own = NULL;
     pthread_mutex_unlock(&loop->running);
+
     (void)uv_prepare_stop(&loop->prepare);
     (void)uv_check_stop(&loop->check);
     atomic_store(&loop->asleep, false);
@@ -336,6 +376,7 @@ void loop_end(struct loop *loop)
 void loop_close(struct loop *loop)
 {
     if (loop == NULL) return;
+
     crashes_close(loop->crashes);
     processes_close(loop->processes);
     uv_close((uv_handle_t *)&loop->prepare, NULL);
@@ -344,6 +385,7 @@ void loop_close(struct loop *loop)
     uv_close((uv_handle_t *)&loop->doorbell, NULL);
     uv_close((uv_handle_t *)&loop->terminate, NULL);
     uv_close((uv_handle_t *)&loop->interrupt, NULL);
+
     (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
     int rc = uv_loop_close(&loop->uv);
     lk_assert(rc == 0); /* fails if a handle was not closed */

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_process.c - see machine_process.h.
- * Threads: the machine's, and the writer of snapshots. The process runs until its node kills it or dies. The process
- * holds no descriptor of the node's files or sockets, and none of the node's memory but the channel. The process can read
- * the log, through a mapping (J9). */
+/* machine_process.c - see machine_process.h. Threads: the state machine, and the snapshot writer.
+ * The process runs until the node kills it or dies. It holds none of the node's files or sockets, and shares no
+ * memory with the node except the channel and a read-only mapping of the log (J9). */
 #include "server/machine_process.h"
 
 #include <fcntl.h>
@@ -64,7 +63,10 @@ static struct channel_board *page_board(void)
 static void *writer_run(void *runner)
 {
     crash_watch_writer();
-    for (;; page_wait(NULL, RUNNER_WRITER)) runner_write(runner);
+    for (;;) {
+        runner_write(runner);
+        page_wait(NULL, RUNNER_WRITER);
+    }
     return NULL;
 }
 
@@ -79,22 +81,25 @@ static void machine_process_isolate(pid_t node)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != node) _exit(1); /* the node died before the line above */
+
     closefrom(MACHINE_FDS);
     (void)setvbuf(stdout, NULL, _IOLBF, 0); /* the process is always killed, so no exit() would flush a full buffer */
-    /* A terminal and systemd signal all processes of a node, but a node that stops still needs its machine. */
+
+    /* Terminals and systemd signal all of a node's processes, but a draining node still needs the state machine. */
     (void)signal(SIGINT, SIG_IGN);
     (void)signal(SIGTERM, SIG_IGN);
     (void)signal(SIGHUP, SIG_IGN);
     (void)signal(SIGPIPE, SIG_IGN);
 }
 
-/* The memory killer takes a dry run first, then the running machine, and the node last. */
+/* Make the OOM killer choose a dry run first, then the active state machine, and the node last. */
 static void machine_process_rank(bool is_dry_run)
 {
     enum { SCORE_MAX = 1000 };
     int node_score = 0;
     FILE *score = fopen("/proc/self/oom_score_adj", "r+e");
     if (score == NULL) return;
+
     (void)!fscanf(score, "%d", &node_score);
     rewind(score);
     (void)fprintf(score, "%d", is_dry_run ? SCORE_MAX : (node_score + SCORE_MAX) / 2);
@@ -107,14 +112,20 @@ static void machine_process_load(struct channel_board *board, const char *direct
     static char path[PATH_MAX];
     struct version_file file;
     char name[16], why[CHANNEL_TEXT_BYTES_MAX] = "";
+
     snprintf(name, sizeof name, "%.12s", version_hex(&setup->file).text);
     int rc = version_file_read(disk_posix(), directory, &setup->file, &file);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, name);
     if (realpath(directory, path) != NULL)
         text_append(path, sizeof path, "/" VERSION_FOLDER "/%s.so", version_hex(&setup->file).text);
-    if (!setup->is_unconfined) confinement_guard_pipes();
-    if (!setup->is_unconfined && (rc = confinement_enter(why, sizeof why)) != 0)
-        machine_process_fail(board, CAUSE_PROCESS, rc, why);
+
+    /* The order matters. The sandbox forbids opening files, and loading the plugin already runs the plugin's code. */
+    if (!setup->is_unconfined) {
+        confinement_guard_pipes();
+        rc = confinement_enter(why, sizeof why);
+        if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, why);
+    }
+
     crash_watch(board, ret, path);
     rc = plugin_load(&file, name, setup->machine, ret, why, sizeof why);
     free(file.bytes);
@@ -126,16 +137,22 @@ static void machine_process_load(struct channel_board *board, const char *direct
     }
 }
 
-/* J9. The file is opened read-only, so no mprotect() can make the mapping writable. Without a mapping the node sends copies. */
+/* Map the log, so that the node need not copy entries to this process (J9). The file is opened read-only, so
+ * mprotect() cannot make the mapping writable. */
 static bool log_mapping_open(const char *directory, uint64_t bytes)
 {
     char path[PATH_MAX];
-    struct rlimit space; /* a limited address space is better left to the machine */
+    struct rlimit space;
+
+    /* If address space is limited, leave that space to the state machine. */
     if (bytes == 0 || getrlimit(RLIMIT_AS, &space) != 0 || space.rlim_cur != RLIM_INFINITY) return false;
+
     snprintf(path, sizeof path, "%s/data.mdb", directory);
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return false;
-    log_mapping.at = mmap(NULL, log_mapping.bytes = bytes, PROT_READ, MAP_SHARED, fd, 0);
+
+    log_mapping.bytes = bytes;
+    log_mapping.at = mmap(NULL, bytes, PROT_READ, MAP_SHARED, fd, 0);
     (void)close(fd);
     return log_mapping.at != MAP_FAILED && madvise(log_mapping.at, bytes, MADV_DONTDUMP) == 0;
 }
@@ -147,7 +164,7 @@ static const uint8_t *log_mapping_at(void *context, uint64_t offset)
     return log_mapping.at + offset;
 }
 
-/* Otherwise the whole log would count as resident in this process. The pages stay in the page cache, and pointers stay valid. */
+/* Keep the log out of this process's resident size. The pages stay in the page cache, and pointers stay valid. */
 static void log_mapping_drop_pages(void)
 {
     if (log_mapping.was_read) (void)madvise(log_mapping.at, log_mapping.bytes, MADV_DONTNEED);
@@ -156,17 +173,18 @@ static void log_mapping_drop_pages(void)
 
 struct memory_limit {
     struct rlimit inherited;
-    uint64_t runner_bytes;  /* in use before the machine was opened */
+    uint64_t runner_bytes;  /* in use before the state machine was opened */
     uint64_t machine_bytes; /* 0 = no limit */
-    uint64_t entry_bytes;   /* X14: in use before the first command of the leaky entry; 0 = not known yet */
+    uint64_t entry_bytes;   /* in use before the first command of a leaking entry (X14); 0 = not known yet */
     bool has_reserve;
 };
 
-/* X3: beyond so many quarters of runner.memory, malloc() returns NULL. A leaking machine needs more to reach a snapshot,
- * and more again to take the snapshot. A start gets the most, so that every state that has run can be restored. */
+/* The limit at which malloc() fails, in quarters of runner.memory (X3). A leaking state machine needs a reserve to
+ * reach a snapshot, and more to take the snapshot. Startup gets the most, so that any state that once ran can be
+ * restored. */
 enum { QUARTERS_RUNNING = 4, QUARTERS_RESERVE = 5, QUARTERS_SNAPSHOT = 6, QUARTERS_START = 8 };
 
-/* The copy of the sessions in a snapshot is not the machine's, so its bytes are added. */
+/* Set RLIMIT_DATA. The runner's memory and a snapshot's copy of the sessions do not count against the state machine. */
 static void machine_process_limit(const struct memory_limit *memory, unsigned quarters, uint64_t sessions_bytes)
 {
     struct rlimit limit = memory->inherited;
@@ -175,41 +193,53 @@ static void machine_process_limit(const struct memory_limit *memory, unsigned qu
     if (memory->machine_bytes != 0) (void)setrlimit(RLIMIT_DATA, &limit);
 }
 
-/* A state that has outgrown the limit, here or in another process, keeps the reserve. While commands pause, the state cannot
- * grow. Such a snapshot gets the most, because it may have to copy the state beside a leak that fills the reserve. */
+/* Raise the memory limit when a snapshot begins, and lower the limit afterwards. */
 static void machine_process_snapshotting(void *context, bool active, uint64_t sessions_bytes)
 {
     struct memory_limit *memory = context;
+
+    /* A state that has outgrown the limit, here or in an earlier process, keeps the reserve. */
     if (!active)
         memory->has_reserve |= process_memory_read(getpid()).data_bytes > memory->runner_bytes + memory->machine_bytes;
+
     unsigned quarters = memory->has_reserve ? QUARTERS_RESERVE : QUARTERS_RUNNING;
+
+    /* While commands are paused, the state cannot grow. Such a snapshot gets the highest limit, because the state
+     * may have to be copied while a leak fills the reserve. */
     const bool commands_pause = page_board()->paused_index != 0 || (page_board()->flags & RUNNER_AT_END) != 0;
     if (active) quarters = commands_pause ? QUARTERS_START : QUARTERS_SNAPSHOT;
     machine_process_limit(memory, quarters, sessions_bytes);
 }
 
-/* Twice the state is what a table needs to double. The kernel is asked, because it knows all limits that fail a malloc(). It
- * grants memory that the computer does not have, though, and kills the process later. */
+/* Whether plenty of memory is still available: twice the state, which is enough for a table to double. */
 static bool machine_process_has_memory(void *context)
 {
     enum { SPARE_BYTES = 8 << 20 };
     const struct memory_limit *memory = context;
     struct process_memory used = process_memory_read(getpid());
     uint64_t data_bytes = used.data_bytes;
-    if (data_bytes == 0 || used.resident_bytes > system_memory_bytes() / 4) return false; /* 0: no file could be read */
-    size_t bytes = SPARE_BYTES + (data_bytes > memory->runner_bytes ? 2 * (data_bytes - memory->runner_bytes) : 0);
+
+    /* With overcommit, the probe below would succeed even if the host lacks the memory. Zero means that /proc was
+     * unreadable. */
+    if (data_bytes == 0 || used.resident_bytes > system_memory_bytes() / 4) return false;
+
+    /* Probe with mmap(), because the kernel knows every limit that can make malloc() fail. */
+    const uint64_t state_bytes = data_bytes > memory->runner_bytes ? data_bytes - memory->runner_bytes : 0;
+    size_t bytes = SPARE_BYTES + 2 * state_bytes;
     void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     return probe != MAP_FAILED && munmap(probe, bytes) == 0;
 }
 
-/* Half of the reserve. So the other half is left for a command that would fit beside the state without any reserve. */
+/* Whether the process has grown by half of the reserve since the first call. The other half is left for a command
+ * that would fit beside the state without any reserve. */
 static bool machine_process_has_grown(void *context)
 {
     struct memory_limit *memory = context;
     const uint64_t bytes = process_memory_read(getpid()).data_bytes;
     if (memory->entry_bytes == 0) memory->entry_bytes = bytes;
-    return bytes >
-           memory->entry_bytes + (memory->machine_bytes != 0 ? memory->machine_bytes : system_memory_bytes()) / 8;
+
+    const uint64_t limit_bytes = memory->machine_bytes != 0 ? memory->machine_bytes : system_memory_bytes();
+    return bytes > memory->entry_bytes + limit_bytes / 8;
 }
 
 void machine_process_main(int argc, char **argv)
@@ -227,8 +257,10 @@ void machine_process_main(int argc, char **argv)
     static struct plugin plugin;
     struct runner *runner = NULL;
     pthread_t writer;
+
     if (argc != 4 || strcmp(argv[1], MACHINE_PROCESS_FLAG) != 0 || fstat(MACHINE_FD_MEMORY, &memory) != 0) return;
     machine_process_isolate((pid_t)strtol(argv[3], NULL, 10));
+
     page = mmap(NULL, (size_t)memory.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, MACHINE_FD_MEMORY, 0);
     if (page == MAP_FAILED) _exit(1);
     (void)close(MACHINE_FD_MEMORY);
@@ -239,19 +271,27 @@ void machine_process_main(int argc, char **argv)
     if (board->setup.verifies) (void)!nice(10);
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+
+    /* Map the log before machine_process_load() enters the sandbox. */
     if (log_mapping_open(argv[2], board->setup.map_bytes)) env.log_at = log_mapping_at;
     machine_process_load(board, argv[2], &plugin);
+
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
+
+    /* Everything allocated so far belongs to the runner, and is the baseline for the memory limit. */
     page->runner_bytes = limit.runner_bytes = process_memory_read(getpid()).data_bytes;
     if (getrlimit(RLIMIT_DATA, &limit.inherited) == 0) limit.machine_bytes = board->setup.memory_bytes;
     limit.has_reserve = board->setup.has_reserve;
-    /* The sessions are read into a buffer that doubles. */
-    machine_process_limit(&limit, QUARTERS_START,
-                          board->setup.restores ? 2 * sessions_state_bytes_max(&board->setup.sessions) : 0);
-    for (;; page_wait(NULL, RUNNER_MACHINE)) {
+
+    /* The sessions are restored into a buffer that grows by doubling. */
+    const uint64_t sessions_bytes = board->setup.restores ? 2 * sessions_state_bytes_max(&board->setup.sessions) : 0;
+    machine_process_limit(&limit, QUARTERS_START, sessions_bytes);
+
+    for (;;) {
         while (runner_work(runner)) continue;
         log_mapping_drop_pages();
+        page_wait(NULL, RUNNER_MACHINE);
     }
 }

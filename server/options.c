@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* options.c - reads and checks a node's configuration from its file, its environment and its flags.
- * Thread: the starting thread, before any other. Owns: nothing that outlives the call.
- *   - flags > environment > file > defaults, for each key. Each value remembers its source, so that an error about
- *     two conflicting values also names a place.
- *   - Nothing is created, opened or resolved here: an error leaves no trace.
- *   - The same file serves every node; only the node's name differs. Paths are relative to the file. */
+/* options.c - reads and validates a node's configuration from the file, the environment and the flags.
+ * Thread: the main thread, before any other starts. Owns: nothing that outlives the call.
+ *
+ * For each key, flags override the environment, which overrides the file. Each value remembers its source, so that
+ * every error can point to a location. Nothing is created and no host name is resolved here, so an error has no side
+ * effects. All nodes use the same file, and relative paths start at the file's directory. */
 #include "base/buffer.h"
 #include "base/dial.h"
 #include "server/api/port/access.h"
@@ -41,7 +41,7 @@ enum kind {
 
 enum { CHOICES_MAX = 4 };
 
-/* How the kinds that are a choice or a number are written. */
+/* The syntax of enumerated and numeric settings. */
 static const struct {
     const char *words[CHOICES_MAX]; /* of a choice, by the number that is stored */
     const char *form;
@@ -79,93 +79,109 @@ struct setting {
 #define TIB ((uint64_t)1 << 40)
 #define MS  UINT64_C(1000000)
 
-/* The rows of one table of the file follow each other, in the order of the manual. */
+/* Settings of one TOML table must be adjacent. The manual lists them in this order. */
 static const struct setting settings[] = {
-    {"cluster", KIND_NAME, FIELD(node.cluster), 0, 0, NULL, "The cluster's name. Required.", .is_required = true},
+    {"cluster", KIND_NAME, FIELD(node.cluster), 0, 0, NULL,
+     "The name of the cluster, which must be the same on all nodes. Required.", .is_required = true},
     {"machine", KIND_TEXT, FIELD(machine), 0, 0, NULL,
-     "The state machine: a name such as kv, or the path of a .so file. Required.", .is_required = true},
+     "The state machine to run: the name of an installed plugin, such as kv, or the path of a shared object. Required.",
+     .is_required = true},
     {"durability", KIND_LEVEL, FIELD(node.level), 0, 0, "fsync",
-     "When a member counts a command as stored. fsync: when it is flushed to disk. os: when it is written but not yet "
-     "flushed, so you must replace a node whose host crashes. Fixed when the cluster is bootstrapped."},
+     "Determines when a member acknowledges a command. With fsync, the command is first flushed to disk. With os, it "
+     "is only written to the page cache, so you must replace a node after its host crashes. You cannot change this "
+     "setting after the cluster is bootstrapped."},
     {"insecure", KIND_SWITCH, FIELD(insecure), 0, 1, "false",
-     "Allow addresses other than loopback without [tls]. Anybody who can reach them controls the cluster."},
+     "Allows listening on non-loopback addresses without [tls]. Anyone who can reach these addresses then controls the "
+     "cluster."},
     {"check_file_modes", KIND_SWITCH, FIELD(checks_file_modes), 0, 1, "true",
-     "Refuse a data directory or a machine file that other users can write, and a private key that they can read. Turn "
-     "this off only for volumes that no other user can reach."},
+     "Checks file permissions, and rejects a data directory or plugin that other users can write, and a private key "
+     "that they can read. Disable this only for volumes that no other user can access."},
     {"allow_shards", KIND_SWITCH, FIELD(node.allows_shards), 0, 1, "false",
-     "Let this cluster be a shard. Its leader then connects to the addresses that the machine names."},
+     "Allows this cluster to become a shard. The leader then opens connections to other shards, at addresses that the "
+     "state machine provides."},
     {"read_only", KIND_SWITCH, FIELD(node.is_read_only), 0, 1, "false",
-     "Answer queries, but append no command, so that no timer fires and no job is offered. For looking at a restored "
-     "state."},
+     "Serves queries but rejects all commands. No timers fire and no jobs are offered, so you can safely inspect a "
+     "restored backup."},
     {"raft.election_timeout", KIND_DURATION, FIELD(node.election_timeout_ns), 10 * MS, 60000 * MS, "300ms",
-     "A follower that has not heard from a leader for at least this long starts an election. An idle leader sends five "
-     "heartbeats in this time. The election itself gets up to 16 times as long if disks or links are slow."},
+     "How long a follower waits, at minimum, without hearing from the leader before it starts an election. The "
+     "heartbeat interval is one fifth of this value. If disks or the network are slow, an election may take up to 16 "
+     "times as long."},
     {"raft.lease_reads", KIND_SWITCH, FIELD(node.lease_reads), 0, 1, "false",
-     "Let the leader answer linearizable queries under a lease, without asking a majority. This relies on clocks that "
-     "drift apart by less than 5 %. Must be the same on all nodes; change it only while all nodes are stopped."},
+     "Lets the leader serve linearizable queries under a lease, which saves a round trip to a majority. This is safe "
+     "only if clock rates differ by less than 5%. The value must be the same on all nodes; change it only while all "
+     "nodes are stopped."},
     {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
-     "Comma-separated names of nodes that this node accepts as leader, even if its file does not list them or its log "
-     "shows their removal. Set this for one start only, when 'lockstep status' asks for it."},
+     "A comma-separated list of nodes to accept as leader, even if this node's configuration file omits them or its "
+     "log records their removal. Set this for a single start, and only when 'lockstep status' recommends it."},
     {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX - KIB, "1600KiB",
-     "The largest command. Must be below a quarter of ring. A member with a small ring can lower this limit for the "
-     "whole cluster."},
+     "The maximum size of a command. It must be less than a quarter of limits.ring. A member with a smaller ring can "
+     "lower the effective limit for the whole cluster."},
     {"limits.ring", KIND_BYTES, FIELD(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
-     "The size of the ring buffer that keeps the newest log entries in memory. The smallest ring in the cluster limits "
-     "how much may be uncommitted. The journal takes four times this size on disk, and the events for watchers half of "
-     "it in memory.",
+     "The size of the in-memory ring buffer for recent log entries. The smallest ring in the cluster limits the amount "
+     "of uncommitted data. The journal uses four times this size on disk, and the watch history up to half of this "
+     "size in memory.",
      .is_power_of_two = true},
     {"limits.connections", KIND_COUNT, FIELD(connections_max), 1, 1000000, "10000",
-     "The maximum number of client connections. The node lowers it, and logs that, if its limit of memory or of open "
-     "files is too "
-     "small."},
+     "The maximum number of concurrent client connections. If the memory limit or the open file limit is too low for "
+     "this number, the node uses a lower one and logs it at startup."},
     {"limits.client_quota", KIND_COUNT, FIELD(client_quota_percent), 1, 100, "25",
-     "The percentage of the node's capacity that one client may use. If neither [tls] nor insecure is set, the default "
-     "is 100."},
+     "The percentage of the node's capacity that a single client may use. If neither [tls] nor insecure is set, all "
+     "clients are local, and the default is 100."},
     {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
-     "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name."},
+     "A separate directory for the journal (the write-ahead log), for example on a faster disk. Each node creates a "
+     "subdirectory with its own name. By default, the journal is in the data directory."},
     {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "256MiB",
-     "Take a snapshot after this many bytes of log entries, or after four times the last snapshot's size if that is "
-     "more. The log keeps a quarter of this amount before the snapshot."},
+     "Triggers a snapshot when the log has grown by this size, or by four times the size of the last snapshot, "
+     "whichever is larger. Log compaction retains a quarter of this amount before the snapshot."},
     {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
      "24h",
-     "When the last snapshot is this old, the next log entry triggers a new snapshot. The log keeps no entry that is "
-     "this much older than the snapshot."},
+     "Triggers a snapshot at the next log entry once the last snapshot has reached this age. Log compaction removes "
+     "all entries that are this much older than the snapshot."},
     {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "2s",
-     "Take a snapshot after this much time spent applying commands, or after four times the last snapshot's duration "
-     "if that is more. A restart of the machine repeats about this much work."},
+     "Triggers a snapshot after this much time spent applying commands, or four times the duration of the last "
+     "snapshot, whichever is longer. This is roughly how long the state machine may have to replay the log after a "
+     "restart."},
     {"transport.shared_memory", KIND_AUTO, FIELD(shared_memory), 0, 1, "auto",
-     "auto: members on the same host that run as the same user replicate through shared memory. off: all members use "
-     "TCP."},
+     "With auto, members that run on the same host as the same user replicate through shared memory. With off, all "
+     "members use TCP."},
     {"runner.call_timeout", KIND_DURATION, FIELD(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
-     "Kill and restart the machine's process when one call into the machine takes this long. Choose more than the "
-     "slowest command needs."},
+     "The maximum duration of a single call into the state machine. When a call takes longer, the node kills and "
+     "restarts the state machine process. Set this higher than the duration of your slowest command."},
     {"runner.memory", KIND_BYTES, FIELD(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
-     "The machine's memory limit, beyond which malloc() fails. The machine gets more while it starts, while it writes "
-     "a snapshot, and after a fault."},
+     "The memory limit of the state machine, above which malloc() fails. The default is effectively unlimited. The "
+     "limit is raised, up to twice this value, during startup, during snapshots, and after a fault."},
     {"runner.confinement", KIND_AUTO, FIELD(confines), 0, 1, "auto",
-     "auto: deny the machine's process access to files, the network and other processes, as far as the kernel supports "
-     "that. off: the process may do everything that the node may do."},
+     "Controls the sandbox of the state machine process. With auto, the process is denied access to files, the network "
+     "and other processes, as far as the kernel supports this. With off, it has the same privileges as the node."},
     {"runner.on_fault", KIND_ON_FAULT, FIELD(node.stops_on_fault), 0, 1, "skip",
-     "What this node does, as the leader, with a command that crashes or hangs the machine. skip: all replicas skip "
-     "the command. stop: the machine stays halted until the operator acts."},
+     "How to handle a command that crashes or hangs the state machine. With skip, all replicas skip the command. With "
+     "stop, the state machine stays halted until an operator intervenes. The leader's value applies."},
     {"runner.stuck_after", KIND_DURATION, FIELD(node.stuck_after_ns), 1000 * MS, 365 * (86400000 * MS), "5m",
-     "An open job or a waiting message of this age is reported as a problem. Choose more than the longest job needs."},
+     "The age at which an unfinished job or an undelivered message is reported as a problem. Set this higher than the "
+     "duration of your longest job."},
     {"tls.ca", KIND_TEXT, FIELD(tls.ca), 0, 0, "tls/ca.pem",
-     "The file with the trusted CAs. The table [tls], even if it is empty, or any of its keys turns TLS on."},
+     "The path of the PEM file with the trusted CA certificates. TLS is enabled if the [tls] table is present, even if "
+     "it is empty, or if any of its keys is set."},
     {"tls.certificate", KIND_TEXT, FIELD(tls.certificate), 0, 0, "tls/{node}.pem",
-     "The file with this node's certificate. {node} is replaced by the node's name."},
-    {"tls.key", KIND_TEXT, FIELD(tls.key), 0, 0, "tls/{node}.key", "The file with the certificate's private key."},
+     "The path of this node's certificate, which is reloaded automatically when it changes. In all [tls] paths, {node} "
+     "is replaced by the node's name."},
+    {"tls.key", KIND_TEXT, FIELD(tls.key), 0, 0, "tls/{node}.key", "The path of the private key for tls.certificate."},
     {"tls.crl", KIND_TEXT, FIELD(tls.crl), 0, 0, "tls/ca.crl",
-     "The certificate revocation list. If this key is not set, the file is ca.crl next to tls.ca, and may be missing."},
+     "The path of the certificate revocation list (CRL). If you set this key, the file must exist. Otherwise the node "
+     "uses ca.crl in the directory of tls.ca, if present."},
     {"tls.relay_certificate", KIND_TEXT, FIELD(tls.relay_certificate), 0, 0, "tls/relay.pem",
-     "Only for a shard: the client certificate of its relay. All shards must grant that client the permissions read, "
-     "write and shard."},
-    {"tls.relay_key", KIND_TEXT, FIELD(tls.relay_key), 0, 0, "tls/relay.key", "The file with that certificate's key."},
+     "The path of the client certificate with which a shard connects to other shards. Every shard must grant this "
+     "client the read, write and shard permissions. Not needed without sharding."},
+    {"tls.relay_key", KIND_TEXT, FIELD(tls.relay_key), 0, 0, "tls/relay.key",
+     "The path of the private key for tls.relay_certificate."},
     {"tls.peers", KIND_TLS_MODE, FIELD(tls.peers), 0, 0, "require",
-     "mTLS between members. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
+     "Whether connections between members require mutual TLS. The modes accept and prefer also allow plaintext; use "
+     "them only while enabling TLS in a running cluster."},
     {"tls.clients", KIND_TLS_MODE, FIELD(tls.clients), 0, 0, "require",
-     "mTLS for clients. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
-    /* Only for tests, so without a text. Without a default value, derived_apply() sets the field. */
+     "Whether client connections require mutual TLS. The modes accept and prefer also allow plaintext; use them only "
+     "while enabling TLS in a running cluster."},
+
+    /* Test-only settings have no description. derived_apply() fills in those without a default. */
     {"testing.heartbeat", KIND_DURATION, FIELD(node.heartbeat_ns), MS, 30000 * MS, NULL, NULL},
     {"testing.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, NULL, NULL, .is_power_of_two = true},
     {"testing.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, NULL, NULL},
@@ -176,16 +192,18 @@ static const struct setting settings[] = {
     {"data", KIND_TEXT, FIELD(node.data_directory), 0, 0, NULL,
      "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets.", .is_of_node = true},
     {"listen_client", KIND_ADDRESS, FIELD(listen_client), 0, 0, NULL,
-     "The address to bind for clients, such as 0.0.0.0:7401. The default is the value of client.", .is_of_node = true},
+     "The address to listen on for client connections, such as 0.0.0.0:7401. The default is the value of client.",
+     .is_of_node = true},
     {"listen_peer", KIND_ADDRESS, FIELD(listen_peer), 0, 0, NULL,
-     "The address to bind for members. The default is the value of peer.", .is_of_node = true},
+     "The address to listen on for connections from other members. The default is the value of peer.",
+     .is_of_node = true},
     {"listen_monitor", KIND_ADDRESS, FIELD(listen_monitor), 0, 0, NULL,
-     "The address of an additional port, without TLS, that serves only the status page, the metrics and the health "
-     "probes.",
+     "The address of an optional monitoring port, which serves only the dashboard, the metrics and the health probes, "
+     "without TLS or authentication. Disabled by default.",
      .is_of_node = true},
 };
 enum { SETTINGS = sizeof settings / sizeof settings[0] };
-static_assert(RAFT_MEMBERS_MAX == 16, "said so in a message");
+static_assert(RAFT_MEMBERS_MAX == 16, "an error message states this number");
 static_assert((int)SETTINGS <= SERVER_SETTINGS_MAX, "each setting has an origin");
 
 /* The number of the row that fills this member of struct server_options. */
@@ -218,7 +236,7 @@ struct reader {
     char *why;
 };
 
-/* A key in capitals is a variable's name already. */
+/* Convert limits.ring to LOCKSTEP_LIMITS_RING. An uppercase key is already a variable name. */
 static void environment_name(const char *key, char ret[64])
 {
     int at = isupper((unsigned char)*key) ? 0 : snprintf(ret, 64, "LOCKSTEP_");
@@ -226,22 +244,25 @@ static void environment_name(const char *key, char ret[64])
     ret[at] = 0;
 }
 
-/* Write `source: what; what instead` to why. Always returns EINVAL. */
+/* Write `source: problem; advice` to reader->why. Always returns EINVAL. */
 __attribute__((format(printf, 3, 4))) static int complain(struct reader *reader, const struct source *source,
                                                           const char *format, ...)
 {
     char text[SERVER_WHY_BYTES_MAX - 128], name[64];
     struct config_error error;
     va_list arguments;
+
     va_start(arguments, format);
     (void)vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
+
     if (source->origin == ORIGIN_FILE) {
         (void)config_complain(reader->config, source->place, &error, "%s", text);
         return text_fail(LOCKSTEP_EINVAL, reader->why, SERVER_WHY_BYTES_MAX, "%s", error.text);
     }
     if (source->origin == ORIGIN_FLAG)
         return text_fail(LOCKSTEP_EINVAL, reader->why, SERVER_WHY_BYTES_MAX, "--%s: %s", source->key, text);
+
     if (source->origin == ORIGIN_ENVIRONMENT) environment_name(source->key, name);
     /* If a default conflicts with another value, the user can set both in the file. */
     return text_fail(LOCKSTEP_EINVAL, reader->why, SERVER_WHY_BYTES_MAX, "%s: %s",
@@ -267,7 +288,7 @@ static bool setting_is_number(const struct setting *setting)
     return kinds[setting->kind].parse != NULL;
 }
 
-/* Write a number for people, in the largest unit that leaves a whole number. */
+/* Format a number in the largest unit that divides the number evenly. */
 static struct text_bytes number_write(enum kind kind, uint64_t value)
 {
     static const struct {
@@ -275,7 +296,8 @@ static struct text_bytes number_write(enum kind kind, uint64_t value)
         uint64_t factor;
     } durations[] = {{"h", 3600000 * MS}, {"s", 1000 * MS}, {"ms", MS}, {"us", 1000}, {"ns", 1}};
     struct text_bytes ret;
-    size_t i = value == 0; /* 0s, not 0h */
+    size_t i = value == 0 ? 1 : 0; /* 0s, not 0h */
+
     if (kind == KIND_BYTES) return text_write_bytes(value);
     if (kind == KIND_COUNT) {
         (void)snprintf(ret.text, sizeof ret.text, "%llu", (unsigned long long)value);
@@ -307,7 +329,7 @@ static int text_store(struct reader *reader, const struct source *source, const 
     return 0;
 }
 
-/* Load and store a number, or the number of a choice. */
+/* Load a number, or the index of a choice. */
 static uint64_t setting_load(const struct setting *setting, const struct server_options *options)
 {
     const void *at = (const uint8_t *)options + setting->offset;
@@ -333,7 +355,7 @@ static int number_store(struct reader *reader, const struct source *source, cons
     if (!kinds[setting->kind].parse(text, &value))
         return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, kinds[setting->kind].form);
     if (value < setting->min || value > setting->max)
-        return complain(reader, source, "%s is %s; it can be %s to %s", setting->key, text,
+        return complain(reader, source, "%s is %s; the valid range is %s to %s", setting->key, text,
                         number_write(setting->kind, setting->min).text, number_write(setting->kind, setting->max).text);
     return setting_store(setting, value, to);
 }
@@ -347,11 +369,13 @@ static int choice_store(struct reader *reader, const struct source *source, cons
     return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, kinds[setting->kind].form);
 }
 
+/* Parse, validate and store the value of a setting, replacing any value of lower precedence. */
 static int setting_apply(struct reader *reader, unsigned number, const char *text, struct source source)
 {
     const struct setting *setting = &settings[number];
     void *to = (uint8_t *)reader->options + setting->offset;
     reader->sources[number] = source;
+
     if (setting_is_number(setting)) return number_store(reader, &source, setting, text, to);
     if (!setting_is_text(setting)) return choice_store(reader, &source, setting, text, to);
 
@@ -359,6 +383,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
         return complain(reader, &source, "%s is \"%s\"; " TEXT_NAME_FORM, setting->key, text);
     if (setting->kind == KIND_TEXT && *text == 0 && source.origin != ORIGIN_DEFAULT)
         return complain(reader, &source, "%s is empty; leave it out or give it a value", setting->key);
+
     int rc = setting->kind == KIND_ADDRESS ? address_check(reader, &source, setting->key, text) : 0;
     return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->field_bytes);
 }
@@ -377,6 +402,8 @@ static void hint_add(struct hint *hint, const char *separator, const char *word)
 {
     size_t used = strlen(hint->text), more = sizeof hint_more - 1;
     if (used >= more && strcmp(hint->text + used - more, hint_more) == 0) return;
+
+    /* Always leave space for the ellipsis. */
     bool fits = used + strlen(separator) + strlen(word) + more < sizeof hint->text;
     (void)snprintf(hint->text + used, sizeof hint->text - used, "%s%s", fits ? separator : hint_more, fits ? word : "");
 }
@@ -410,11 +437,13 @@ static size_t keys_of(const char *table, const char *ret[SETTINGS])
     return count;
 }
 
+/* Check the TOML type, and convert the value to text, so that the file, the environment and flags share one parser. */
 static int value_apply(struct reader *reader, unsigned number, const struct config_value *value)
 {
     const struct setting *setting = &settings[number];
     char digits[32];
     const char *text = digits;
+
     if (setting->kind == KIND_COUNT && value->type == CONFIG_INTEGER) {
         (void)snprintf(digits, sizeof digits, "%lld", (long long)value->as.integer);
     } else if (setting->kind == KIND_SWITCH && value->type == CONFIG_BOOLEAN) {
@@ -428,6 +457,7 @@ static int value_apply(struct reader *reader, unsigned number, const struct conf
         struct source source = in_file(value->place);
         return complain(reader, &source, "%s is %s; write %s", setting->key, config_type_name(value->type), form);
     }
+
     return setting_apply(reader, number, text, in_file(value->place));
 }
 
@@ -446,6 +476,25 @@ static int key_read(struct reader *reader, const char *table, const struct confi
     return complain(reader, &source, "there is no key \"%.64s\" before the first table; %s", value->key, hint.text);
 }
 
+/* Store the `client` or `peer` address that a member advertises. */
+static int advertised_address_store(struct reader *reader, const struct config_value *value, char *to,
+                                    struct source *source)
+{
+    const char *address = value->as.string.text;
+    *source = in_file(value->place);
+
+    int rc = address_check(reader, source, value->key, address);
+    if (rc != 0) return rc;
+    if (tcp_address_is_any(address))
+        return complain(reader, source,
+                        "%s is \"%s\", and nobody can connect to that; write this node's own address here, and "
+                        "listen_%s = \"%s\" below it",
+                        value->key, address, value->key, address);
+
+    return text_store(reader, source, value->key, address, to, NODE_ADDRESS_BYTES_MAX);
+}
+
+/* Read one [node.NAME] table, and add the member. */
 static int options_node_read(struct reader *reader, const struct config_value *table)
 {
     const char *keys[SETTINGS + 3] = {"client", "peer"};
@@ -453,6 +502,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     keys[key_count++] = "certificate_name";
     struct node_options *node = &reader->options->node;
     struct source source = in_file(table->key_place);
+
     if (table->type != CONFIG_TABLE)
         return complain(reader, &source, "[node] has a key \"%.64s\"; a node is a table of its own: [node.NAME]",
                         table->key);
@@ -464,6 +514,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     struct node_member_options *member = &node->members[peer];
     reader->nodes[peer] = table;
     (void)snprintf(member->name, sizeof member->name, "%s", table->key);
+
     for (const struct config_value *value = table->as.children.first; value != NULL; value = value->next) {
         size_t i = 0;
         while (i < key_count && strcmp(keys[i], value->key) != 0) i++;
@@ -471,24 +522,21 @@ static int options_node_read(struct reader *reader, const struct config_value *t
         if (i == key_count)
             return complain(reader, &source, "[node.%s] has no key \"%.64s\"; %s", table->key, value->key,
                             hint_of(value->key, keys, key_count).text);
-        if (i == key_count - 1) continue; /* access.c reads this key */
+        if (strcmp(value->key, "certificate_name") == 0) continue; /* access.c reads this key */
+
         source = in_file(value->place);
         if (value->type != CONFIG_STRING)
             return complain(reader, &source, "%s is %s; write a string", value->key, config_type_name(value->type));
-        if (i >= 2) continue; /* `data` and the listen addresses are read later, for this node alone */
-        const char *address = value->as.string.text;
-        int rc = address_check(reader, &source, value->key, address);
-        if (rc == 0 && tcp_address_is_any(address))
-            return complain(reader, &source,
-                            "%s is \"%s\", and nobody can connect to that; write this node's own address here, and "
-                            "listen_%s = \"%s\" below it",
-                            value->key, address, value->key, address);
-        if (rc == 0)
-            rc = text_store(reader, &source, value->key, address, i == 0 ? member->client : member->peer,
-                            NODE_ADDRESS_BYTES_MAX);
+
+        /* self_find() reads `data` and the listen addresses later, and only for this node. */
+        int rc = 0;
+        if (strcmp(value->key, "client") == 0)
+            rc = advertised_address_store(reader, value, member->client, &reader->client[peer]);
+        else if (strcmp(value->key, "peer") == 0)
+            rc = advertised_address_store(reader, value, member->peer, &reader->peer[peer]);
         if (rc != 0) return rc;
-        *(i == 0 ? &reader->client[peer] : &reader->peer[peer]) = source;
     }
+
     source = in_file(table->place);
     if (member->client[0] == 0)
         return complain(reader, &source, "[node.%s] has no client; write client = \"HOST:PORT\"", table->key);
@@ -502,11 +550,15 @@ static int table_read(struct reader *reader, const struct config_value *table)
     char names[SETTINGS][32];
     const char *tables[SETTINGS + 2] = {"node"};
     size_t table_count = 1;
-    for (unsigned i = 0; i < SETTINGS; i++)
-        if (sscanf(settings[i].key, "%31[^.]", names[i]) == 1 && strchr(settings[i].key, '.') != NULL &&
-            settings[i].text != NULL && strcmp(names[i], tables[table_count - 1]) != 0)
-            tables[table_count++] = names[i];
+
+    /* Collect the documented tables. [testing] is accepted below, but never suggested. */
+    for (unsigned i = 0; i < SETTINGS; i++) {
+        if (settings[i].text == NULL || strchr(settings[i].key, '.') == NULL) continue;
+        if (sscanf(settings[i].key, "%31[^.]", names[i]) != 1) continue;
+        if (strcmp(names[i], tables[table_count - 1]) != 0) tables[table_count++] = names[i];
+    }
     tables[table_count++] = "access";
+
     const struct source source = in_file(table->key_place);
     size_t i = 0;
     while (i < table_count && strcmp(tables[i], table->key) != 0) i++;
@@ -534,6 +586,7 @@ int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX
 {
     struct reader reader = {.config = config, .options = calloc(1, sizeof *reader.options), .why = why};
     if (reader.options == NULL) return text_fail(LOCKSTEP_ENOMEM, why, SERVER_WHY_BYTES_MAX, "out of memory");
+
     int rc = file_read(&reader);
     if (rc == 0 && reader.options->node.member_count == 0)
         rc = complain(&reader, &whole_file, "the file names no nodes; write the whole file");
@@ -558,6 +611,7 @@ static int environment_read(struct reader *reader, const struct server_override 
         environment_name(settings[i].key, name);
         const char *text = getenv(name);
         if (text == NULL || is_overridden(settings[i].key, overrides, count)) continue;
+
         int rc = setting_apply(reader, i, text, (struct source){.origin = ORIGIN_ENVIRONMENT, .key = settings[i].key});
         if (rc != 0) return rc;
     }
@@ -572,10 +626,12 @@ static int overrides_read(struct reader *reader, const struct server_override *o
         unsigned i = 0, key_count = 0;
         for (unsigned k = 0; k < SETTINGS; k++)
             if (settings[k].text != NULL) keys[key_count++] = settings[k].key;
+
         while (i < SETTINGS && strcmp(settings[i].key, overrides[o].key) != 0) i++;
         if (i == SETTINGS)
             return complain(reader, &source, "there is no such setting; %s",
                             hint_of(overrides[o].key, keys, key_count).text);
+
         int rc = setting_apply(reader, i, overrides[o].value, source);
         if (rc != 0) return rc;
     }
@@ -591,6 +647,7 @@ static struct hint member_names(const struct node_options *node)
     return ret;
 }
 
+/* Determine which member this process runs, and apply the settings in that member's table. */
 static int self_find(struct reader *reader, const char *name)
 {
     struct node_options *node = &reader->options->node;
@@ -601,10 +658,13 @@ static int self_find(struct reader *reader, const char *name)
     if (name == NULL)
         return complain(reader, &whole_file, "the file has several nodes; pass --node NAME, one of %s",
                         member_names(node).text);
+
     while (node->self < node->member_count && strcmp(node->members[node->self].name, name) != 0) node->self++;
     if (node->self == node->member_count)
         return complain(reader, &whole_file, "there is no [node.%.64s]; pass --node with one of %s", name,
                         member_names(node).text);
+
+    /* The listen addresses default to the advertised ones. */
     const struct config_value *table = reader->nodes[node->self];
     struct node_member_options *self = &node->members[node->self];
     int rc = 0;
@@ -621,6 +681,7 @@ static int self_find(struct reader *reader, const char *name)
     return rc;
 }
 
+/* All advertised addresses must be distinct. Member i has the numbers 2i (client) and 2i + 1 (peer). */
 static int addresses_check(struct reader *reader)
 {
     const struct node_options *node = &reader->options->node;
@@ -653,32 +714,38 @@ static uint64_t map_bytes_of_host(void)
     return MIN(TIB, space / 8 / MIB * MIB);
 }
 
-/* Set the sizes and times that follow from settings. */
+/* Compute the sizes and intervals that are derived from settings. */
 static void derived_apply(struct server_options *o)
 {
     struct node_options *n = &o->node;
+
     n->entry_bytes_max = (uint32_t)MAX(2 * MIB, ENTRY_HEADER_BYTES + command_bytes(n->command_bytes_max));
     o->grpc_message_bytes_max = 2 * n->entry_bytes_max;
     n->append_inflight_bytes_max = n->ring_bytes / 4;
     n->journal_bytes = 4 * n->ring_bytes;
+
+    /* These are zero unless a [testing] key has set them. */
     if (n->heartbeat_ns == 0 || n->heartbeat_ns >= n->election_timeout_ns) n->heartbeat_ns = n->election_timeout_ns / 5;
     if (n->events_bytes == 0) n->events_bytes = n->ring_bytes / 2;
     if (n->map_bytes == 0) n->map_bytes = map_bytes_of_host();
     if (o->memory_limit_bytes == 0) o->memory_limit_bytes = system_memory_bytes();
 }
 
-static int together_check(struct reader *reader)
+static int sizes_check(struct reader *reader)
 {
     const struct server_options *o = reader->options;
     const struct node_options *n = &o->node;
     for (unsigned i = 0; i < SETTINGS; i++) {
         uint64_t value = settings[i].is_power_of_two ? setting_load(&settings[i], o) : 0;
-        if ((value & (value - 1)) != 0)
-            return complain(reader, &reader->sources[i], "%s %s is not a power of two; use %s", settings[i].key,
-                            number_write(settings[i].kind, value).text,
-                            number_write(settings[i].kind, (uint64_t)1 << (63 - __builtin_clzll(value))).text);
+        if ((value & (value - 1)) == 0) continue;
+
+        const uint64_t rounded_down = (uint64_t)1 << (63 - __builtin_clzll(value));
+        return complain(reader, &reader->sources[i], "%s %s is not a power of two; use %s", settings[i].key,
+                        number_write(settings[i].kind, value).text, number_write(settings[i].kind, rounded_down).text);
     }
-    if (n->ring_bytes / 4 < n->entry_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
+
+    /* Uncommitted entries may fill only a quarter of the ring, and the largest entry must fit (R10). */
+    if (n->ring_bytes / 4 < n->entry_bytes_max)
         return complain(reader, blame(reader, SETTING(node.ring_bytes), SETTING(node.command_bytes_max)),
                         "limits.command %s is not below a quarter of limits.ring %s; make the ring larger",
                         text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->ring_bytes).text);
@@ -687,19 +754,22 @@ static int together_check(struct reader *reader)
 
 /* --- paths --- */
 
-/* Without `data`, the node uses the first folder that the service manager or the image has made for it. */
+/* Without `data`, use the first directory in the colon-separated list that systemd or the container image provides. */
 static int data_default_apply(struct reader *reader)
 {
     const struct source variable = {.origin = ORIGIN_ENVIRONMENT, .key = "STATE_DIRECTORY"};
     const struct config_value *table = reader->nodes[reader->options->node.self];
     const struct source source = in_file(table->place);
     const char *folders = getenv(variable.key);
+
     if (reader->sources[SETTING(node.data_directory)].origin != ORIGIN_DEFAULT) return 0;
     if (folders == NULL || folders[0] != '/')
-        return complain(reader, &source,
-                        "[node.%s] has no data; write data = \"FOLDER\", or set STATE_DIRECTORY=/var/lib/lockstep/%s "
-                        "as the systemd unit does",
-                        table->key, table->key);
+        return complain(
+            reader, &source,
+            "[node.%s] has no data; write data = \"DIRECTORY\", or set STATE_DIRECTORY=/var/lib/lockstep/%s "
+            "as the systemd unit does",
+            table->key, table->key);
+
     int rc = setting_apply(reader, SETTING(node.data_directory), folders, variable);
     *strchrnul(reader->options->node.data_directory, ':') = 0;
     return rc;
@@ -718,6 +788,7 @@ static int paths_resolve(struct reader *reader, const char *config_path)
     struct server_options *o = reader->options;
     struct node_options *n = &o->node;
     (void)snprintf(o->config_path, sizeof o->config_path, "%s", config_path);
+
     const char *slash = strrchr(config_path, '/');
     if (slash == NULL)
         (void)snprintf(o->base_directory, sizeof o->base_directory, ".");
@@ -725,10 +796,12 @@ static int paths_resolve(struct reader *reader, const char *config_path)
         (void)snprintf(o->base_directory, sizeof o->base_directory, "/");
     else
         (void)snprintf(o->base_directory, sizeof o->base_directory, "%.*s", (int)(slash - config_path), config_path);
+
     int rc =
         path_join(reader, &reader->sources[SETTING(node.data_directory)], n->data_directory, sizeof n->data_directory);
     if (rc != 0 || n->journal_directory[0] == 0) return rc;
-    /* All nodes have the same file and may share this disk, so each gets its own folder. */
+
+    /* All nodes have the same file and may share this disk, so each gets its own subdirectory. */
     char own[sizeof n->journal_directory + IDENTITY_NAME_BYTES_MAX];
     (void)snprintf(own, sizeof own, "%s/%s", n->journal_directory, n->members[n->self].name);
     rc = text_store(reader, &reader->sources[SETTING(node.journal_directory)], "storage.journal_dir", own,
@@ -738,17 +811,19 @@ static int paths_resolve(struct reader *reader, const char *config_path)
                      sizeof n->journal_directory);
 }
 
-/* Each {node} in a path of [tls] stands for this node's name. */
+/* Replace each {node} in a [tls] path by this node's name, and resolve the path. */
 static int tls_path_resolve(struct reader *reader, unsigned number)
 {
     static const char mark[] = "{node}";
     const struct setting *setting = &settings[number];
     const struct node_options *node = &reader->options->node;
     char *path = (char *)reader->options + setting->offset, own[2 * 4096] = "";
+
     const char *rest = path;
     for (const char *at; (at = strstr(rest, mark)) != NULL; rest = at + strlen(mark))
         text_append(own, sizeof own, "%.*s%s", (int)(at - rest), rest, node->members[node->self].name);
     text_append(own, sizeof own, "%s", rest);
+
     int rc = text_store(reader, &reader->sources[number], setting->key, own, path, setting->field_bytes);
     return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->field_bytes);
 }
@@ -757,6 +832,8 @@ static int tls_options_finish(struct reader *reader)
 {
     struct server_tls_options *tls = &reader->options->tls;
     const struct config_value *root = config_root(reader->config), *access = config_find(root, "access");
+
+    /* Any mention of [tls] enables TLS, so that a TLS setting is never silently ignored. */
     tls->on = config_find(root, "tls") != NULL;
     for (unsigned i = 0; i < SETTINGS; i++)
         if (setting_key_in(&settings[i], "tls") != NULL) tls->on |= reader->sources[i].origin != ORIGIN_DEFAULT;
@@ -765,20 +842,24 @@ static int tls_options_finish(struct reader *reader)
         return complain(reader, &source,
                         "[access] has no effect without certificates that name the clients; add [tls]");
     }
+
     int rc = 0;
     for (unsigned i = 0; tls->on && rc == 0 && i < SETTINGS; i++)
         if (setting_key_in(&settings[i], "tls") != NULL && settings[i].kind == KIND_TEXT)
             rc = tls_path_resolve(reader, i);
+
     tls->needs_crl = reader->sources[SETTING(tls.crl)].origin != ORIGIN_DEFAULT;
     if (!tls->on || tls->needs_crl || rc != 0) return rc;
-    /* TL6: `lockstep cert revoke` writes the list beside the CA file. */
+
+    /* By default, look next to the CA file, where `lockstep cert revoke` writes the list (TL6). */
     const char *slash = strrchr(tls->ca, '/');
     char beside[sizeof tls->ca + sizeof "ca.crl"] = "";
     text_append(beside, sizeof beside, "%.*sca.crl", slash != NULL ? (int)(slash + 1 - tls->ca) : 0, tls->ca);
+
     return text_store(reader, &reader->sources[SETTING(tls.ca)], "tls.crl", beside, tls->crl, sizeof tls->crl);
 }
 
-/* --- the settings, for people --- */
+/* --- displaying the settings --- */
 
 static struct server_origin origin_of(const struct source *source)
 {
@@ -813,6 +894,47 @@ static const char *setting_value(const struct setting *setting, const struct ser
     return scratch->text;
 }
 
+/* Visit each client's permissions, as a comma-separated list. */
+static void permissions_visit(const struct access *access, server_value_visitor *visit, void *context)
+{
+    for (size_t i = 0; i < access->count; i++) {
+        char key[128];
+        char permissions[128 + ACCESS_LIMITED_MAX * ACCESS_LIMITED_BYTES] = "";
+
+        for (unsigned permission = 1; permission <= PERMISSIONS_ALL; permission *= 2)
+            if ((access->rows[i].permissions & permission) != 0)
+                text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",
+                            access_permission_name(permission));
+        for (unsigned k = 0; k < access->rows[i].limited_count; k++)
+            text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",
+                        access->rows[i].limited[k]);
+
+        (void)snprintf(key, sizeof key, "access.%s", access->rows[i].name);
+        visit(context, key, permissions, "file");
+    }
+}
+
+/* The map has one row per certificate name. Visit each node or client once, with all of its names. */
+static void certificate_names_visit(const struct certificate_map *map, server_value_visitor *visit, void *context)
+{
+    for (size_t i = 0; i < map->count; i++) {
+        const struct certificate_mapping *row = &map->rows[i];
+        char key[128];
+        char names[CERTIFICATE_HOSTS_BYTES_MAX] = "";
+        size_t first = SIZE_MAX;
+
+        for (size_t k = 0; k < map->count; k++) {
+            if (map->rows[k].kind != row->kind || strcmp(map->rows[k].name, row->name) != 0) continue;
+            text_append(names, sizeof names, "%s%s", first != SIZE_MAX ? "," : "", map->rows[k].from);
+            if (first == SIZE_MAX) first = k;
+        }
+
+        (void)snprintf(key, sizeof key, "%s.%s.certificate_name", row->kind == HOLDER_NODE ? "node" : "access",
+                       row->name);
+        if (first == i) visit(context, key, names, "file");
+    }
+}
+
 void server_values_visit(const struct server_options *options, const struct access *access, server_value_visitor *visit,
                          void *context)
 {
@@ -823,6 +945,7 @@ void server_values_visit(const struct server_options *options, const struct acce
         visit(context, settings[i].key, setting_value(&settings[i], options, &scratch),
               options->origins.settings[i].text);
     }
+
     for (unsigned i = 0; i < options->node.member_count; i++) {
         const struct node_member_options *member = &options->node.members[i];
         (void)snprintf(key, sizeof key, "node.%s.client", member->name);
@@ -830,31 +953,10 @@ void server_values_visit(const struct server_options *options, const struct acce
         (void)snprintf(key, sizeof key, "node.%s.peer", member->name);
         visit(context, key, member->peer, options->origins.peer[i].text);
     }
-    for (size_t i = 0; access != NULL && i < access->count; i++) {
-        char permissions[128 + ACCESS_LIMITED_MAX * ACCESS_LIMITED_BYTES] = "";
-        for (unsigned permission = 1; permission <= PERMISSIONS_ALL; permission *= 2)
-            if ((access->rows[i].permissions & permission) != 0)
-                text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",
-                            access_permission_name(permission));
-        for (unsigned k = 0; k < access->rows[i].limited_count; k++)
-            text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",
-                        access->rows[i].limited[k]);
-        (void)snprintf(key, sizeof key, "access.%s", access->rows[i].name);
-        visit(context, key, permissions, "file");
-    }
-    for (size_t i = 0; access != NULL && i < access->map.count; i++) {
-        const struct certificate_mapping *row = &access->map.rows[i];
-        char names[CERTIFICATE_HOSTS_BYTES_MAX] = "";
-        size_t first = SIZE_MAX;
-        for (size_t k = 0; k < access->map.count; k++) {
-            if (access->map.rows[k].kind != row->kind || strcmp(access->map.rows[k].name, row->name) != 0) continue;
-            text_append(names, sizeof names, "%s%s", first != SIZE_MAX ? "," : "", access->map.rows[k].from);
-            if (first == SIZE_MAX) first = k;
-        }
-        (void)snprintf(key, sizeof key, "%s.%s.certificate_name", row->kind == HOLDER_NODE ? "node" : "access",
-                       row->name);
-        if (first == i) visit(context, key, names, "file");
-    }
+
+    if (access == NULL) return;
+    permissions_visit(access, visit, context);
+    certificate_names_visit(&access->map, visit, context);
 }
 
 void server_value_print(void *buffer, const char *key, const char *value, const char *origin)
@@ -864,17 +966,23 @@ void server_value_print(void *buffer, const char *key, const char *value, const 
 
 bool server_setting_describe(unsigned number, struct server_setting *ret)
 {
-    for (unsigned i = 0; i <= number && i < SETTINGS; i++) number += settings[i].text == NULL;
+    /* Callers count only documented settings, so skip the test-only rows. */
+    for (unsigned i = 0; i <= number && i < SETTINGS; i++)
+        if (settings[i].text == NULL) number++;
     if (number >= SETTINGS) return false;
+
     const struct setting *setting = &settings[number];
     const char *quote = setting->kind == KIND_COUNT || setting->kind == KIND_SWITCH ? "" : "\"";
     *ret = (struct server_setting){.key = setting->key, .text = setting->text, .is_of_node = setting->is_of_node};
+
     if (setting->default_value != NULL && setting->default_value[0] != 0)
         text_append(ret->default_value, sizeof ret->default_value, "%s%s%s", quote, setting->default_value, quote);
+
     if (setting_is_number(setting))
         text_append(ret->range, sizeof ret->range, "%s to %s", number_write(setting->kind, setting->min).text,
                     number_write(setting->kind, setting->max).text);
     if (setting->is_power_of_two) text_append(ret->range, sizeof ret->range, ", a power of two");
+
     for (unsigned i = 0; i < CHOICES_MAX; i++)
         if (kinds[setting->kind].words[i] != NULL)
             text_append(ret->range, sizeof ret->range, "%s%s", ret->range[0] != 0 ? ", " : "",
@@ -898,21 +1006,26 @@ int server_options_read(const char *path, const char *node_name, const struct se
 {
     struct config *config = NULL;
     struct config_error error;
-    /* too large for the stack; copied to ret on success */
+
+    /* Too large for the stack. Copied to `ret` only on success. */
     struct server_options *options = calloc(1, sizeof *options);
     int rc = LOCKSTEP_ENOMEM;
     (void)snprintf(why, SERVER_WHY_BYTES_MAX, "%s: out of memory", path);
     if (options == NULL) goto out;
+
     rc = config_read(path, &config, &error);
     if (rc != 0) {
         if (rc != LOCKSTEP_ENOMEM) (void)snprintf(why, SERVER_WHY_BYTES_MAX, "%s", error.text);
         goto out;
     }
+
     struct reader reader = {.config = config, .options = options, .why = why};
     options->node.proposals_max = PROPOSALS_MAX;
     options->node.queries_max = QUERIES_MAX;
     options->node.sessions =
         (struct session_limits){.window = SESSIONS_WINDOW_MAX, .replies_bytes = SESSION_REPLIES_BYTES};
+
+    /* Apply the sources in order of increasing precedence, starting with the defaults. */
     for (unsigned i = 0; i < SETTINGS; i++) {
         if (settings[i].default_value == NULL) continue;
         rc = setting_apply(&reader, i, settings[i].default_value, (struct source){.origin = ORIGIN_DEFAULT});
@@ -922,21 +1035,26 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = self_find(&reader, node_name);
     if (rc == 0) rc = environment_read(&reader, overrides, override_count);
     if (rc == 0) rc = overrides_read(&reader, overrides, override_count);
+
+    /* All values are final now, so they can be checked against each other. */
     if (rc == 0) rc = required_check(&reader);
     if (rc == 0) rc = addresses_check(&reader);
     if (rc == 0) derived_apply(options);
-    if (rc == 0) rc = together_check(&reader);
+    if (rc == 0) rc = sizes_check(&reader);
     if (rc == 0) rc = data_default_apply(&reader);
     if (rc == 0) rc = paths_resolve(&reader, path);
     if (rc == 0) rc = tls_options_finish(&reader);
     if (rc != 0) goto out;
-    /* Such a node has only local clients, which all have the same address. */
+
+    /* A loopback-only node sees all clients at one address, so they would all share one quota. */
     if (!options->tls.on && !options->insecure &&
         reader.sources[SETTING(client_quota_percent)].origin == ORIGIN_DEFAULT)
         options->client_quota_percent = 100;
+
     origins_keep(&reader);
     why[0] = 0;
     *ret = *options;
+
 out:
     config_close(config);
     free(options);

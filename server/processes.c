@@ -44,9 +44,11 @@ struct process_memory process_memory_read(pid_t pid)
 {
     char path[32];
     uint64_t resident = 0, shared = 0, data = 0, page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
+
     snprintf(path, sizeof path, "/proc/%d/statm", (int)pid);
     FILE *file = fopen(path, "re");
     if (file == NULL) return (struct process_memory){0, 0};
+
     (void)!fscanf(file, "%*u %" SCNu64 " %" SCNu64 " %*u %*u %" SCNu64, &resident, &shared, &data);
     (void)fclose(file);
     return (struct process_memory){(resident - shared) * page_bytes, data * page_bytes};
@@ -64,16 +66,19 @@ static void process_handle_closed(uv_handle_t *handle)
     process_release(handle->data);
 }
 
-/* An iteration follows every callback of the loop. */
+/* The node needs no wake-up here, because an iteration follows every libuv callback. */
 static void process_exited(uv_process_t *handle, int64_t status, int signal)
 {
     struct process *process = handle->data;
     process->face.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
     process->face.detail = signal != 0 ? signal : (int)status;
+
+    /* SIGKILL comes from outside, for example from the OOM killer, and leaves no core dump. */
     if (signal != 0 && signal != SIGKILL && process->all != NULL) {
         process->all->crashed = process->file;
         if (process->may_dump_core) crashes_log_dump(process->all->log, handle->pid);
     }
+
     uv_close((uv_handle_t *)handle, process_handle_closed);
 }
 
@@ -111,24 +116,28 @@ static uint64_t process_allocated_bytes(struct node_process *face)
     struct process *process = (struct process *)face;
     uint64_t runner_bytes = process->page->runner_bytes;
     if (face->ended != CAUSE_NONE || runner_bytes == 0) return 0;
+
     uint64_t data_bytes = process_memory_read(process->handle.pid).data_bytes;
     return data_bytes > runner_bytes ? data_bytes - runner_bytes : 0;
 }
 
-/* The seal keeps the machine from shrinking the memory, which would end the node with SIGBUS. */
+/* Map the shared memory. The seal prevents the state machine from shrinking the file, which would kill the node with
+ * SIGBUS. */
 static bool process_map(struct process *process, int fd, const struct runner_setup *setup)
 {
     process->bytes = MACHINE_PAGE_BYTES + channel_bytes(setup);
     if (fd < 0 || ftruncate(fd, (off_t)process->bytes) != 0 || fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK) != 0) return false;
+
     void *memory = mmap(NULL, process->bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (memory == MAP_FAILED) return false;
+
     process->page = memory;
     process->face.memory = (uint8_t *)memory + MACHINE_PAGE_BYTES;
     channel_prepare(process->face.memory, setup);
     return true;
 }
 
-/* /proc/self/exe is this very build, even if an upgrade has replaced the program's file. */
+/* Spawn from /proc/self/exe, which is this build even if an upgrade has replaced the binary. */
 static bool process_spawn(struct processes *all, struct process *process, int memory, const char *directory)
 {
     char name[] = "lockstep", flag[] = MACHINE_PROCESS_FLAG, pid[16];
@@ -146,10 +155,14 @@ static bool process_spawn(struct processes *all, struct process *process, int me
                                           .stdio_count = MACHINE_FDS,
                                           .stdio = descriptors};
     snprintf(pid, sizeof pid, "%d", (int)getpid());
+
+    /* Dump core only for the first crash of a version, so that a crash loop cannot fill the disk. */
     struct rlimit core = {0, 0};
     (void)getrlimit(RLIMIT_CORE, &core);
     process->may_dump_core = core.rlim_cur > 0 && !version_same(&process->file, &all->crashed);
     process->page->dumps_no_core = !process->may_dump_core;
+
+    /* libuv holds a reference until the handle is closed, even if the spawn fails. */
     process->handle.data = process;
     process->owners++;
     if (uv_spawn(all->poll.loop, &process->handle, &options) == 0) return true;
@@ -169,6 +182,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
                                          .close = process_close},
                                 .file = setup->file,
                                 .owners = 1};
+
     int memory = memfd_create("lockstep-channel", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     bool runs = process_map(process, memory, setup) && process_spawn(all, process, memory, directory);
     if (memory >= 0) (void)close(memory);
@@ -176,6 +190,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
         process_release(process);
         return LOCKSTEP_ENOMEM;
     }
+
     process->all = all;
     LIST_INSERT_HEAD(&all->list, process, link);
     *ret = &process->face;
@@ -193,6 +208,7 @@ void processes_awake(struct processes *all)
 bool processes_let_sleep(struct processes *all)
 {
     for (struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link)) {
+        /* Set loop_asleep before reading loop_woken. page_wake_node() does the reverse, so no wake-up is lost. */
         process->page->loop_asleep = true;
         if (process->page->loop_woken) return false;
     }
@@ -207,6 +223,7 @@ uint64_t processes_spent_ns(struct processes *all)
         struct timespec used;
         if (process->face.ended != CAUSE_NONE) continue; /* another process may have the pid by now */
         if (clock_getcpuclockid(process->handle.pid, &clock) != 0 || clock_gettime(clock, &used) != 0) continue;
+
         uint64_t cpu_ns = (uint64_t)used.tv_sec * 1000000000 + (uint64_t)used.tv_nsec;
         spent_ns += cpu_ns - process->cpu_ns;
         process->cpu_ns = cpu_ns;
@@ -226,12 +243,14 @@ int processes_open(uv_loop_t *loop, struct diagnostics *log, struct processes **
 {
     struct processes *all = calloc(1, sizeof *all);
     if (all == NULL) return LOCKSTEP_ENOMEM;
+
     all->doorbell = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (all->doorbell < 0 || uv_poll_init(loop, &all->poll, all->doorbell) != 0) {
         if (all->doorbell >= 0) (void)close(all->doorbell);
         free(all);
         return LOCKSTEP_EIO;
     }
+
     all->poll.data = all;
     all->log = log;
     (void)uv_poll_start(&all->poll, UV_READABLE, processes_rung);

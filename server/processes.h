@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* processes.h - starts, wakes and ends the child processes of a node; machine_process.h is the other side.
+/* processes.h - starts, wakes and kills state machine processes; machine_process.h is the other side.
  * Thread: loop. */
 #ifndef LOCKSTEP_SERVER_PROCESSES_H
 #define LOCKSTEP_SERVER_PROCESSES_H
@@ -12,23 +12,29 @@ struct processes;
 
 /* ENOMEM, EIO (no eventfd). */
 int processes_open(uv_loop_t *loop, struct diagnostics *log, struct processes **ret);
-/* Kill all processes. The loop must run until they have ended; their memory stays until the node closes each of them. */
+
+/* Kill all processes. The loop must run until they have exited. Each one stays mapped until the node closes it. */
 void processes_close(struct processes *all);
+
 /* `process_start` of struct node_env. */
 int processes_start(struct processes *all, const char *directory, const struct runner_setup *setup,
                     struct node_process **ret);
+
 /* Call this before each iteration. */
 void processes_awake(struct processes *all);
-/* Call this before the loop sleeps. false = a process has news since processes_awake(), so do not sleep. */
+
+/* Call before the loop sleeps. Returns false if a process has requested a wake-up since processes_awake(). */
 bool processes_let_sleep(struct processes *all);
-/* The processor time that the running processes have used since the previous call. */
+
+/* The CPU time that the running processes have used since the previous call. */
 uint64_t processes_spent_ns(struct processes *all);
 
 struct process_memory {
     uint64_t resident_bytes; /* without shared memory and files */
     uint64_t data_bytes;     /* as RLIMIT_DATA counts them, with the stack */
 };
-/* Zero if the kernel does not tell. Any thread. */
+
+/* Zero if /proc cannot be read. Thread: any. */
 struct process_memory process_memory_read(pid_t pid);
 
 #endif

@@ -12,9 +12,10 @@
 #include <unistd.h>
 
 #define RELAY_LOOK_NS    UINT64_C(100000000)
-#define RELAY_RESTART_NS (100 * RELAY_LOOK_NS) /* after a relay has ended by itself, which is a wrong setting */
+#define RELAY_RESTART_NS (100 * RELAY_LOOK_NS) /* a relay that exits on its own is misconfigured, so back off */
 
-/* A relay writes a byte each second. Looks are counted in place of time, so that a stall of the host ends no relay. */
+/* A relay writes one byte per second. Count checks instead of time, so that a stalled host does not get the relay
+ * killed. */
 enum { RELAY_SILENT_LOOKS_MAX = 100 };
 
 void relay_process_stop(struct relay_process *relay)
@@ -38,10 +39,11 @@ static bool relay_process_has_files(struct relay_process *relay, const struct se
 {
     const char *path = access(tls->relay_certificate, R_OK) != 0 ? tls->relay_certificate : tls->relay_key;
     int error = relay_process_has_tls(tls) && access(path, R_OK) != 0 ? errno : 0;
+
     if (error != 0 && !relay->lacks_file)
         diagnostics_format(
             log, NODE_LOG_WARN, "relay",
-            "nothing reaches other shards, because the relay cannot read %.300s: %s; make its files with "
+            "other shards are unreachable, because the relay cannot read %.300s: %s; create the files with "
             "'lockstep cert client relay', or set tls.relay_certificate and tls.relay_key",
             path, strerror(error));
     relay->lacks_file = error != 0;
@@ -58,13 +60,14 @@ void relay_process_files(const struct server_tls_options *tls, struct lockstep_c
     ret->crl = has_tls && access(tls->crl, F_OK) == 0 ? tls->crl : "";
 }
 
-/* /proc/self/exe is this very build. */
+/* Spawn the relay from /proc/self/exe, which is this build even if the binary was replaced. Returns 0 or an errno. */
 static int relay_process_start(struct relay_process *relay, const struct server_options *options,
                                const struct node *node)
 {
     const struct node_options *members = node_options_of(node);
     struct lockstep_client_options files;
     char pid[16];
+
     relay_process_files(&options->tls, &files);
     snprintf(pid, sizeof pid, "%d", (int)getpid());
     /* clang-format off */
@@ -73,8 +76,11 @@ static int relay_process_start(struct relay_process *relay, const struct server_
                                "--ca", files.ca, "--certificate", files.certificate, "--key", files.key, "--crl", files.crl, NULL};
     /* clang-format on */
     posix_spawn_file_actions_t actions;
-    int ends[2] = {-1, -1}, error = posix_spawn_file_actions_init(&actions);
+    int ends[2] = {-1, -1};
+    int error = posix_spawn_file_actions_init(&actions);
     if (error != 0) return error;
+
+    /* The relay's stdout carries the heartbeats. The node's files and sockets are not inherited. */
     error = pipe2(ends, O_CLOEXEC | O_NONBLOCK) == 0
                 ? posix_spawn_file_actions_adddup2(&actions, ends[1], STDOUT_FILENO)
                 : errno;
@@ -83,6 +89,7 @@ static int relay_process_start(struct relay_process *relay, const struct server_
         error =
             posix_spawn(&relay->pid, "/proc/self/exe", &actions, NULL, (char *const *)(uintptr_t)arguments, environ);
     (void)posix_spawn_file_actions_destroy(&actions);
+
     close(ends[1]);
     if (error != 0) close(ends[0]);
     relay->heartbeats = ends[0];
@@ -94,33 +101,47 @@ static void relay_process_kill_if_hung(struct relay_process *relay, struct diagn
 {
     char bytes[64];
     if (read(relay->heartbeats, bytes, sizeof bytes) > 0) relay->silent_looks = 0;
+
     if (++relay->silent_looks != RELAY_SILENT_LOOKS_MAX) return;
     diagnostics_line(log, NODE_LOG_WARN, "relay", "the relay has hung for 10 s, and is killed");
     (void)kill(relay->pid, SIGKILL);
 }
 
+/* If the relay has terminated, collect the status and schedule a restart. */
+static void relay_process_reap(struct relay_process *relay, struct diagnostics *log, uint64_t now_ns)
+{
+    int status;
+    if (waitpid(relay->pid, &status, WNOHANG) != relay->pid) return;
+
+    const bool has_exited = WIFEXITED(status);
+    diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay terminated with %s %d, and will be restarted",
+                       has_exited ? "exit code" : "signal", has_exited ? WEXITSTATUS(status) : WTERMSIG(status));
+
+    relay->pid = 0;
+    close(relay->heartbeats);
+    if (has_exited) relay->look_ns = now_ns + RELAY_RESTART_NS;
+}
+
 uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
                             struct diagnostics *log, uint64_t now_ns)
 {
-    int status, error;
     if (node_shards(node) == 0 || !node_is_leading(node)) {
         relay_process_stop(relay);
         return UINT64_MAX;
     }
+
     if (now_ns < relay->look_ns) return relay->look_ns;
     relay->look_ns = now_ns + RELAY_LOOK_NS;
-    if (relay->pid != 0) relay_process_kill_if_hung(relay, log);
-    if (relay->pid != 0 && waitpid(relay->pid, &status, WNOHANG) == relay->pid) {
-        diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay has ended with %s %d, and is started again",
-                           WIFEXITED(status) ? "exit code" : "signal",
-                           WIFEXITED(status) ? WEXITSTATUS(status) : WTERMSIG(status));
-        relay->pid = 0;
-        close(relay->heartbeats);
-        if (WIFEXITED(status)) relay->look_ns = now_ns + RELAY_RESTART_NS;
-    } else if (relay->pid == 0 && relay_process_has_files(relay, &options->tls, log) &&
-               (error = relay_process_start(relay, options, node)) != 0) {
-        diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay cannot be started: %s", strerror(error));
-        *relay = (struct relay_process){.look_ns = now_ns + RELAY_RESTART_NS};
+
+    if (relay->pid != 0) {
+        relay_process_kill_if_hung(relay, log);
+        relay_process_reap(relay, log, now_ns);
+    } else if (relay_process_has_files(relay, &options->tls, log)) {
+        int error = relay_process_start(relay, options, node);
+        if (error != 0) {
+            diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay cannot be started: %s", strerror(error));
+            *relay = (struct relay_process){.look_ns = now_ns + RELAY_RESTART_NS};
+        }
     }
     return relay->look_ns;
 }

@@ -13,19 +13,20 @@
 /* All zero = no relay runs. */
 struct relay_process {
     pid_t pid;
-    uint64_t look_ns; /* the next look at a running relay, or the earliest start */
-    int heartbeats;   /* while a relay runs: the pipe of its standard output */
-    unsigned silent_looks;
-    bool lacks_file; /* the log has said so */
+    uint64_t look_ns;      /* time of the next check of a running relay, or of the earliest start */
+    int heartbeats;        /* read end of the running relay's stdout */
+    unsigned silent_looks; /* checks since the last heartbeat */
+    bool lacks_file;       /* a missing certificate or key has been logged */
 };
 
 /* Call this in every iteration. Returns when to call it again. */
 uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
                             struct diagnostics *log, uint64_t now_ns);
-/* Kill the relay, if one runs. A relay has no state, so it needs no orderly end. */
+
+/* Kill the relay, if one is running. A relay is stateless, and needs no graceful shutdown. */
 void relay_process_stop(struct relay_process *relay);
 
-/* Set the files for TLS with which a node and its relay talk to other shards. */
+/* Set the TLS files that the node and the relay use to connect to other shards. */
 void relay_process_files(const struct server_tls_options *tls, struct lockstep_client_options *ret);
 
 #endif

@@ -1,15 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* server.c - a node as a process: opens all that a node needs, runs its loop, and closes everything again.
- * Thread: the loop's, which is the process's first.
+/* server.c - the server process: opens the modules around a node, runs the loop, and shuts down.
+ * Thread: the loop, which is the main thread. The startup order is:
  *
- *   machine's file -> log -> loop -> client port -> node -> peer port (-> shared memory) -> threads -> iterations
+ *   plugin -> server log -> loop -> client port -> node -> peer port (-> shared memory) -> threads
  *
- * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
- * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
- * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
- * the waiting. Failure of a running node (R8, corruption): the reason goes to the log
- * and the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
- * returns; and nothing was promised that is not durable. */
+ * On SIGTERM or SIGINT, the node transfers leadership and answers the commands already appended. The modules are then
+ * closed, and the process exits with 0. A second signal, or STOP_MS, cuts the draining short.
+ *
+ * If a running node fails (a write error, R8, or corruption), the process logs the reason and exits without closing
+ * anything. Closing could hang on a thread that is stuck in a flush, and everything acknowledged is already stored. */
 #include "server/server.h"
 
 #include <errno.h>
@@ -63,14 +62,15 @@ struct server {
     uint64_t digested; /* credentials_generation() + 1 when the digests were computed */
     struct diagnostics *log;
     struct host *host;
-    uint64_t host_due_ns; /* when the node is next told about its host */
+    uint64_t host_due_ns; /* when to sample the host next */
     struct loop *loop;
     struct api *api;
     struct node *node;
     struct transport *transport;
     struct relay_process relay;
-    bool journal_folder_made; /* this start created the journal's folder */
-    bool wants_to_stop, stopping;
+    bool journal_folder_made; /* this start created the journal directory */
+    bool wants_to_stop;       /* SIGTERM has arrived, but the quorum may still need this node */
+    bool stopping;            /* draining */
     uint64_t stop_deadline_ns;
     char system[SYSTEM_TEXT_BYTES_MAX];
 };
@@ -82,9 +82,8 @@ struct server {
 static void on_bus_error(int number)
 {
     static const char text[] =
-        "lockstep: a mapped file could not be read (SIGBUS): it was truncated by somebody, data.mdb is corrupt, or "
-        "its disk failed" TEXT_ADVICE_BREAK "look at "
-        "the kernel's log and the data directory, then start again\n";
+        "lockstep: a mapped file could not be read (SIGBUS): it was truncated, data.mdb is corrupt, or the disk "
+        "failed" TEXT_ADVICE_BREAK "check the kernel log and the data directory, then restart the node\n";
     (void)number;
     (void)!write(STDERR_FILENO, text, sizeof text - 1);
     _exit(SERVER_EXIT_CORRUPT);
@@ -92,11 +91,14 @@ static void on_bus_error(int number)
 
 static struct sigaction inherited_actions[NSIG];
 
-/* LMDB has no checksums, so a corrupt page causes a crash or a failed assertion. Any other crash takes its usual course. */
+/* LMDB has no checksums, so a corrupt page causes a crash or a failed assertion inside LMDB. Report that as
+ * corruption, and pass any other crash to the previous handler. */
 static void on_crash_signal(int number, siginfo_t *about, void *context)
 {
     static const char text[] = "lockstep: a page of data.mdb is corrupt" TEXT_ADVICE_BREAK ADVICE_CORRUPT "\n";
     (void)context;
+
+    /* Distinguish a hardware fault or our own abort() from a signal that another process has sent. */
     bool is_fault = about->si_code > 0;
     if (kv_lmdb_is_running() && (is_fault || about->si_pid == getpid())) {
         (void)!write(STDERR_FILENO, text, sizeof text - 1);
@@ -118,8 +120,8 @@ static void crash_signals_catch(void)
     }
 }
 
-/* SIGHUP asks the next iteration to read the credentials again. The handler is not libuv's, because a node has no loop
- * while starting, and the signal must never end the process. */
+/* SIGHUP asks the next iteration to reload the credentials. The handler does not use libuv, because there is no loop
+ * during startup, and the signal must never terminate the process. */
 static atomic_bool reload_asked;
 
 static void on_reload_signal(int number)
@@ -136,19 +138,26 @@ static void process_prepare(struct server *server)
     const struct sigaction bus = {.sa_handler = on_bus_error, .sa_flags = (int)SA_RESETHAND};
     const struct sigaction ignore = {.sa_handler = SIG_IGN};
     const struct sigaction reload = {.sa_handler = on_reload_signal, .sa_flags = SA_RESTART};
+
     (void)sigaction(SIGHUP, &reload, NULL);
     (void)sigaction(SIGBUS, &bus, NULL);
     (void)sigaction(SIGPIPE, &ignore, NULL);
     crash_signals_catch();
+
     /* LMDB allocates the pages of each transaction anew. Without this, malloc would return them to the kernel each time. */
     (void)mallopt(M_MMAP_THRESHOLD, ENTRY_BYTES_MAX);
     (void)mallopt(M_TRIM_THRESHOLD, 4 * ENTRY_BYTES_MAX);
+
     struct rlimit files;
     (void)getrlimit(RLIMIT_NOFILE, &files); /* fails only for a wrong argument */
     if (setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max}) == 0)
         files.rlim_cur = files.rlim_max;
+
     const rlim_t own = NODE_FILES_MAX + (options->listen_monitor[0] != 0 ? API_MONITOR_CONNECTIONS_MAX : 0);
-    const rlim_t sockets = files.rlim_cur - MIN(own, files.rlim_cur / 2), clients = sockets - sockets / 4;
+    const rlim_t sockets = files.rlim_cur - MIN(own, files.rlim_cur / 2);
+    const rlim_t clients = sockets - sockets / 4;
+
+    /* The API server uses spare descriptors beyond connections_max, which come out of the clients' share. */
     options->connections_max = (uint32_t)MIN(options->connections_max, clients - MIN(API_SPARE(clients), clients / 2));
     server->forward_files = sockets - MIN(sockets, options->connections_max + API_SPARE(options->connections_max));
 }
@@ -176,11 +185,11 @@ static int server_exit_code(int error)
     }
 }
 
-_Noreturn static void end_failed(struct server *server, int error, const char *why)
+_Noreturn static void server_exit_failed(struct server *server, int error, const char *why)
 {
-    diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node ends: %s", why);
+    diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node is exiting: %s", why);
     diagnostics_close(server->log);
-    /* In a running node EINVAL is no usage error. */
+    /* Once the node is running, EINVAL is not a usage error. */
     _exit(error == LOCKSTEP_EINVAL ? SERVER_EXIT_FAILED : server_exit_code(error));
 }
 
@@ -188,6 +197,7 @@ static void stop_begin(struct server *server, const char *why)
 {
     const struct node_env *env = loop_env(server->loop);
     diagnostics_format(server->log, NODE_LOG_INFO, "server", "stopping: %s", why);
+
     server->stopping = true;
     notify_stop(&server->notify);
     server->stop_deadline_ns = env->now_ns(env->context) + STOP_MS * UINT64_C(1000000);
@@ -195,7 +205,7 @@ static void stop_begin(struct server *server, const char *why)
     api_stop(server->api);
 }
 
-/* Once a second, give the node the facts that the node cannot find out itself. */
+/* Once per second, pass resource usage and settings to the node, for its reports and metrics. */
 static void server_host_tell(struct server *server)
 {
     const struct node_env *env = loop_env(server->loop);
@@ -205,46 +215,56 @@ static void server_host_tell(struct server *server)
     facts.connections = api_connection_count(server->api);
     facts.connections_max = server->options.connections_max;
     facts.log_lines_dropped = diagnostics_dropped(server->log);
+
     size_t monitor_bytes = strlen(server->options.listen_monitor) + 1;
     if (monitor_bytes <= sizeof facts.monitor) memcpy(facts.monitor, server->options.listen_monitor, monitor_bytes);
+
+    /* The digests change only when the credentials are reloaded. */
     uint64_t generation = credentials_generation(server->credentials) + 1;
     if (server->digested != generation) server->digests = digests_compute(&server->options, server->credentials);
     server->digested = generation;
     facts.settings = server->digests;
     credentials_refusals(server->credentials, facts.refused);
+
     node_host_set(server->node, &facts);
     server->host_due_ns = env->now_ns(env->context) + HOST_LOOK_NS;
 }
 
+/* Run one loop iteration. Returns the deadline for the next one. */
 static uint64_t server_iterate(void *context)
 {
     struct server *server = context;
     const char *why = NULL;
+
+    /* The node runs first, so that its replies are sent in the same iteration. */
     node_drain(server->node);
     api_flush(server->api);
     int failed = node_failed(server->node, &why);
-    if (failed != 0) end_failed(server, failed, why);
+    if (failed != 0) server_exit_failed(server, failed, why);
+
     const struct node_env *env = loop_env(server->loop);
     uint64_t deadline = node_deadline_ns(server->node);
     uint64_t now_ns = env->now_ns(env->context);
     if (now_ns >= server->host_due_ns) server_host_tell(server);
+
+    /* Each periodic task returns the time at which to run next. */
     const uint64_t looks_ns[] = {
         server->host_due_ns, crash_loop_look(&server->crash_loop, server->node, now_ns),
         credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns),
         notify_look(&server->notify, server->node, now_ns),
         relay_process_look(&server->relay, &server->options, server->node, server->log, now_ns)};
     for (size_t i = 0; i < sizeof looks_ns / sizeof *looks_ns; i++) deadline = MIN(deadline, looks_ns[i]);
+
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
-                         "this node was removed from its cluster and has nothing to do any "
-                         "more: its data directory may be deleted");
+                         "this node was removed from its cluster: its data directory may be deleted");
         stop_begin(server, "removed");
     }
     if (server->wants_to_stop && !server->stopping && node_may_stop(server->node)) stop_begin(server, STOP_TEXT);
     if (!server->stopping) return deadline;
+
     bool late = env->now_ns(env->context) >= server->stop_deadline_ns;
-    if (late)
-        diagnostics_line(server->log, NODE_LOG_WARN, "server", "not everything finished in time: stopping anyway");
+    if (late) diagnostics_line(server->log, NODE_LOG_WARN, "server", "draining timed out: stopping anyway");
     if (late || (node_drained(server->node) && api_drained(server->api))) loop_end(server->loop);
     return MIN(deadline, server->stop_deadline_ns);
 }
@@ -254,7 +274,7 @@ static void server_stop_signal(void *context, int number)
     struct server *server = context;
     const struct node_env *env = loop_env(server->loop);
     if (server->stopping) {
-        diagnostics_line(server->log, NODE_LOG_WARN, "server", "second signal: stopping at once");
+        diagnostics_line(server->log, NODE_LOG_WARN, "server", "second signal: stopping immediately");
         server->stop_deadline_ns = env->now_ns(env->context);
     } else if (number != SIGTERM || !server->options.keeps_quorum) {
         stop_begin(server, STOP_TEXT);
@@ -318,27 +338,33 @@ static int folder_make(const char *what, const char *path, char *why, size_t why
     int rc = folder_check_mount(path, why, why_capacity);
     if (rc != 0) return rc;
     if (mkdir(path, 0700) == 0 || errno == EEXIST) return 0;
-    return text_fail(LOCKSTEP_EIO, why, why_capacity, "%s %.800s: cannot be made: %s; make the folder above it", what,
-                     path, strerror(errno));
+    return text_fail(LOCKSTEP_EIO, why, why_capacity, "%s %.800s: cannot be created: %s; create its parent directory",
+                     what, path, strerror(errno));
 }
 
+/* Check the plugin and the credentials before creating any directory, so that a configuration error leaves nothing
+ * behind. */
 static int server_files_prepare(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
     char path[4096];
+
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_capacity);
     if (rc == 0) rc = folders_check_plugin(o, path, why, why_capacity);
     if (rc == 0) rc = folders_check_writers(o, why, why_capacity);
     if (rc == 0) rc = plugin_describe(path, o->confines, &server->plugin, why, why_capacity);
-    /* Only now, because plugin_describe() runs the machine's file in a copy of this process. */
+
+    /* Load the private key only now, because plugin_describe() runs the plugin in a fork of this process. */
     if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_capacity);
     if (rc != 0) return rc;
+
     rc = folder_make("data directory", data, why, why_capacity);
     if (rc == 0 && o->node.journal_directory[0] != 0) {
         server->journal_folder_made = access(o->node.journal_directory, F_OK) != 0;
         rc = folder_make("journal directory", o->node.journal_directory, why, why_capacity);
     }
+
     if (rc == 0) rc = folder_check_owner(data, why, why_capacity);
     if (rc == 0 && o->node.journal_directory[0] != 0)
         rc = folder_check_owner(o->node.journal_directory, why, why_capacity);
@@ -372,18 +398,21 @@ static int client_port_open(struct server *server, char *why, size_t why_capacit
     return api_open(&options, &server->api, why, why_capacity);
 }
 
-/* M10: a state may reach twice its quota, and a snapshot may double its memory. The host also needs memory for the node,
- * and for the second machine of an upgrade. */
+/* The state quota of a new cluster (M10). A state may reach twice the quota, and a snapshot may double the memory
+ * usage again. The host also needs memory for the node, and for the second state machine during an upgrade. */
 static uint64_t server_first_quota_bytes(const struct node_options *o)
 {
-    const uint64_t limits[] = {o->memory_bytes / 4, system_memory_bytes() / 8 >> 20 << 20};
+    const uint64_t host_share_mib = (system_memory_bytes() / 8) >> 20;
+    const uint64_t limits[] = {o->memory_bytes / 4, host_share_mib << 20};
+
     uint64_t bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT;
     for (size_t i = 0; i < sizeof limits / sizeof *limits; i++)
         if (limits[i] != 0 && limits[i] < bytes) bytes = limits[i];
     return bytes;
 }
 
-/* U13. Tests of upgrades set LOCKSTEP_MIX_BUILDS. */
+/* A development build works only with peers of the same commit (U13). Upgrade tests override that with
+ * LOCKSTEP_MIX_BUILDS. */
 static struct node_build server_build(void)
 {
     struct node_build ret = {.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL},
@@ -399,13 +428,18 @@ static int server_node_start(struct server *server, char *why, size_t why_capaci
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
     o->build = server_build();
+
+    /* Plugins are accepted only from authenticated peers (U8). Without TLS anyone can pose as a peer, even on loopback.
+ * There, the node can instead trust a local data directory that belongs to the same user. */
     const struct tls_policy *tls = credentials_policy(server->credentials);
-    /* U8: anybody can be a peer without TLS, also on loopback. The address only says that the members are near. */
-    o->names_are_proven = o->files_travel = tls != NULL && tls->peers == TLS_REQUIRE;
+    o->names_are_proven = tls != NULL && tls->peers == TLS_REQUIRE;
+    o->files_travel = o->names_are_proven;
     if (!o->files_travel && tcp_address_is_loopback(server->options.listen_peer)) o->trusts_directory = folder_is_own;
+
     o->confinement = server->options.confines ? confinement_available() : CONFINEMENT_OFF;
     if (o->confinement != CONFINEMENT_FULL)
         diagnostics_line(server->log, NODE_LOG_INFO, "server", confinement_gap(o->confinement));
+
     o->machine_delay_ns = crash_loop_open(&server->crash_loop, o->data_directory);
     o->first_quota_bytes = server_first_quota_bytes(o);
     o->disk = disk_posix();
@@ -426,6 +460,7 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
         .report_context = server->log,
         .report = report_transport,
     };
+
     int rc = local_unix_open(tcp->loop, &local.link);
     if (rc == 0) rc = local_open(&local, &server->transport);
     if (rc != 0 && local.link != NULL) local.link->ops->close(local.link);
@@ -436,7 +471,7 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
 static int peer_port_open(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
-    /* the members according to the log, once there is a configuration */
+    /* Once the log contains a configuration, those members replace the ones in the file. */
     const struct node_options *node = node_options_of(server->node);
     struct tcp_options tcp = {
         .loop = loop_uv(server->loop),
@@ -448,16 +483,18 @@ static int peer_port_open(struct server *server, char *why, size_t why_capacity)
         .tls = credentials_policy(server->credentials),
         .reporter = {.context = server, .log = peer_port_log, .audit = peer_port_audit},
     };
+
     node_transport_handshake(server->node, &tcp.handshake);
     for (unsigned i = 0; i < tcp.peer_count; i++) {
         tcp.peers[i].name = node->members[i].name;
         tcp.peers[i].address = node->members[i].peer;
     }
+
     int rc = tcp_open(&tcp, &server->transport, why, why_capacity);
     return rc == 0 && o->shared_memory ? shared_memory_open(server, &tcp, why, why_capacity) : rc;
 }
 
-static int parts_open(struct server *server, char *why, size_t why_capacity)
+static int server_modules_open(struct server *server, char *why, size_t why_capacity)
 {
     int rc = loop_open(server->log, &server->loop);
     if (rc != 0) (void)snprintf(why, why_capacity, "event loop: %s", lockstep_error_text(rc));
@@ -465,15 +502,16 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
     if (rc == 0) rc = server_node_start(server, why, why_capacity);
     if (rc == 0) rc = peer_port_open(server, why, why_capacity);
     if (rc != 0) return rc;
+
     node_attach(server->node, server->transport);
     server_host_tell(server);
     rc = loop_threads_open(server->loop, server_thread_work, server->node);
-    if (rc != 0) (void)snprintf(why, why_capacity, "threads: the system refused to start another thread");
+    if (rc != 0) (void)snprintf(why, why_capacity, "threads: cannot create a thread");
     if (rc == 0) api_attach(server->api, server->node);
     return rc;
 }
 
-/* Close everything, free the server, and return the exit code. why  the reason why the start failed; NULL: the node ran */
+/* Close everything, free the server, and return `code`. `why` is the reason for a failed start, or NULL. */
 static int server_close(struct server *server, int code, const char *why)
 {
     relay_process_stop(&server->relay);
@@ -483,13 +521,17 @@ static int server_close(struct server *server, int code, const char *why)
     api_close(server->api);
     loop_close(server->loop);
     node_close(server->node);
-    /* Removes only an empty folder, which may be the mount point of a missing disk. */
+
+    /* Undo the creation of the journal directory, which may be the mount point of a missing disk. rmdir() removes
+     * only an empty directory. */
     if (why != NULL && server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
     diagnostics_close(server->log);
+
     if (why != NULL) {
         const struct text_error parts = text_split_error(why);
         (void)fprintf(stderr, "lockstep: %.*s%s%s\n", parts.problem_bytes, why, parts.line_break, parts.advice);
     }
+
     host_close(server->host);
     credentials_close(server->credentials);
     free(server->plugin.file.bytes);
@@ -505,30 +547,35 @@ int server_run(const struct server_options *options)
         (void)fprintf(stderr, "lockstep: %s\n", why);
         return SERVER_EXIT_FAILED;
     }
+
     server->options = *options;
     const struct node_options *o = &server->options.node;
     const char *debug = getenv("LOCKSTEP_DEBUG");
+
     server_memory_divide(server);
     if (server->memory.fit == MEMORY_TOO_SMALL) return server_close(server, SERVER_EXIT_USAGE, server->memory.text);
     process_prepare(server);
     system_describe(server->system);
 
     int rc = server_files_prepare(server, why, sizeof why);
-    /* A file that is missing may still come, for example with its disk. */
+    /* These errors may be transient: a missing file can appear when a disk is mounted. */
     if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM || rc == LOCKSTEP_ENOTFOUND)
         return server_close(server, SERVER_EXIT_FAILED, why);
-    if (rc != 0) return server_close(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
+    if (rc != 0) return server_close(server, SERVER_EXIT_USAGE, why); /* invalid configuration or plugin */
+
     rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
     if (rc == 0) rc = host_open(o, &server->host);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);
+
     if (server->options.connections_max < server->memory.connections_max)
-        diagnostics_format(
-            server->log, NODE_LOG_WARN, "server",
-            "%u clients at a time, not %u: this process may open too few files; raise its limit (ulimit -n, "
-            "LimitNOFILE= of systemd) or lower limits.connections",
-            server->options.connections_max, options->connections_max);
-    rc = parts_open(server, why, sizeof why);
+        diagnostics_format(server->log, NODE_LOG_WARN, "server",
+                           "limiting client connections to %u instead of %u: the open file limit is too low; raise it "
+                           "(ulimit -n, or LimitNOFILE= in systemd) or lower limits.connections",
+                           server->options.connections_max, options->connections_max);
+
+    rc = server_modules_open(server, why, sizeof why);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);
+
     diagnostics_line(server->log, server->memory.fit == MEMORY_FITS ? NODE_LOG_INFO : NODE_LOG_WARN, "memory",
                      server->memory.text);
     diagnostics_format(server->log, NODE_LOG_INFO, "server",
@@ -542,6 +589,7 @@ int server_run(const struct server_options *options)
                                      .stop = server_stop_signal,
                                      .journal_is_quick = server_journal_is_quick};
     loop_run(server->loop, &owner);
+
     crash_loop_clear(&server->crash_loop);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     return server_close(server, SERVER_EXIT_OK, NULL);

@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* server.h - a node as a process: the work of `lockstep serve`.
- * Exit codes: 0 stopped by SIGTERM or SIGINT after draining · 1 failed, and a later start may succeed · 2 wrong usage or
- * configuration, nothing was created · 7 corruption in the data directory, or states that differ between nodes. */
+/* server.h - the configuration and entry point of `lockstep serve`. */
 #ifndef LOCKSTEP_SERVER_SERVER_H
 #define LOCKSTEP_SERVER_SERVER_H
 
@@ -12,7 +10,12 @@
 #include "server/node/node.h"
 #include "storage/backup/restore.h"
 
-enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER_EXIT_CORRUPT = 7 };
+enum {
+    SERVER_EXIT_OK = 0,      /* stopped by SIGTERM or SIGINT, after draining */
+    SERVER_EXIT_FAILED = 1,  /* a later start may succeed */
+    SERVER_EXIT_USAGE = 2,   /* invalid arguments or configuration; nothing was created */
+    SERVER_EXIT_CORRUPT = 7, /* the data directory is corrupt, or replicas have diverged */
+};
 
 struct server_tls_options {
     bool on; /* the file has [tls], or a flag or the environment sets a key of [tls] */
@@ -39,14 +42,17 @@ struct server_options {
     char base_directory[4096];
     char config_path[4096]; /* credentials.c reads [access] from this file */
     struct server_tls_options tls;
-    bool keeps_quorum;      /* O11: SIGTERM waits until the cluster can spare this node */
-    bool confines;          /* X12; server_run() derives node.confinement */
-    bool checks_file_modes; /* Z5 */
-    bool insecure;          /* TL5: any address may be bound without TLS */
+
+    bool keeps_quorum;      /* SIGTERM waits until the cluster can spare this node (O11) */
+    bool confines;          /* sandbox the state machine (X12); server_run() derives node.confinement */
+    bool checks_file_modes; /* reject files and directories that other users can write (Z5) */
+    bool insecure;          /* any address may be bound without TLS (TL5) */
+
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
     char listen_monitor[NODE_ADDRESS_BYTES_MAX]; /* "" = no monitor port */
-    uint64_t memory_limit_bytes;                 /* of the cgroup, or of the host */
+
+    uint64_t memory_limit_bytes; /* of the cgroup, or of the host */
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
     uint32_t client_quota_percent;
@@ -67,7 +73,7 @@ enum { SERVER_WHY_BYTES_MAX = 1024 };
  * path       the file
  * node_name  the [node.NAME] that this process runs; NULL: LOCKSTEP_NODE, or the file's only node
  * ret        filled on success; contains no pointers to other memory
- * why        on error a line for people, `file:line:column: what; what instead`
+ * why        on error the message, `file:line:column: problem; advice`
  * EINVAL: exit 2 · EIO: the file cannot be read, exit 1 · ENOMEM. Allocates temporarily. Call before any thread
  * starts. */
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
@@ -77,11 +83,12 @@ int server_options_read(const char *path, const char *node_name, const struct se
 struct config;
 int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX]);
 
-/* Visit every value that is in force; "" = not set. Paths are resolved. access  NULL = leave out [access] */
+/* Visit every effective value, with paths resolved; "" = not set. If `access` is NULL, [access] is omitted. */
 struct access;
 typedef void server_value_visitor(void *context, const char *key, const char *value, const char *origin);
 void server_values_visit(const struct server_options *options, const struct access *access, server_value_visitor *visit,
                          void *context);
+
 /* A visitor that adds a line of a table to a struct buffer. */
 server_value_visitor server_value_print;
 
@@ -92,11 +99,11 @@ struct server_setting {
     char default_value[32]; /* as written in the file; "" = none */
     char range[80];         /* "" = any text */
 };
-/* number  from 0 on. ret  false: there are no more settings */
+
+/* Describe a setting, counting from 0. Returns false after the last one. */
 bool server_setting_describe(unsigned number, struct server_setting *ret);
 
-/* Run the node until it is stopped or fails. Writes errors to stderr as `lockstep: what: why`, and the advice below.
- * ret  the exit code of the process */
+/* Run the node until shutdown or failure, and return the exit code. Errors and advice go to stderr. */
 int server_run(const struct server_options *options);
 
 #endif

@@ -34,6 +34,7 @@ static void *threads_run(void *context)
 {
     struct thread *thread = context;
     struct threads *threads = thread->threads;
+
     while (!threads_end(threads)) {
         uint64_t ns = threads->work(threads->context, thread->which);
         if (ns > 0) park_sleep(&thread->park, ns);
@@ -48,11 +49,13 @@ int threads_open(threads_work *work, void *context, struct threads **ret)
                                                     [NODE_MACHINE] = "ls-feed",
                                                     [NODE_CONTROL] = "ls-control",
                                                     [NODE_SNAPSHOTS] = "ls-snapshots"};
+
     struct threads *threads = calloc(1, sizeof *threads);
     if (threads == NULL) return LOCKSTEP_ENOMEM;
     threads->work = work;
     threads->context = context;
     *ret = threads; /* set before the threads run, because they may wake each other */
+
     threads->started = NODE_LOOP + 1;
     for (enum node_thread which = NODE_LOOP + 1; which < NODE_THREADS; which++) {
         struct thread *thread = &threads->thread[which];
@@ -71,9 +74,11 @@ int threads_open(threads_work *work, void *context, struct threads **ret)
 void threads_close(struct threads *threads)
 {
     if (threads == NULL) return;
+
     /* release: pairs with the acquire load in threads_end(). */
     atomic_store_explicit(&threads->ending, true, memory_order_release);
     for (unsigned which = NODE_LOOP + 1; which < threads->started; which++) park_wake(&threads->thread[which].park);
+
     for (unsigned which = NODE_LOOP + 1; which < threads->started; which++) {
         int rc = pthread_join(threads->thread[which].id, NULL);
         lk_assert(rc == 0);

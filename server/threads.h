@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* threads.h - runs the threads of the node, except the loop.
- * Each thread calls work(which), which never waits, then sleeps until it is woken or until the time that the call
- * returned.
- * Thread: the loop opens and closes; any thread wakes. Owns: the threads. */
+/* threads.h - runs the node's worker threads, which are all threads except the loop.
+ * Each thread calls work(which), and then sleeps for the returned duration or until woken.
+ * Thread: the loop opens and closes; any thread wakes. */
 #ifndef LOCKSTEP_SERVER_THREADS_H
 #define LOCKSTEP_SERVER_THREADS_H
 
@@ -17,6 +16,7 @@ typedef uint64_t threads_work(void *context, enum node_thread which);
 
 /* Start all threads. Each calls work once before its first sleep. Allocates. ENOMEM. */
 int threads_open(threads_work *work, void *context, struct threads **ret);
+
 /* Let each thread finish its current call, and join the threads. Takes NULL. */
 void threads_close(struct threads *threads);
 

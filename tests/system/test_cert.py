@@ -174,7 +174,7 @@ class Certificates(Case):
         node.popen.send_signal(signal.SIGHUP)
         logs("permissions reloaded: clients=1")
         cluster.authority.node("n2").key.rename(cluster.authority.folder / "n1.key")
-        logs("the previous ones stay in force: the key")
+        logs("keeping the previous ones: the key")
         cluster.stop()
 
 

@@ -58,7 +58,7 @@ class JournalDir(Case):
         one.output.write_bytes(b"")
         one.start()
         self.assertEqual(one.wait_exit(), 1, one.tail())
-        self.assertIn(f"journal directory {own}: cannot be made", one.output.read_text())
+        self.assertIn(f"journal directory {own}: cannot be created", one.output.read_text())
         self.assertFalse(self.journals.exists())
         (cluster.directory / "unmounted").rename(self.journals)
         shutil.copytree(others, own)

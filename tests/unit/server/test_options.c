@@ -250,22 +250,24 @@ TEST(wrong_values_are_named_with_what_to_write)
          "limits.ring is an integer; write a whole number with B, KiB, MiB, GiB or TiB, such as \"64MiB\""},
         {HEAD NODES "[limits]\nring = \"64MB\"\n", ":14:8",
          "limits.ring is \"64MB\"; write a whole number with B, KiB, MiB, GiB or TiB, such as \"64MiB\""},
-        {HEAD NODES "[limits]\nring = \"4MiB\"\n", ":14:8", "limits.ring is 4MiB; it can be 8MiB to 256GiB"},
+        {HEAD NODES "[limits]\nring = \"4MiB\"\n", ":14:8", "limits.ring is 4MiB; the valid range is 8MiB to 256GiB"},
         {HEAD NODES "[limits]\nconnections = \"10\"\n", ":14:15",
          "limits.connections is a string; write a whole number without quotes"},
-        {HEAD NODES "[limits]\nconnections = 0\n", ":14:15", "limits.connections is 0; it can be 1 to 1000000"},
+        {HEAD NODES "[limits]\nconnections = 0\n", ":14:15",
+         "limits.connections is 0; the valid range is 1 to 1000000"},
         {HEAD NODES "[limits]\nconnections = -1\n", ":14:15",
          "limits.connections is \"-1\"; write a whole number, such as 10000"},
         {HEAD NODES "[raft]\nelection_timeout = \"fast\"\n", ":14:20",
          "raft.election_timeout is \"fast\"; write a whole number with ns, us, ms, s, m, h or d, such as \"300ms\""},
         {HEAD NODES "[raft]\nelection_timeout = \"1us\"\n", ":14:20",
-         "raft.election_timeout is 1us; it can be 10ms to 60s"},
+         "raft.election_timeout is 1us; the valid range is 10ms to 60s"},
         {HEAD "durability = \"fast\"\n" NODES, ":3:14", "durability is \"fast\"; write \"fsync\" or \"os\""},
         {HEAD NODES "[transport]\nshared_memory = \"on\"\n", ":14:17",
          "transport.shared_memory is \"on\"; write \"auto\" or \"off\""},
         {HEAD NODES "[transport]\nshared_memory = true\n", ":14:17",
          "transport.shared_memory is a boolean; write a string"},
-        {HEAD NODES "[runner]\nmemory = \"1MiB\"\n", ":14:10", "runner.memory is 1MiB; it can be 16MiB to 64TiB"},
+        {HEAD NODES "[runner]\nmemory = \"1MiB\"\n", ":14:10",
+         "runner.memory is 1MiB; the valid range is 16MiB to 64TiB"},
         {HEAD NODES "[runner]\non_fault = \"go\"\n", ":14:12", "runner.on_fault is \"go\"; write \"stop\" or \"skip\""},
         {"cluster = \"a b\"\nmachine = \"kv\"\n" NODES, ":1:11",
          "cluster is \"a b\"; use 1 to 63 letters, digits, '_', '-' and '.', beginning with a letter, a digit or '_'"},
@@ -299,7 +301,8 @@ TEST(missing_things_are_named)
         {HEAD "[node.n1]\nclient = \"a:2\"\ndata = \"d\"\n", ":3:1",
          "[node.n1] has no peer; write peer = \"HOST:PORT\""},
         {HEAD "[node.n1]\nclient = \"a:1\"\npeer = \"a:2\"\n", ":3:1",
-         "[node.n1] has no data; write data = \"FOLDER\", or set STATE_DIRECTORY=/var/lib/lockstep/n1 as the systemd "
+         "[node.n1] has no data; write data = \"DIRECTORY\", or set STATE_DIRECTORY=/var/lib/lockstep/n1 as the "
+         "systemd "
          "unit does"},
     };
     fails_so(errors, sizeof errors / sizeof *errors);
@@ -355,7 +358,7 @@ TEST(environment_and_flags_are_named_as_the_place)
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &unknown, 1), LOCKSTEP_EINVAL);
     ck_assert_str_eq(why, "--limits.rings: there is no such setting; did you mean \"limits.ring\"?");
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &wrong, 1), LOCKSTEP_EINVAL);
-    ck_assert_str_eq(why, "--raft.election_timeout: raft.election_timeout is 1h; it can be 10ms to 60s");
+    ck_assert_str_eq(why, "--raft.election_timeout: raft.election_timeout is 1h; the valid range is 10ms to 60s");
     const struct server_override together[] = {{"limits.ring", "8MiB"}, {"limits.command", "3MiB"}};
     ck_assert_int_eq(read_with(HEAD NODES, "n1", together, 2), LOCKSTEP_EINVAL);
     ck_assert_str_eq(

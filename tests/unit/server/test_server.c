@@ -280,7 +280,7 @@ TEST(clients_and_other_shards_share_the_files_that_the_node_does_not_need)
         wait_until_said("log", cases[i].said);
         wait_until_said("log", "leader=n1"); /* the node works within the limit */
         kill(child, SIGTERM);
-        ends_with(child, "log", 0, "too few files");
+        ends_with(child, "log", 0, "open file limit is too low");
         tear_down();
     }
     files_max = 0;
@@ -304,7 +304,7 @@ TEST(plugin_that_is_none_exits_2)
 TEST(data_directory_that_cannot_be_made_exits_1)
 {
     snprintf(options.node.data_directory, sizeof options.node.data_directory, "%s/no/where", folder);
-    ends_with(start("log"), "log", 1, "cannot be made: No such file or directory\n  make the folder above it");
+    ends_with(start("log"), "log", 1, "cannot be created: No such file or directory\n  create its parent directory");
 }
 
 TEST(peer_port_in_use_exits_1)
