@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* api.c - connects the layers of the API server, and drives them: opening, the node's answers, the iteration, the tick, and closing.
- * Thread: loop. Owns: struct api, with the pool for all memory that clients use. */
+/* api.c - wires the layers of the API server together, and drives them: startup, the node's callbacks, the
+ * per-iteration flush, the periodic tick, and shutdown.
+ * Thread: loop. Owns: struct api, including the pool for all client memory. */
 #include "server/api/api.h"
 
 #include <malloc.h>
@@ -13,21 +14,25 @@ enum {
     SCAN_MS = 1000,
     RELEASE_BYTES_PER_TICK = 4 << 20, /* limits the pause of the loop */
     TRIM_BYTES_MIN = 2 << 20,
-    CONNECTION_HEAP_BYTES = 32 << 10, /* about what a connection with TLS takes besides the pool */
+    CONNECTION_HEAP_BYTES = 32 << 10, /* approximate heap usage of a TLS connection, outside the pool */
+    ADMIN_WORKS = 3,                  /* a leadership transfer, a membership change, and a retry of either */
 };
 
 /* ---- time ---- */
 
-/* Z7: age the free lists, and give free memory back to the system after a peak. free() alone returns only the end of
- * the heap. Call once a second. */
+/* Age the free lists, and return memory to the system after a peak (Z7). free() alone releases only the top of the
+ * heap. Call once per second. */
 static void api_memory_return(struct api *api)
 {
     struct pool *pool = &api->pool, *monitor = &api->quotas.monitor.memory;
     size_t others = (size_t)(api->connection_count + api->unidentified.slots_used) * CONNECTION_HEAP_BYTES;
     size_t bytes = others + pool->bytes + monitor->bytes;
     api->heap_peak_bytes = MAX(api->heap_peak_bytes, others + pool->peak_bytes + monitor->peak_bytes);
+
     pool_age(pool);
     pool_age(monitor);
+
+    /* malloc_trim() walks the whole heap, so call it only when enough has been freed. */
     if (api->heap_peak_bytes - bytes < TRIM_BYTES_MIN) return;
     api->heap_peak_bytes = bytes;
     (void)malloc_trim(0);
@@ -37,12 +42,16 @@ static void on_tick(uv_timer_t *timer)
 {
     struct api *api = timer->data;
     uint64_t now_ns = api_now_ns(api);
+
     calls_expire(api, now_ns);
     calls_retry(api);
     api->watchers.tick_ns = now_ns;
     api->changed |= !TAILQ_EMPTY(&api->watches); /* a leader may become writable without a change of role */
+
     pool_release(&api->pool, RELEASE_BYTES_PER_TICK);
     pool_release(&api->quotas.monitor.memory, RELEASE_BYTES_PER_TICK);
+
+    /* The remaining tasks run once per second. */
     if (now_ns - api->scanned_ns < (uint64_t)SCAN_MS * API_MS) return;
     api->scanned_ns = now_ns;
     api_memory_return(api);
@@ -67,6 +76,8 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
         stream_answered(api, (uint32_t)tag, outcome);
         return;
     }
+
+    /* A pipelined call has several commands in flight, and must know which one is being answered. */
     if (work->call != NULL && work->call->method == &method_service_call)
         service_call_expect(work->call, (uint32_t)tag);
     struct call *call = work_conclude(api, tag);
@@ -127,16 +138,19 @@ struct node_owner api_node_owner(struct api *api)
 static void api_free(struct api *api)
 {
     lk_assert(api->closing);
+
     stream_forget(api);
     while (!LIST_EMPTY(&api->closed)) api_connection_free(LIST_FIRST(&api->closed));
     audit_close(&api->audit);
     pool_close(&api->pool);
     pool_close(&api->quotas.monitor.memory);
     arena_close(&api->unpack);
+
     buffer_close(&api->service_calls.query);
     buffer_close(&api->service_calls.status);
     buffer_close(&api->http_call_text);
     buffer_close(&api->methods.scratch);
+
     shard_answers_free(api->shard_answers);
     for (size_t i = 0; i < API_COUNTED_METHODS_MAX; i++) free(api->method_counts[i]);
     free(api->works);
@@ -157,7 +171,7 @@ static void on_api_handle_closed(uv_handle_t *handle)
     api_handle_closed(handle->data);
 }
 
-static void defaults(struct api_options *options)
+static void api_defaults_apply(struct api_options *options)
 {
     const uint64_t second_ns = 1000 * (uint64_t)API_MS;
     if (options->silence_ns_max == 0) options->silence_ns_max = 10 * second_ns;
@@ -175,9 +189,11 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
 {
     struct api *api = calloc(1, sizeof *api);
     if (api == NULL) return LOCKSTEP_ENOMEM;
+
     api->options = *options;
     api->owner = &port_owner;
-    defaults(&api->options);
+    api_defaults_apply(&api->options);
+
     TAILQ_INIT(&api->watchers.queues[false]);
     TAILQ_INIT(&api->watchers.queues[true]);
     unidentified_open(&api->unidentified);
@@ -188,21 +204,25 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     TAILQ_INIT(&api->service_calls.delayed);
     TAILQ_INIT(&api->methods.ready);
     TAILQ_INIT(&api->methods.delayed);
+
     buffer_open(&api->service_calls.query, API_POOL_BYTES_MAX);
     buffer_open(&api->service_calls.status, API_POOL_BYTES_MAX);
     buffer_open(&api->methods.scratch, API_POOL_BYTES_MAX);
     buffer_open(&api->http_call_text, api->options.http_body_bytes_max);
+
     audit_open(api);
     pool_open(&api->pool, api->options.clients_bytes_max);
     backlogs_open(api);
-    api->work_count = options->proposals_max + options->queries_max +
-                      3; /* and a transfer, a change of members, and a repetition of either */
+
+    api->work_count = options->proposals_max + options->queries_max + ADMIN_WORKS;
     api->works = calloc(api->work_count, sizeof *api->works);
     if (api->works == NULL || !arena_open(&api->unpack, API_UNPACK_BYTES_MAX)) {
         free(api->works);
         free(api);
         return LOCKSTEP_ENOMEM;
     }
+
+    /* From here on, libuv holds handles, and only api_close() can free the struct. */
     for (struct port *port = api->ports; port < api->ports + PORTS; port++) {
         uv_tcp_init(options->loop, &port->listener); /* cannot fail: no socket is created yet */
         port->listener.data = api;
@@ -211,6 +231,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     uv_idle_init(options->loop, &api->busy);
     api->tick.data = api->busy.data = api;
     api->handles = PORTS + 2;
+
     int rc = ports_bind(api, why, why_capacity);
     if (rc != 0) {
         api_close(api);
@@ -228,7 +249,7 @@ void api_attach(struct api *api, struct node *node)
     uv_timer_start(&api->tick, on_tick, API_TICK_MS, API_TICK_MS);
 }
 
-/* An active idle handle keeps the loop from sleeping; nothing else is to do. */
+/* Nothing to do: an active idle handle merely keeps the loop from sleeping. */
 static void on_busy(uv_idle_t *busy)
 {
     (void)busy;
@@ -237,6 +258,8 @@ static void on_busy(uv_idle_t *busy)
 void api_flush(struct api *api)
 {
     if (api->node == NULL) return;
+
+    /* Run everything that produces output before the connections are written. */
     stream_propose_waiting(api);
     watchers_serve(api);
     if (api->changed) {
@@ -244,15 +267,20 @@ void api_flush(struct api *api)
         health_tell(api);
         calls_retry(api);
     }
+
     service_calls_serve(api);
     method_calls_serve(api);
+
     connections_serve(api);
     backlogs_shed(api);
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
     unidentified_assign_slots(api);
-    if (quotas_are_due(&api->quotas) || watchers_are_due(api) || method_calls_are_due(api) || offered ||
-        !TAILQ_EMPTY(&api->service_calls.ready))
+
+    /* No event announces work that was left over for lack of time, so keep the loop awake. */
+    const bool has_work_left = quotas_are_due(&api->quotas) || watchers_are_due(api) || method_calls_are_due(api) ||
+                               offered || !TAILQ_EMPTY(&api->service_calls.ready);
+    if (has_work_left)
         uv_idle_start(&api->busy, on_busy);
     else
         uv_idle_stop(&api->busy);
@@ -270,10 +298,14 @@ void api_stop(struct api *api)
     api->stopping = true;
     api->watchers.epoch++;
     api->changed = true; /* tell watchers that this node stops serving */
+
     for (struct port *port = api->ports; port < api->ports + PORTS; port++)
         uv_close((uv_handle_t *)&port->listener, on_api_handle_closed);
-    /* Nobody on the monitor port may delay the stop. */
+
+    /* Monitor connections are unauthenticated, and must not be able to delay the shutdown. */
     while (!TAILQ_EMPTY(&api->monitors)) api_connection_close(TAILQ_FIRST(&api->monitors));
+
+    /* Let clients finish their calls. Streams that would never finish end in their `stop` handler. */
     for (struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link)) {
         connection_visit_calls(c, api_stop_call, NULL);
         if (c->grpc != NULL) grpc_conn_drain(c->grpc);
@@ -301,10 +333,12 @@ void api_close(struct api *api)
     if (api == NULL || api->closing) return;
     api_stop(api);
     api->closing = true;
+
     while (!LIST_EMPTY(&api->connections)) api_connection_close(LIST_FIRST(&api->connections));
     forwarders_close(api);
     json_thread_close(api->json[false]);
     json_thread_close(api->json[true]);
+
     audit_second(&api->audit); /* writes the last count of omitted refusals */
     uv_close((uv_handle_t *)&api->tick, on_api_handle_closed);
     uv_close((uv_handle_t *)&api->busy, on_api_handle_closed);

@@ -125,7 +125,7 @@ class Calls(Case):
         self.fails(Status.INTERNAL, "returned an error", call, "Get", "error")
         self.fails(Status.INTERNAL, "over 256 MiB", call, "Get", "large", 256 << 20)
         self.fails(Status.INTERNAL, "over 1 MiB", list, self.counter.follow(1, "cursor"))
-        self.fails(Status.INTERNAL, "the machine failed at this query", call, "Get", "crash")
+        self.fails(Status.INTERNAL, "the state machine failed on this query", call, "Get", "crash")
         self.fails(Status.INTERNAL, "ended with signal 6", call, "Node", "crash")
         call("Add")  # X8: the node's status changes, and the query is still recognised
         self.fails(Status.INTERNAL, "less than a minute ago", call, "Node", "crash")

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call.c - the lifecycle of a call: its deadline, its responses, and its end. Thread: loop. Owns: the calls.
- * If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be cancelled: the node
- * answers them, and the answer is dropped. */
+/* call.c - the lifecycle of a call: deadline, responses and completion. Thread: loop. Owns: the calls.
+ * When a call ends early, a query that is still queued in the node is cancelled. Other requests cannot be cancelled,
+ * and their answers are dropped. */
 #include <string.h>
 
 #include "server/api/calls/calls.h"
 
 /* ---- the lifecycle of a call ---- */
 
-/* The list of calls with a deadline in this tick, or a multiple of API_TICKS_AHEAD_MAX ticks later. */
+/* The timing wheel's slot for a deadline. Deadlines that are API_TICKS_AHEAD_MAX ticks apart share a slot. */
 static struct call_list *tick_of(struct api *api, uint64_t deadline_ns)
 {
     return &api->calls[deadline_ns / API_TICK_NS % API_TICKS_AHEAD_MAX];
@@ -19,6 +19,8 @@ static uint64_t deadline_of(const struct api *api, bool unary, uint64_t timeout_
     static const uint64_t default_ns = (uint64_t)API_DEADLINE_DEFAULT_MS * API_MS;
     static const uint64_t max_ns = (uint64_t)API_DEADLINE_MAX_MS * API_MS;
     uint64_t now_ns = api_now_ns(api), deadline_ns;
+
+    /* Streams may run forever, but every unary call gets a bounded deadline. */
     if (timeout_ns == 0 && !unary) return UINT64_MAX;
     if (timeout_ns == 0) timeout_ns = default_ns;
     if (unary && timeout_ns > max_ns) timeout_ns = max_ns;
@@ -31,13 +33,17 @@ struct call *call_begin(const struct call *first, uint64_t timeout_ns)
     const size_t state_bytes = first->method->state_bytes;
     struct call *call = pool_take(&connection->budget, sizeof *call + state_bytes);
     if (call == NULL) return NULL;
+
+    /* The handler's state follows the call in the same allocation. */
     *call = *first;
     call->state = state_bytes > 0 ? memset(call + 1, 0, state_bytes) : NULL;
     call->audit = (struct audit_entry){.connection = connection, .path = call->path, .permission = call->permission};
     call->work = WORK_NONE;
+
     call->has_default_deadline = call->unary && timeout_ns == 0;
     call->deadline_ns = deadline_of(connection->api, call->unary, timeout_ns);
     if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(connection->api, call->deadline_ns), call, tick_link);
+
     connection->api->call_count++;
     if (call->grpc != NULL)
         grpc_call_user_set(call->grpc, call);
@@ -69,9 +75,9 @@ void call_lift_default_deadline(struct call *call)
 
 struct key_id call_key(const struct call *call, uint32_t kind)
 {
-    return (struct key_id){
-        call->key.session | (call->key.seq != 0 && call->key_is_brief && kind == KIND_ASK ? LOCKSTEP_KEY_IS_BRIEF : 0),
-        call->key.seq};
+    struct key_id key = call->key;
+    if (key.seq != 0 && call->key_is_brief && kind == KIND_ASK) key.session |= LOCKSTEP_KEY_IS_BRIEF;
+    return key;
 }
 
 void call_enqueue(struct call *call, struct call_queue *queue)
@@ -83,9 +89,9 @@ void call_enqueue(struct call *call, struct call_queue *queue)
 
 void calls_retry(struct api *api)
 {
-    struct call *call;
-    while ((call = TAILQ_FIRST(&api->service_calls.delayed)) != NULL) call_enqueue(call, &api->service_calls.ready);
-    while ((call = TAILQ_FIRST(&api->methods.delayed)) != NULL) call_enqueue(call, &api->methods.ready);
+    while (!TAILQ_EMPTY(&api->service_calls.delayed))
+        call_enqueue(TAILQ_FIRST(&api->service_calls.delayed), &api->service_calls.ready);
+    while (!TAILQ_EMPTY(&api->methods.delayed)) call_enqueue(TAILQ_FIRST(&api->methods.delayed), &api->methods.ready);
 }
 
 static void call_release(struct call *call, enum grpc_status status)
@@ -95,11 +101,13 @@ static void call_release(struct call *call, enum grpc_status status)
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(api, call->work);
     call_enqueue(call, NULL);
+
     if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
     api->call_count--;
     if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
     call->connection->active_ns = api_now_ns(api);
     connection_touch(call->connection);
+
     pool_give(&call->connection->budget, call->retry.request);
     pool_give(&call->connection->budget, call->denial);
     pool_give(&call->connection->budget, call);
@@ -116,8 +124,11 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
 {
     struct grpc_pair told[GRPC_PAIRS_MAX];
     size_t count = 0;
-    for (size_t i = 0; i < pair_count; i++) /* HE2: "not appended" would be true only of the last copy */
+
+    /* If an earlier attempt may have been applied, drop "not-appended", which describes only the last attempt (HE2). */
+    for (size_t i = 0; i < pair_count; i++)
         if (!call->may_be_applied || !grpc_text_equals(pairs[i].value, "not-appended")) told[count++] = pairs[i];
+
     audit_outcome(&call->audit, status, message, NULL);
     if (call->grpc != NULL)
         grpc_call_finish(call->grpc, status, grpc_text(message), told, count);
@@ -145,6 +156,7 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
     arena_reset(arena);
     const ProtobufCMessage *request = unpack(arena, type, bytes, n);
     if (request != NULL && audit_request(&call->audit, request)) return request;
+
     if (request == NULL)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
     else
@@ -199,10 +211,13 @@ bool call_reply(struct call *call, struct word response)
 {
     struct grpc_outbox outbox = {0};
     uint8_t *to;
+
     if (call->grpc != NULL && grpc_call_reply(call->grpc, (const uint8_t *)response.text, response.bytes) == 0) {
         connection_touch(call->connection);
         return true;
     }
+
+    /* For HTTP, or if the codec has no space, buffer the response in the connection's budget for answers. */
     if (grpc_outbox_claim(&outbox, &call->connection->answers, response.bytes, &to) != 0) return false;
     memcpy(to, response.text, response.bytes);
     grpc_outbox_commit(&outbox, response.bytes);
@@ -249,8 +264,11 @@ void calls_expire(struct api *api, uint64_t now_ns)
 {
     struct call *next;
     uint64_t now = now_ns / API_TICK_NS;
+
+    /* After a long pause, one full turn of the wheel visits every call. */
     if (now - api->ticked > API_TICKS_AHEAD_MAX) api->ticked = now - API_TICKS_AHEAD_MAX;
-    /* Including the tick checked last: a part of that tick was still to come. */
+
+    /* Start with the tick checked last, because part of that tick was still in the future. */
     for (uint64_t tick = api->ticked; tick <= now; tick++)
         for (struct call *call = LIST_FIRST(tick_of(api, tick * API_TICK_NS)); call != NULL; call = next) {
             next = LIST_NEXT(call, tick_link);

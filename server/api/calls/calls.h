@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* calls.h - what all calls share: their lifecycle, deadlines, permissions, requests to the node, responses and errors. This layer knows
- * a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop. */
+/* calls.h - code common to all calls: lifecycle, deadlines, permissions, requests to the node, responses and errors.
+ * This layer sees a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
 #define LOCKSTEP_SERVER_API_CALLS_CALLS_H
 
@@ -24,7 +24,7 @@ struct work {
     struct batch *batch; /* for WORK_BATCH */
 };
 
-/* What /metrics shows of a method of the machine's service. */
+/* The metrics of one method of the state machine's services. */
 struct method_counts {
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
     uint64_t calls, ends[GRPC_UNAUTHENTICATED + 1]; /* begun; and ended, by their status */
@@ -46,25 +46,28 @@ struct retry {
 struct call {
     struct connection *connection;
     struct grpc_call *grpc;             /* NULL: the call is the connection's HTTP call */
-    const struct call_carrier *carrier; /* of such a call */
+    const struct call_carrier *carrier; /* used instead of `grpc` for an HTTP call */
     const struct method *method;
     const char *path;
-    enum permission permission;     /* any of these allows the call */
-    unsigned unlimited_permissions; /* of the client, so that no command needs a search in [access] */
-    struct admission_denial
-        *denial;                /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
+
+    enum permission permission;      /* any of these allows the call */
+    unsigned unlimited_permissions;  /* cached, so that commands need no lookup in [access] */
+    struct admission_denial *denial; /* the reason for EDENIED; NULL: none, or out of memory */
+
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
     LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
     struct call_queue *queue;   /* in which the call waits; NULL: none */
     TAILQ_ENTRY(call) queue_link;
+
     uint32_t work;     /* slot in api->works, of a unary call or a service call */
-    struct key_id key; /* SV11; zero: the call has no idempotency key */
+    struct key_id key; /* the idempotency key (SV11); zero: none */
     bool unary, has_default_deadline, key_is_brief, may_forward, may_wait;
-    bool may_retry;          /* false: the client retries, and wants each error immediately */
-    bool asked, half_closed; /* the first message has come; and the last */
-    bool
-        may_be_applied; /* an earlier copy of the command, or an earlier command without a response, may be in the log */
-    bool asks_again;    /* the next command was granted before, but the node did not take it */
+    bool may_retry;      /* false: the client retries, and wants each error immediately */
+    bool asked;          /* the first message has arrived */
+    bool half_closed;    /* the last message has arrived */
+    bool may_be_applied; /* an earlier attempt, or an earlier unanswered command, may be in the log */
+    bool asks_again;     /* the next command is a retry, which has already been audited */
+
     struct retry retry;
     struct audit_entry audit;
     struct method_counts *counts; /* NULL: the call is not counted by its method */
@@ -79,36 +82,39 @@ struct call {
     };
 };
 
-/* The handler of an RPC. `message` must end a unary call, at once or when the node has answered. All other functions may be NULL. */
+/* The handler of an RPC. `message` must end a unary call, immediately or once the node has answered. All other
+ * functions may be NULL. */
 struct method {
     void (*message)(struct call *call, const uint8_t *bytes, size_t n);
     void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
-    /* The node's answer to the call's command, and to its query. They may not ask the node. */
+
+    /* Receive the node's answer to a command or a query. These run inside the node, and must not submit requests. */
     void (*applied)(struct call *call, const struct reply *outcome);
     void (*queried)(struct call *call, const struct reply *answer);
-    void (*resume)(struct call *call);   /* it is the turn of a call in api.methods.ready */
+
+    void (*resume)(struct call *call);   /* the call has reached the head of api.methods.ready */
     void (*writable)(struct call *call); /* there is space to send again */
-    bool (*expire)(struct call *call);   /* the deadline has passed; false = the call ends as any other does */
-    void (*review)(struct call *call);   /* F5: end the call if its request is no longer allowed */
+    bool (*expire)(struct call *call);   /* the deadline has passed; false = use the default handling */
+    void (*review)(struct call *call);   /* end the call if no longer permitted (F5) */
     void (*stop)(struct call *call);     /* the node stops */
     void (*end)(struct call *call);      /* free the method's part of the call */
-    size_t state_bytes;                  /* call.state gets so many zeroed bytes */
-    bool
-        is_for_stubs; /* generated stubs repeat a call only after UNAVAILABLE, so each error that passes by itself has that status */
+    size_t state_bytes;                  /* size of call.state, which starts zeroed */
+    bool is_for_stubs;                   /* report transient errors as UNAVAILABLE, which stubs retry */
 };
 
 #define METHOD(name, handler, path, permission, flags) extern const struct method handler;
 RPCS(METHOD)
 #undef METHOD
 
-/* Stands in for gRPC's codec, with the counterparts of grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
+/* Replaces the gRPC codec for HTTP/1.1. Mirrors grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
 struct call_carrier {
     void (*send)(struct connection *connection, struct grpc_outbox *responses);
     bool (*is_full)(const struct connection *connection);
     void (*finish)(struct connection *connection, enum grpc_status status, const char *message,
                    const struct grpc_pair *pairs, size_t pair_count);
-    void (*reply)(struct call *call,
-                  const struct reply *reply); /* end Propose or Query with the machine's reply as the body */
+
+    /* End Propose or Query with the state machine's reply as the body. */
+    void (*reply)(struct call *call, const struct reply *reply);
 };
 
 static inline struct api *call_api(const struct call *call)
@@ -122,49 +128,66 @@ static inline struct word reply_body(const struct reply *reply)
 }
 
 /* call.c */
-/* Make a call from these first members, and count it. NULL = there is no memory. timeout_ns  0 = the client has given none */
+/* Allocate and register a call, initialised from `first`. A timeout_ns of 0 means that the client set no deadline.
+ * Returns NULL if out of memory. */
 struct call *call_begin(const struct call *first, uint64_t timeout_ns);
+
 /* Free a call that gRPC's codec has ended. */
 void call_cancel(struct call *call);
+
 /* Hand the method the only message of an HTTP call. May end the call. */
 void call_take_request(struct call *call, const uint8_t *bytes, size_t n);
 void calls_expire(struct api *api, uint64_t now_ns); /* end the calls whose deadlines have passed */
-/* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
- * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
- * has its own clock. */
+
+/* The timeout to give the node for this call. Reserves answer_ms for the response to arrive before the deadline, but
+ * is at least half of the remaining time, and never 0. This is a duration because the node uses a different clock. */
 uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
-/* Give a call without a deadline of its own the longest deadline. */
+
+/* If the client set no deadline, extend the default to the maximum. */
 void call_lift_default_deadline(struct call *call);
 void call_move_deadline(struct call *call, uint64_t deadline_ns); /* of a unary call */
-/* SV11: the session and the seq for the call's command of this kind; zero = the command has no key. */
+
+/* The session and seq that represent the call's idempotency key (SV11), or zero if there is no key. */
 struct key_id call_key(const struct call *call, uint32_t kind);
+
 /* Move the call to the end of this queue; NULL: into no queue. */
 void call_enqueue(struct call *call, struct call_queue *queue);
-/* SV4: let the delayed calls try again. */
+
+/* Move the delayed calls to the ready queues for another attempt (SV4). */
 void calls_retry(struct api *api);
+
 /* End the call. The pointer is invalid afterwards. */
 void call_finish(struct call *call, enum grpc_status status, const char *message);
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
                       size_t pair_count);
+
 /* Send the responses, which leaves the outbox empty. */
 void call_send(struct call *call, struct grpc_outbox *responses);
+
 /* Send one response. false = there is no memory. */
 bool call_reply(struct call *call, struct word response);
+
 /* Whether the client has to read first. If so, the method's `writable` is called later. */
 bool call_is_full(struct call *call);
-/* A message of this size is done with, so the client may send more. */
+
+/* Return flow-control credit for a message that has been processed. */
 void call_consumed(struct call *call, size_t bytes);
+
 /* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
  * the call has ended. */
 const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);
+
 /* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
 void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
+
 /* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
 uint8_t *call_claim(struct call *call, size_t bytes);
+
 /* Queue a response of pb.h for gRPC. Fails as grpc_call_claim() does. */
 #define call_put(call, ...) call_put_as(call, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
 int call_put_as(struct call *call, const struct pb_type *type, const void *response);
+
 /* The cluster's durability. */
 enum pb_durability api_durability(const struct api *api);
 
@@ -175,81 +198,104 @@ char *response_text(const char *text);
 /* Whether this connection's streams must wait, because the connection or its client has used its part of the node's
  * capacity. */
 bool has_reached_limit(const struct connection *connection);
+
 /* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
  * separately.
  * ret  its index in api->works; WORK_NONE: no slot is free, or the connection has reached its limit */
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
+
 /* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has
  * ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
+
 /* The same without ending the call, which may wait. WORK_NONE: a limit is reached. */
 uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes);
+
 /* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
  * and the caller must end the call. With an error, the work may be WORK_NONE. Returns whether the call waits. */
 bool work_await(struct call *call, uint32_t work, int rc);
-/* The work's call has ended. A query that still waits in the node is cancelled; any other answer is dropped when it comes. */
+
+/* Detach a work from a call that has ended. A query that is still queued is cancelled; any other answer is dropped
+ * on arrival. */
 void work_abandon(struct api *api, uint32_t work);
 void work_free(struct api *api, uint32_t work);
+
 /* Free the work of a unary call. Returns the call that waits for the answer; NULL: the call has ended. */
 struct call *work_conclude(struct api *api, uint64_t work);
 
 /* errors.c */
 extern const struct grpc_pair call_not_appended, call_repeated;
-/* The text for a path that no method has: the machine's advice, if it has one. */
+
+/* The error message for an unknown method: the state machine's advice, if any. */
 const char *call_unserved_text(const struct api *api, struct grpc_text path);
-/* Comes before the reason of a refusal that was kept for an idempotency key. */
+
+/* Prefix for a rejection that is replayed because of an idempotency key. */
 #define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
+
 /* End the call with an error of the node: status, message and trailers follow from the error.
  * what  the subject of the message: "the command", "the query" */
 void call_fail(struct call *call, int error, const char *what);
+
 /* The same for an answer with an error, whose body may hold the reason. */
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what);
-/* Whether this error of forward.h is about the request, and is no outage of its shard. */
+
+/* Whether a forwarding error is caused by the request, rather than by an outage of the shard. */
 bool forward_error_is_final(int error, bool is_watch);
+
 /* Whether the shard of a request has not answered, or is fenced. */
 bool forward_met_outage(const struct lockstep_result *result);
+
 /* End the call with a failure of forward.h. */
 void call_fail_forwarded(struct call *call, const struct lockstep_result *result);
+
 /* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
  * appended. */
 void call_fail_full(struct call *call, const char *message);
+
 /* End the call because its client has reached this limit. Nothing was appended. */
 void call_fail_quota(struct call *call, enum quota_kind kind);
-/* End the call because it cannot have this idempotency key. Nothing was appended. */
+
+/* End the call because the idempotency key is malformed or not allowed here. Nothing was appended. */
 void call_fail_key(struct call *call);
+
 enum { API_ERROR_TEXT_BYTES_MAX = 512 };
 /* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`, which only
  * an error needs. */
 struct pb_propose_result outcome_result(struct api *api, const struct reply *outcome,
                                         char scratch[API_ERROR_TEXT_BYTES_MAX]);
+
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
 
 /* method_counts.c */
-/* Count a call that begins. Returns the counts of its method, which are allocated at the first call and stay until the API server
- * is freed. NULL = `method` is NULL, or there is no space for another method. */
+/* Count a new call, and return the method's metrics, which live until the API server is freed. Returns NULL if
+ * `method` is NULL or the table is full. */
 struct method_counts *method_counts_begin_call(struct api *api, const struct service_method *method);
 
 /* permissions.c */
-/* F3, F10: check a query, a command, or the request of a Watch. Returns 0; EDENIED, which
- * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
+/* Check the permission for a query, a command or a watch (F3, F10). Returns 0; EDENIED, which is audited and which
+ * call_fail() explains; or EUNAVAILABLE if the kind of state machine is not known yet. */
 int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query);
 int admission_check_command(struct call *call, const struct pb_propose_request *request);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
-/* The same for a call of the machine's service. */
+
+/* The same for a call of the state machine's service. */
 int admission_check_method(struct call *call);
-/* F7: the same for a permission such as `operate`, which some requests need besides `read` or `write`. Granting it writes the
- * line of the audit log, so the last arguments are those of audit_operation(), and EFULL is possible. The checks above call this function. */
+
+/* The same for a permission such as `operate`, which some requests need in addition to `read` or `write`. Success is
+ * recorded with audit_operation(), which takes the last arguments and may return EFULL (F7). */
 int admission_grant_audited(struct call *call, enum permission permission, const char *noun, const uint8_t *request,
                             size_t bytes);
+
 /* The functions of struct port_owner. */
 void admission_call_review(struct call *call, void *unused);
 void admission_call_dismiss(struct call *call, void *why);
 
-/* retry.c: SV4, the path on which all calls wait and ask the node again. */
+/* retry.c: server-side retries, for example during an election (SV4). */
 /* Call this before each attempt at a command. Returns false if an earlier attempt has an unknown outcome, and the
  * cluster may have forgotten the call's key. */
 bool retry_may_propose(struct call *call);
+
 /* An attempt has failed with this reply. If another attempt can help and can do no harm, queue the call until the next
  * tick or change of leader, and return true. Otherwise the caller must end the call. */
 bool retry_later(struct call *call, const struct reply *reply, struct call_queue *delayed);
@@ -258,6 +304,7 @@ bool retry_later(struct call *call, const struct reply *reply, struct call_queue
  * request, and returns false if the call has ended. The method's `resume` is retry_resume(), which repeats `message`. */
 bool retry_begin(struct call *call, const uint8_t *request, size_t bytes);
 void retry_resume(struct call *call);
+
 /* Pass each of the node's errors for such a call here. Returns true if the call is now queued, or has ended with an
  * unknown outcome. Otherwise the caller must end the call with the reply. */
 bool retry_handles(struct call *call, const struct reply *reply);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* errors.c - the status, the sentence and the trailers for each error of the node. Thread: loop.
+/* errors.c - maps the node's errors to a gRPC status, a message and trailers. Thread: loop.
  * Only the trailer `lockstep-outcome: not-appended` proves that a command is in no log. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -40,10 +40,32 @@ static const struct node_member_options *leader_of(const struct api *api)
     return peer < options->member_count ? &options->members[peer] : NULL;
 }
 
+/* The effective size limit may come from another member, so say where to look. */
+static const char *error_too_big_text(struct api *api, const char *what, char scratch[API_ERROR_TEXT_BYTES_MAX])
+{
+    const struct node_options *options = node_options_of(api->node);
+    const struct node_member_options *leader = leader_of(api);
+    const uint32_t bytes_max = node_command_bytes_max(api->node);
+    char why[TRANSPORT_REASON_BYTES_MAX];
+
+    if (node_limits_why(api->node, why))
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one", what,
+                 bytes_max, why);
+    else if (leader != NULL && leader != &options->members[options->self])
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
+                 "%s is over the limit of %u bytes here, or over that of %s, which leads; send a smaller one", what,
+                 bytes_max, leader->name);
+    else
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
+                 bytes_max);
+    return scratch;
+}
+
+/* The message for an error. Returns a constant, or `scratch`. */
 static const char *error_text(struct api *api, int error, const char *what, char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     const struct node_member_options *leader;
-    char why[TRANSPORT_REASON_BYTES_MAX];
+
     switch (error) {
     case LOCKSTEP_ENOTLEADER:
         leader = leader_of(api);
@@ -57,25 +79,13 @@ static const char *error_text(struct api *api, int error, const char *what, char
         if (node_options_of(api->node)->is_read_only && node_is_leading(api->node))
             return "this node is read-only; start it without read_only";
         if (node_machine_refuses(api->node))
-            return "this node's machine has failed and cannot go on yet; try again, and look at `lockstep status` if "
-                   "that lasts";
+            return "this node's state machine has failed and has not recovered yet; try again, and check `lockstep "
+                   "status` if this persists";
         return node_leader(api->node) < RAFT_MEMBERS_MAX ? "not ready to serve this yet; try again"
                                                          : "no leader is known; try again";
-    case LOCKSTEP_ETOOBIG:
-        leader = leader_of(api);
-        if (node_limits_why(api->node, why))
-            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one",
-                     what, node_command_bytes_max(api->node), why);
-        else if (leader != NULL && leader != &node_options_of(api->node)->members[node_options_of(api->node)->self])
-            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
-                     "%s is over the limit of %u bytes here, or over that of %s, which leads; send a smaller one", what,
-                     node_command_bytes_max(api->node), leader->name);
-        else
-            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
-                     node_command_bytes_max(api->node));
-        return scratch;
+    case LOCKSTEP_ETOOBIG: return error_too_big_text(api, what, scratch);
     case LOCKSTEP_EINVAL:
-        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s was rejected as malformed", what);
         return scratch;
     case LOCKSTEP_EUNKNOWN:
         return "the command was appended and its outcome is unknown; retry only with the same session and seq, or "
@@ -87,15 +97,16 @@ static const char *error_text(struct api *api, int error, const char *what, char
     case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
     case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
     case LOCKSTEP_EQUARANTINED:
-        return "a command of this client with the same bytes broke the machine less than a minute ago";
-    case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
+        return "a command of this client with the same bytes crashed or hung the state machine less than a minute ago";
+    case LOCKSTEP_EMACHINE: return "the state machine failed on this query, now or less than a minute ago";
     default:
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
         return scratch;
     }
 }
 
-/* SH8: at a shard, a reply that is gone may have been a redirect. The client must hear neither "applied" nor "try again". */
+/* On a shard, a discarded reply may have been a redirect, in which case the command had no effect. Report an unknown
+ * outcome, because neither "applied" nor "try again" would be safe (SH8). */
 static const struct reply *reply_as_told(const struct api *api, const struct reply *reply)
 {
     static const struct reply unknown = {.error = LOCKSTEP_EWINDOW, .code = LOCKSTEP_MOVED};
@@ -103,36 +114,41 @@ static const struct reply *reply_as_told(const struct api *api, const struct rep
     return reply->position == 0 || reply->code >= LOCKSTEP_MOVED ? &unknown : reply;
 }
 
-/* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
+/* Like error_text(), but uses the reply's code and body for more detail. */
 static const char *reply_error_text(struct api *api, const struct reply *reply, const char *what,
                                     char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     struct fault_text why;
+
     if (reply->error == LOCKSTEP_EINVAL && reply->code == SESSIONS_CODE_KEY)
-        return "this idempotency-key was used for another request; repeat that request, or take a new key for a new "
+        return "this idempotency-key was used for another request; repeat that request, or use a new key for a new "
                "request";
     if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
-        return "the cluster remembers as many idempotency keys as it can, and all are recent; try again "
-               "later";
+        return "the cluster's table of idempotency keys is full, and all keys are recent; try again later";
     if (reply->error == LOCKSTEP_EWINDOW && reply->code == LOCKSTEP_MOVED)
         return "the outcome is unknown: the reply is no longer kept, and may have been a redirect to another shard";
     if (reply->error == LOCKSTEP_EREPLIED && reply->code != 0) {
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
-                 "the machine refused the command with code %" PRId32 "; its reply is no longer kept", reply->code);
+                 "the state machine rejected the command with code %" PRId32 "; its reply is no longer kept",
+                 reply->code);
         return scratch;
     }
+
     if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
         return error_text(api, reply->error, what, scratch);
+
+    /* The body of a forwarded reply came over the network, so sanitize the text. */
     text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
     if (reply->error == LOCKSTEP_ESKIPPED)
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
     else
-        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "the state machine failed on this query: %s", why.text);
     return scratch;
 }
 
 static enum grpc_status error_status(const struct api *api, int error)
 {
+    /* A redirect is useless without a leader to redirect to. */
     if (error == LOCKSTEP_ENOTLEADER && leader_of(api) == NULL) error = LOCKSTEP_EUNAVAILABLE;
     switch (error) {
 #define STATUS(name, value, grpc_status, exit_code, text)                                                              \
@@ -148,6 +164,7 @@ struct pb_propose_result outcome_result(struct api *api, const struct reply *out
 {
     outcome = reply_as_told(api, outcome);
     struct pb_propose_result result = {.outcome = error_outcome(outcome->error)};
+
     if (outcome->error == 0 || outcome->error == LOCKSTEP_ESKIPPED)
         result.response = (struct pb_propose_response){.reply = outcome->error == 0 ? reply_body(outcome) : word_of(""),
                                                        .code = outcome->code,
@@ -157,6 +174,7 @@ struct pb_propose_result outcome_result(struct api *api, const struct reply *out
                                                        .cluster_id = node_cluster_id(api->node),
                                                        .is_repeated = outcome->is_repeated};
     if (outcome->error == 0) return result;
+
     result.error = word_of(reply_error_text(api, outcome, "the command", scratch));
     result.status = (int32_t)error_status(api, outcome->error);
     result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
@@ -173,9 +191,12 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     struct api *api = call->connection->api;
     reply = reply_as_told(api, reply);
     int error = reply->error;
+
     char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
     struct grpc_pair pairs[3];
     size_t count = 0;
+
+    /* Clients act on the trailers. The message is only for people. */
     const struct node_member_options *leader = leader_of(api);
     if (error == LOCKSTEP_ENOTLEADER && leader != NULL)
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-leader"), grpc_text(leader->client)};
@@ -191,12 +212,14 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
     }
+
     const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
                                                                             : reply_error_text(api, reply, what, text);
-    /* These errors pass by themselves, but only lockstep's own clients would repeat a request after their statuses. */
-    bool is_passing = (call->grpc == NULL || call->method->is_for_stubs) &&
-                      (error == LOCKSTEP_EUNKNOWN || error == LOCKSTEP_ENOTLEADER);
-    call_finish_with(call, is_passing ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
+
+    /* These errors are transient, but generated stubs and HTTP clients retry only after UNAVAILABLE. */
+    bool is_transient = (call->grpc == NULL || call->method->is_for_stubs) &&
+                        (error == LOCKSTEP_EUNKNOWN || error == LOCKSTEP_ENOTLEADER);
+    call_finish_with(call, is_transient ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
 }
 
 bool forward_error_is_final(int error, bool is_watch)
@@ -215,19 +238,26 @@ void call_fail_forwarded(struct call *call, const struct lockstep_result *result
 {
     const int error = result->error;
     const bool is_final = forward_error_is_final(error, !call->unary);
-    const struct grpc_pair pairs[] = {
-        {grpc_text("lockstep-cause"), grpc_text("machine")},
-        {grpc_text("lockstep-outcome"), grpc_text(result->fate == LOCKSTEP_SKIPPED ? "skipped" : "not-appended")}};
-    const bool is_by_machine = error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE;
+
+    /* Reconstruct the trailers that the owning shard sent. */
+    struct grpc_pair pairs[2] = {0};
+    size_t count = 0;
+    if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
+    if (result->fate == LOCKSTEP_SKIPPED)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
+    else if (result->fate == LOCKSTEP_NOT_APPENDED)
+        pairs[count++] = call_not_appended;
+
+    enum grpc_status status = GRPC_UNAVAILABLE;
+    if (error == LOCKSTEP_EGONE)
+        status = GRPC_OUT_OF_RANGE;
+    else if (is_final)
+        status = error_status(call->connection->api, error);
+
     char text[API_ERROR_TEXT_BYTES_MAX];
     snprintf(text, sizeof text, "%s%s", is_final ? "" : "the shard of this request does not answer: ", result->text);
-    call_finish_with(call,
-                     error == LOCKSTEP_EGONE ? GRPC_OUT_OF_RANGE
-                     : is_final              ? error_status(call->connection->api, error)
-                                             : GRPC_UNAVAILABLE,
-                     text, pairs + !is_by_machine,
-                     (size_t)is_by_machine +
-                         (result->fate == LOCKSTEP_SKIPPED || result->fate == LOCKSTEP_NOT_APPENDED));
+    call_finish_with(call, status, text, pairs, count);
 }
 
 void call_fail_full(struct call *call, const char *message)

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* forward.c - see forward.h. Owns: the forwarders, each with a C client, two handles of libuv, and its watches of queues. */
+/* forward.c - see forward.h. Owns: the forwarders, each with a C client, two libuv handles, and watches on job
+ * queues. */
 #include "server/api/calls/forward.h"
 
 #include <stdio.h>
@@ -10,9 +11,9 @@
 
 enum {
     FORWARDERS_MAX = 256,
-    FORWARDER_MEMORY_BYTES = 96 << 20,
-    FORWARDER_IDLE_MS = 60000, /* also of a queue's watch */
-    FORWARDER_QUEUES_MAX = 64, /* that are watched; calls for further queues only poll */
+    FORWARDER_MEMORY_BYTES = 96 << 20, /* per forwarder */
+    FORWARDER_IDLE_MS = 60000,         /* idle timeout of a forwarder, and of a queue watch */
+    FORWARDER_QUEUES_MAX = 64,         /* watched queues; calls for any further queues only poll */
     FORWARDER_NODE_DEADLINE_MS = 4000,
 };
 
@@ -23,7 +24,7 @@ struct forwarder {
     LIST_ENTRY(forwarder) link;
     char name[COMMAND_CLIENT_BYTES_MAX];
     struct lockstep_client *client;
-    struct pool_budget budget; /* stands for the copies of requests in the C client */
+    struct pool_budget budget; /* accounts for the C client's copies of requests */
     uv_poll_t poll;
     uv_timer_t timer;
     unsigned handles, holders, watches;
@@ -32,7 +33,8 @@ struct forwarder {
         struct forwarder *forwarder;
         struct lockstep_watch *watch; /* NULL = the slot is free */
         char name[sizeof EVENT_QUEUE + LOCKSTEP_WORD_BYTES];
-        uint64_t events, used_ns;
+        uint64_t events;
+        uint64_t used_ns; /* 0 = the watch has ended, and must be closed */
     } queues[FORWARDER_QUEUES_MAX];
 };
 
@@ -51,6 +53,7 @@ static void forwarder_handle_closed(uv_handle_t *handle)
     struct forwarder *forwarder = handle->data;
     struct api *api = forwarder->api;
     if (--forwarder->handles > 0) return;
+
     lockstep_client_close(forwarder->client);
     free(forwarder);
     api_handle_closed(api);
@@ -71,21 +74,27 @@ void forwarders_close(struct api *api)
 
 static void forwarder_timer_fired(uv_timer_t *timer);
 
+/* Drive the C client, close idle watches, and schedule the next poll. */
 static void forwarder_poll(struct forwarder *forwarder)
 {
     const uint64_t now_ns = api_now_ns(forwarder->api), idle_ns = (uint64_t)FORWARDER_IDLE_MS * API_MS;
     (void)lockstep_client_poll(forwarder->client, 0);
+
     for (struct queue_watch *queue = forwarder->queues; queue < forwarder->queues + FORWARDER_QUEUES_MAX; queue++) {
         if (queue->watch == NULL || (queue->used_ns != 0 && now_ns < queue->used_ns + idle_ns)) continue;
         lockstep_watch_close(queue->watch);
         queue->watch = NULL;
     }
+
     const int timeout_ms = lockstep_client_timeout_ms(forwarder->client);
-    if (forwarder->holders == 0 && now_ns > forwarder->used_ns + idle_ns)
+    if (forwarder->holders == 0 && now_ns > forwarder->used_ns + idle_ns) {
         forwarder_close(forwarder);
-    else /* A timer that starts itself again without a delay would keep libuv from all other work. */
-        uv_timer_start(&forwarder->timer, forwarder_timer_fired,
-                       timeout_ms < 0 ? FORWARDER_IDLE_MS : (uint64_t)MAX(timeout_ms, 1), 0);
+        return;
+    }
+
+    /* Wait at least 1 ms: a timer that keeps restarting with no delay would starve the rest of the loop. */
+    const uint64_t delay_ms = timeout_ms < 0 ? FORWARDER_IDLE_MS : (uint64_t)MAX(timeout_ms, 1);
+    uv_timer_start(&forwarder->timer, forwarder_timer_fired, delay_ms, 0);
 }
 
 static void forwarder_timer_fired(uv_timer_t *timer)
@@ -110,7 +119,7 @@ struct lockstep_client *forwarder_root(const struct forwarder *forwarder)
     return forwarder->client;
 }
 
-/* The C client gets its first map from this very node. */
+/* Open a forwarder. The C client fetches the initial shard map from this node. */
 static struct forwarder *forwarder_open(struct api *api, const char *name, char *why)
 {
     const struct node_options *node = node_options_of(api->node);
@@ -121,12 +130,16 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
                                               .memory_bytes_max =
                                                   MIN(FORWARDER_MEMORY_BYTES, api->options.clients_bytes_max / 2)};
     api->options.relay_files(api->options.file_context, &options);
-    /* F12: the owner would give the client the keys and the leases of others. */
+
+    /* Without a relay certificate, the request would arrive anonymously, and share idempotency keys and leases with
+     * other clients (F12). */
     if (name[0] != 0 && !is_of_node && options.certificate[0] == 0) {
-        strcpy(why, "this node cannot name its client to another shard, because its relay has no certificate; make one "
-                    "with 'lockstep cert client'");
+        strcpy(why,
+               "this node cannot name its client to another shard, because its relay has no certificate; create one "
+               "with 'lockstep cert client'");
         return NULL;
     }
+
     struct forwarder *forwarder = calloc(1, sizeof *forwarder);
     strcpy(why, "out of memory");
     if (forwarder == NULL || lockstep_client_open(&options, &forwarder->client, why, API_ERROR_TEXT_BYTES_MAX) != 0 ||
@@ -135,6 +148,7 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
         free(forwarder);
         return NULL;
     }
+
     uv_timer_init(api->options.loop, &forwarder->timer);
     uv_poll_start(&forwarder->poll, UV_READABLE, forwarder_readable);
     forwarder->poll.data = forwarder->timer.data = forwarder;
@@ -143,11 +157,13 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
     forwarder->budget = (struct pool_budget){.pool = &api->pool, .bytes_max = FORWARDER_MEMORY_BYTES};
     strcpy(forwarder->name, name);
     if (!is_of_node) client_work_for(forwarder->client, forwarder->name);
+
     api->handles++;
     LIST_INSERT_HEAD(&api->forwarders, forwarder, link);
     return forwarder;
 }
 
+/* Find or open a forwarder for this client name. At the limit, the least recently used idle forwarder is replaced. */
 static struct forwarder *forwarder_find(struct api *api, const char *name, bool for_watch, char *why)
 {
     struct forwarder *forwarder, *idlest = NULL;
@@ -156,6 +172,7 @@ static struct forwarder *forwarder_find(struct api *api, const char *name, bool 
         if (strcmp(forwarder->name, name) == 0 && (!for_watch || forwarder->watches < LOCKSTEP_WATCHES_MAX / 2)) break;
         if (forwarder->holders == 0 && (idlest == NULL || forwarder->used_ns < idlest->used_ns)) idlest = forwarder;
     }
+
     /* A forwarder may connect to each member of each shard. */
     const uint64_t files_each = 2 + RAFT_MEMBERS_MAX * (uint64_t)node_shards(api->node);
     const bool is_full = forwarder == NULL && count >= MIN(api->options.forward_files / files_each, FORWARDERS_MAX);
@@ -165,6 +182,7 @@ static struct forwarder *forwarder_find(struct api *api, const char *name, bool 
                                               "another node, or raise this node's limit of open files (ulimit -Hn)");
         return NULL;
     }
+
     if (is_full) forwarder_close(idlest);
     return forwarder != NULL ? forwarder : forwarder_open(api, name, why);
 }
@@ -182,8 +200,9 @@ struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
     const char *name = quota_name(call->connection->quota);
     struct forwarder *forwarder = forwarder_find(call->connection->api, name != NULL ? name : "", for_watch, why);
     if (forwarder == NULL) return NULL;
+
     forwarder->holders++;
-    forwarder->watches += for_watch;
+    if (for_watch) forwarder->watches++;
     return forwarder;
 }
 
@@ -191,7 +210,7 @@ void forwarder_release(struct forwarder *forwarder, bool for_watch)
 {
     if (forwarder == NULL) return;
     forwarder->holders--;
-    forwarder->watches -= for_watch;
+    if (for_watch) forwarder->watches--;
     forwarder->used_ns = api_now_ns(forwarder->api);
 }
 
@@ -201,10 +220,13 @@ static void forward_ended(void *context, const struct lockstep_result *result)
 {
     const struct forward forward = *(struct forward *)context;
     pool_give(&forward.forwarder->budget, context);
-    /* One client's quota, or the end of its forwarder, must not keep other clients from a shard. */
+
+    /* Do not mark the shard as down for all clients merely because one client hit a quota or this forwarder is
+     * closing. */
     if (forward.outage_ns != NULL && result->error != LOCKSTEP_EFULL && forward.forwarder->handles > 0 &&
         forward_met_outage(result))
         *forward.outage_ns = api_now_ns(forward.forwarder->api);
+
     if (forward.call == NULL) return;
     *forward.holder = NULL;
     forward.callback(forward.call, result);
@@ -214,12 +236,14 @@ int forward_begin(struct call *call, struct forwarder *forwarder, struct lockste
                   const struct method_request *request, forward_callback *callback, uint64_t *ret_outage_ns,
                   struct forward **ret)
 {
+    /* Over-allocate, to charge the C client's copies of the request to the node's pool. */
     struct forward *forward = pool_take(&forwarder->budget, sizeof *forward + 2 * request->bytes.bytes);
     int rc = forward != NULL ? client_request(client, request, forward_ended, forward) : LOCKSTEP_EFULL;
     if (rc != 0) {
         pool_give(&forwarder->budget, forward);
         return rc;
     }
+
     call->connection->api->counters.forwarded++;
     *forward = (struct forward){call, forwarder, callback, ret_outage_ns, ret};
     *ret = forward;
@@ -251,15 +275,20 @@ uint64_t forwarder_queue_events(struct forwarder *forwarder, struct word name)
 {
     struct queue_watch wanted = {.forwarder = forwarder}, *queue, *free_slot = NULL;
     snprintf(wanted.name, sizeof wanted.name, EVENT_QUEUE "%.*s", WORD_SHOWN(name));
+
     for (queue = forwarder->queues; queue < forwarder->queues + FORWARDER_QUEUES_MAX; queue++) {
         if (queue->watch == NULL) free_slot = queue;
         if (queue->watch == NULL || strcmp(queue->name, wanted.name) != 0) continue;
         if (queue->used_ns != 0) queue->used_ns = api_now_ns(forwarder->api);
         return queue->events;
     }
-    if ((queue = free_slot) == NULL) return 0;
+
+    /* Start a watch. Failure is harmless, because the waiting calls also poll. */
+    if (free_slot == NULL) return 0;
+    queue = free_slot;
     *queue = wanted;
     queue->used_ns = api_now_ns(forwarder->api);
+
     const struct lockstep_watch_options options = {.size = sizeof options,
                                                    .prefix = queue->name,
                                                    .prefix_bytes = strlen(queue->name),

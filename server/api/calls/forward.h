@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* forward.h - passes the requests of a node's clients on to other shards. Thread: loop.
+/* forward.h - forwards client requests to other shards (SV18). Thread: loop.
  *
- * The C client does the work, because it routes, repeats, and merges lists and watches. It sends Propose and Query, which no node
- * passes on to another shard, so a request makes at most one such hop. Each client name has C clients of its own, so quotas and
- * back-pressure at the owner stay with that name. Rules, worded in README.md: SV18 any-shard; F12 works-for. */
+ * This uses the C client, which already routes, retries, and merges lists and watches. The C client sends only
+ * Propose and Query, which are never forwarded between shards, so a request makes at most one hop. Each client name
+ * gets separate C clients, so quotas and back-pressure at the owning shard apply to the original client (F12). */
 #ifndef LOCKSTEP_SERVER_API_CALLS_FORWARD_H
 #define LOCKSTEP_SERVER_API_CALLS_FORWARD_H
 
@@ -13,22 +13,26 @@ struct api;
 struct call;
 struct forwarder;
 
-/* Hold the C client for a call's client, until forwarder_release(). NULL = there is no memory, or too many clients need one; `why`, of
- * API_ERROR_TEXT_BYTES_MAX, has the reason. for_watch  the C client must have space for a watch */
+/* Take a reference to the forwarder of the call's client. With for_watch, also reserve capacity for a watch.
+ * On failure, returns NULL and writes the reason to `why`, which has API_ERROR_TEXT_BYTES_MAX bytes. */
 struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why);
 void forwarder_release(struct forwarder *forwarder, bool for_watch); /* takes NULL */
-/* The C client, which is polled in the next iteration. Its callbacks may ask the node, and may end calls. */
+
+/* Get the C client, and schedule a poll for the next iteration. The callbacks may submit requests and end calls. */
 struct lockstep_client *forwarder_client(struct forwarder *forwarder);
-/* The same within one of its callbacks. */
+
+/* Get the C client without scheduling a poll, for use inside a callback. */
 struct lockstep_client *forwarder_root(const struct forwarder *forwarder);
-/* A C client for the node's own requests, with the relay's permissions. Use the client only within this iteration; the client may be closed
- * after that, which ends its requests. Fails as forwarder_hold() does. */
+
+/* A C client for the node's own requests, with the relay's permissions. Valid only in this iteration: afterwards the
+ * client may be closed, which ends pending requests. Fails like forwarder_hold(). */
 struct lockstep_client *forwarder_of_node(struct api *api, char *why);
 void forwarders_close(struct api *api);
 
-/* A request that runs. Its call may end first. */
+/* A forwarded request in flight, which may outlive the call. */
 struct forward;
 typedef void forward_callback(struct call *call, const struct lockstep_result *result);
+
 /* The request counts towards the node's memory until it has ended. Errors as lockstep_propose().
  * client         forwarder_client(), or one of its shards
  * ret_outage_ns  NULL, or gets the time if the shard does not answer, also after the call's end

@@ -7,7 +7,7 @@
 #include "server/watch/history.h"
 #include "statemachine/records/pb_json.h"
 
-/* A stream tells its refusal only after its earlier commands are answered, so the call keeps the text. */
+/* Store the reason in the call, because a stream reports a denial only after answering the earlier commands. */
 static int admission_denial_keep(struct call *call, struct admission_denial denial)
 {
     if (call->denial == NULL) call->denial = pool_take(&call->connection->budget, sizeof denial);
@@ -20,25 +20,31 @@ static int admission_deny_request(struct call *call, const char *word, const cha
     return admission_denial_keep(call, admission_deny_named(call->connection, call->path, word, reason));
 }
 
-/* F10, for a client that does not have this permission without a limit. */
+/* Check the request's target against the client's limited permissions, such as "write:order" (F10). */
 static int admission_check_scope(struct call *call, enum permission permission, struct target target)
 {
     const struct connection *connection = call->connection;
     const char *word = access_permission_name(permission);
+
     if ((admission_unlimited_permissions(connection) & permission) != 0)
         return 0; /* granted after the call had opened */
     if ((admission_permissions(connection) & permission) == 0) return admission_deny_request(call, word, "");
+
+    /* Types and queues have a meaning only for entity and managed state machines. */
     enum node_machine_kind kind = node_machine_kind_of(connection->api->node);
     if (kind == NODE_MACHINE_NOT_STARTED) return LOCKSTEP_EUNAVAILABLE;
     if (kind == NODE_MACHINE_PLAIN)
-        return admission_deny_request(call, word, ", and this machine has no entity types or queues");
+        return admission_deny_request(call, word, ", and this state machine has no entity types or queues");
     if (target.kind == TARGET_NOTHING) return 0;
     if (kind == NODE_MACHINE_MANAGED && target.kind != TARGET_QUEUE && target.kind != TARGET_JOB)
         return admission_deny_request(call, word, ", and the request is not limited to one queue");
+
+    /* The name comes from the client. A name that was truncated here must not match a shorter permission. */
     char name[LOCKSTEP_WORD_BYTES + 1], limited[ACCESS_LIMITED_BYTES];
     text_printable(name, sizeof name, target.name.text, target.name.bytes);
     if (target.kind == TARGET_STATE || !name_is_valid(name) || strlen(name) != target.name.bytes)
         return admission_deny_request(call, word, ", and the request is not limited to one TYPE/ or queue");
+
     if (target.kind == TARGET_QUEUE || target.kind == TARGET_JOB) word = "work";
     if (access_row_has(admission_row(connection), word, name)) return 0;
     snprintf(limited, sizeof limited, "%s:%s", word, name);
@@ -55,52 +61,66 @@ int admission_grant_audited(struct call *call, enum permission permission, const
                             size_t bytes)
 {
     if (admission_need(call, permission) != 0) return LOCKSTEP_EDENIED;
+
     static const struct admission_denial too_long = {
         GRPC_PERMISSION_DENIED, "this operator's request is too long for the audit log; send at most 256 KiB"};
     int rc = call->asks_again ? 0 : audit_operation(call->connection, call->path, noun, request, bytes);
     return rc == LOCKSTEP_ETOOBIG ? admission_denial_keep(call, too_long) : rc;
 }
 
-/* F7: the audit log gets the request as JSON. Of a relay's requests, only Fence ends a service. */
+/* Check a method's additional permission, and record the request as JSON in the audit log (F7). */
 static int admission_grant_method(struct call *call, const struct pb_method *method, struct word request)
 {
     struct buffer *text = &call->connection->api->methods.scratch;
     struct json json = json_to_buffer(text);
     union pb_any message;
+
+    /* A relay's requests are routine and not audited, except for Fence, which takes a shard out of service. */
     if (method->permission == PERMISSION_SHARD && pb_method_kind(method) != KIND_FENCE)
         return admission_need(call, PERMISSION_SHARD);
+
     if (!pb_read_as(method->request, request, &message)) return LOCKSTEP_EINVAL;
     buffer_clear(text);
     buffer_print(text, "%s ", method->path);
     if (call->connection->api->options.audit_folder != NULL) pb_json_write(&json, NULL, method->request, &message);
-    return text->incomplete ? LOCKSTEP_EFULL
-                            : admission_grant_audited(call, method->permission, method->is_query ? "query" : "command",
-                                                      buffer_bytes(text), buffer_count(text) - 1);
+    if (text->incomplete) return LOCKSTEP_EFULL;
+
+    const char *noun = method->is_query ? "query" : "command";
+    return admission_grant_audited(call, method->permission, noun, buffer_bytes(text), buffer_count(text) - 1);
 }
 
-/* A client may wait for the reply to its own command, and any client needs the map. */
+/* Two queries need no `read`: a writer may await a deferred reply, and every client needs the shard map. */
 static bool admission_lets_writer_read(const struct call *call, uint32_t kind, struct target target)
 {
     char type[LOCKSTEP_WORD_BYTES + 1];
     text_printable(type, sizeof type, target.name.text, target.name.bytes);
-    return kind == KIND_GET_MAP ||
-           (kind == KIND_AWAIT_REPLY && ((call->unlimited_permissions & PERMISSION_WRITE) != 0 ||
-                                         access_row_has(admission_row(call->connection), "write", type)));
+
+    if (kind == KIND_GET_MAP) return true;
+    if (kind != KIND_AWAIT_REPLY) return false;
+    return (call->unlimited_permissions & PERMISSION_WRITE) != 0 ||
+           access_row_has(admission_row(call->connection), "write", type);
 }
 
 int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query)
 {
     const struct pb_method *method = pb_method_of(kind);
     const enum permission permission = is_query ? PERMISSION_READ : PERMISSION_WRITE;
-    /* A client could forge the cursor of a service's query. */
+
+    /* Accept only public kinds. With an internal kind, a client could forge the cursor of a service query. */
     if (kind != KIND_PLAIN && (method == NULL || method->is_query != is_query)) return LOCKSTEP_EINVAL;
+
     if (method != NULL && method->permission == PERMISSION_BACKUP) {
-        call->audit.is_written = true; /* a mark comes each second, and reads no data */
+        call->audit.is_written = true; /* not audited: backup marks arrive every second, and read no data */
         return admission_need(call, PERMISSION_BACKUP);
     }
+
     int rc = method != NULL && method->permission != 0 ? admission_grant_method(call, method, request) : 0;
-    if (kind != KIND_AWAIT_REPLY && kind != KIND_GET_MAP) call->permission = permission; /* for F5 */
+
+    /* Remember which permission the call relies on, for the recheck after a reload (F5). */
+    if (kind != KIND_AWAIT_REPLY && kind != KIND_GET_MAP) call->permission = permission;
     if (rc != 0 || (call->unlimited_permissions & permission) != 0) return rc;
+
+    /* Administrative methods affect the whole state, so no limited permission covers them. */
     struct target target = target_of_request(kind, request);
     if (method != NULL && method->permission != 0) target.kind = TARGET_STATE;
     return admission_lets_writer_read(call, kind, target) ? 0 : admission_check_scope(call, permission, target);
@@ -108,7 +128,8 @@ int admission_check_request(struct call *call, uint32_t kind, struct word reques
 
 int admission_check_command(struct call *call, const struct pb_propose_request *request)
 {
-    if (session_is_key(request->session)) return LOCKSTEP_EINVAL; /* or a client could get another client's reply */
+    /* These session ids are derived from idempotency keys. Choosing one could reveal another client's reply. */
+    if (session_is_key(request->session)) return LOCKSTEP_EINVAL;
     return admission_check_request(call, request->kind, request->command, false);
 }
 
@@ -116,10 +137,12 @@ int admission_check_method(struct call *call)
 {
     if ((call->unlimited_permissions & call->permission) != 0) return 0;
     if (call->permission == (PERMISSION_READ | PERMISSION_WRITE)) return 0; /* checked again when the method is known */
+
     const struct connection *connection = call->connection;
     const char *word = access_permission_name(call->permission);
     if ((admission_unlimited_permissions(connection) & call->permission) != 0) return 0; /* granted meanwhile */
     if ((admission_permissions(connection) & call->permission) == 0) return admission_deny_request(call, word, "");
+
     if (access_row_has_method(admission_row(connection), call->permission, call->path)) return 0;
     char limited[ACCESS_LIMITED_BYTES];
     snprintf(limited, sizeof limited, "%s:%s", word, call->path);
@@ -135,7 +158,8 @@ int admission_check_watch(struct call *call, const struct history_cursor *cursor
         target_of_events(word_of_bytes(cursor->prefix.bytes, cursor->prefix.count), cursor->exact));
 }
 
-/* F5: end an open call whose permission is gone. The call's commands may be in the log, so no trailer denies that. */
+/* End an open call that has lost its permission (F5). Commands may already be in the log, so no "not-appended"
+ * trailer is sent. */
 void admission_call_review(struct call *call, void *unused)
 {
     (void)unused;
@@ -145,6 +169,7 @@ void admission_call_review(struct call *call, void *unused)
         if (call->method->review != NULL) call->method->review(call);
         return;
     }
+
     const struct admission_denial denial = admission_deny(connection, call->path, call->permission);
     call_finish(call, denial.status, denial.text);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* retry.c - decides whether the API server asks the node again for a client that would not do so itself. Thread: loop.
+/* retry.c - retries requests on behalf of clients that have no retry logic. Thread: loop.
  * Rules: SV4 wait-for-a-leader, in README.md; SV11 once-by-key, in statemachine/README.md. */
 #include <string.h>
 #include <sys/param.h>
@@ -8,7 +8,8 @@
 
 enum { RETRY_WAIT_MS = 3000 };
 
-/* Whether the cluster would recognise a second copy of the command. SV11: it remembers a key only for a while. */
+/* Whether the cluster would deduplicate a second copy of the command. Idempotency keys expire (SV11), so rely on a
+ * key for only half of its lifetime. */
 static bool retry_may_repeat(const struct call *call)
 {
     const struct api *api = call_api(call);
@@ -45,6 +46,8 @@ bool retry_later(struct call *call, const struct reply *reply, struct call_queue
 
     if (reply->error == LOCKSTEP_EUNKNOWN) retry->may_be_applied = call->may_be_applied = true;
     if (reply->error == LOCKSTEP_ECLOSED) retry->leaders_lost++;
+
+    /* Give up shortly before the deadline, so that the client sees the real error instead of a timeout. */
     if (retry->until_ns == 0)
         retry->until_ns = now_ns + MIN((uint64_t)RETRY_WAIT_MS * API_MS, call_left_ns(call, 2 * API_TICK_MS));
 
@@ -78,7 +81,7 @@ bool retry_begin(struct call *call, const uint8_t *request, size_t bytes)
 
 void retry_resume(struct call *call)
 {
-    call->asks_again = true; /* F7: the audit log has the request already */
+    call->asks_again = true; /* the request is already in the audit log (F7) */
     call->method->message(call, call->retry.request, call->retry.request_bytes);
 }
 

@@ -17,6 +17,8 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
     uint32_t work = api->work_free;
     struct connection *connection = call->connection;
     if (work == api->work_count) return WORK_NONE;
+
+    /* No single connection may use up the node's capacity. A batch counts its commands one by one, in stream.c. */
     if (kind == WORK_QUERY) {
         if (connection->asked_queries >= api->options.queries_max / API_CONN_SHARE) return WORK_NONE;
         connection->asked_queries++;
@@ -26,7 +28,15 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
         connection->asked++;
         connection->quota->used[QUOTA_COMMANDS]++;
     }
-    api->work_free = work == api->works_used ? ++api->works_used : api->works[work].next_free;
+
+    /* The free list ends in the unused part of the array, so that pages become resident only when needed. */
+    if (work == api->works_used) {
+        api->works_used++;
+        api->work_free = api->works_used;
+    } else {
+        api->work_free = api->works[work].next_free;
+    }
+
     api->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
     api->works_waiting++;
     return work;
@@ -43,6 +53,7 @@ uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes)
     if (quota_reached(call->connection, kind == WORK_QUERY, bytes) != QUOTA_NONE) return WORK_NONE;
     uint32_t work = work_take(api, kind, call);
     if (work == WORK_NONE) return WORK_NONE;
+
     api->works[work].bytes = bytes;
     *work_bytes_used(&api->works[work]) += bytes;
     return work;
@@ -55,6 +66,7 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
         quota_note_request(call->connection);
         return work;
     }
+
     enum quota_kind reached = quota_reached(call->connection, kind == WORK_QUERY, bytes);
     if (reached != QUOTA_NONE)
         call_fail_quota(call, reached);
@@ -76,6 +88,7 @@ void work_free(struct api *api, uint32_t work)
 {
     struct work *w = &api->works[work];
     lk_assert(w->kind != WORK_FREE);
+
     if (w->call != NULL) api->works_waiting--;
     *work_bytes_used(w) -= w->bytes;
     if (w->kind == WORK_QUERY) {
@@ -85,6 +98,8 @@ void work_free(struct api *api, uint32_t work)
         w->connection->asked--;
         w->connection->quota->used[QUOTA_COMMANDS]--;
     }
+
+    /* This may free a closed connection, so the counters are updated first. */
     if (w->kind != WORK_BATCH) connection_answered(w->connection);
     *w = (struct work){.kind = WORK_FREE, .next_free = api->work_free};
     api->work_free = work;
@@ -97,6 +112,8 @@ void work_abandon(struct api *api, uint32_t work)
         work_free(api, work);
         return;
     }
+
+    /* The slot stays allocated, because the node will still answer with this tag. */
     w->call = NULL;
     api->works_waiting--;
 }

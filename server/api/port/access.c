@@ -29,17 +29,21 @@ static unsigned access_permission_parse(const struct config_value *value)
     return 0;
 }
 
-/* Whether the text is the path of a machine's method, or such a path with a star in place of the method's name. */
+/* Whether the text is a method path, /SERVICE/METHOD, where METHOD may be an asterisk. */
 static bool access_path_is_valid(const char *text)
 {
     static const char letters[] = ".0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
     if (text[0] != '/' || strlen(text) > LOCKSTEP_METHOD_PATH_BYTES_MAX) return false;
-    const char *slash = text + 1 + strspn(text + 1, letters), *method = slash + 1;
+
+    const char *slash = text + 1 + strspn(text + 1, letters);
+    const char *method = slash + 1;
     if (slash == text + 1 || *slash != '/' || *method == 0) return false;
+
+    /* `letters + 1` skips the dot, which only service names may contain. */
     return strcmp(method, "*") == 0 || method[strspn(method, letters + 1)] == 0;
 }
 
-/* The calls that a limited permission such as "write:order" opens; 0 if the value is no such permission. */
+/* The permissions that a limited permission such as "write:order" grants in part, or 0 if the value is not one. */
 static unsigned access_limited_parse(const struct config_value *value)
 {
     static const struct {
@@ -52,6 +56,7 @@ static unsigned access_limited_parse(const struct config_value *value)
                  {"read:", PERMISSION_READ, access_path_is_valid},
                  {"write:", PERMISSION_WRITE, access_path_is_valid}};
     static_assert(sizeof "write" + LOCKSTEP_WORD_BYTES <= ACCESS_LIMITED_BYTES, "the longest permission fits");
+
     for (size_t i = 0; value->type == CONFIG_STRING && i < sizeof kinds / sizeof *kinds; i++) {
         const char *text = value->as.string.text;
         size_t bytes = strlen(kinds[i].prefix);
@@ -60,14 +65,16 @@ static unsigned access_limited_parse(const struct config_value *value)
     return 0;
 }
 
-/* Returns false if the row is full. */
+/* Insert a permission in sorted order, ignoring duplicates. Returns false if the row is full. */
 static bool access_limited_add(struct access_row *row, const char *permission)
 {
     unsigned place = 0;
     while (place < row->limited_count && strcmp(row->limited[place], permission) < 0) place++;
     if (place < row->limited_count && strcmp(row->limited[place], permission) == 0) return true;
     if (row->limited_count == ACCESS_LIMITED_MAX) return false;
-    memmove(row->limited + place + 1, row->limited + place, (row->limited_count++ - place) * sizeof *row->limited);
+
+    memmove(row->limited + place + 1, row->limited + place, (row->limited_count - place) * sizeof *row->limited);
+    row->limited_count++;
     memset(row->limited[place], 0, sizeof *row->limited);
     strcpy(row->limited[place], permission);
     return true;
@@ -82,6 +89,7 @@ static int access_row_read(const struct config *config, const struct config_valu
         return config_complain(config, list->place, error,
                                "%s is %s; write a list of permissions, such as [\"read\", \"write\"]", list->key,
                                config_type_name(list->type));
+
     text_append(row->name, sizeof row->name, "%s", list->key);
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
         unsigned permission = access_permission_parse(value), limited = access_limited_parse(value);
@@ -89,6 +97,7 @@ static int access_row_read(const struct config *config, const struct config_valu
             return config_complain(config, value->place, error,
                                    "%s has more than %d limited permissions; grant \"read\" or \"write\" instead",
                                    list->key, ACCESS_LIMITED_MAX);
+
         if (permission == 0 && limited == 0) {
             char known[128] = "";
             for (unsigned i = 0; i < PERMISSION_COUNT; i++)
@@ -99,6 +108,7 @@ static int access_row_read(const struct config *config, const struct config_valu
                 "\"read:/SERVICE/METHOD\", \"write:/SERVICE/*\"",
                 list->key, known);
         }
+
         row->permissions |= permission;
         row->limited_permissions |= limited;
     }
@@ -110,6 +120,7 @@ static int access_client_read(const struct config *config, const struct config_v
                               struct config_error *error)
 {
     if (client->type != CONFIG_TABLE) return access_row_read(config, client, row, error);
+
     for (const struct config_value *value = client->as.children.first; value != NULL; value = value->next) {
         if (strcmp(value->key, "permissions") == 0 || strcmp(value->key, "certificate_name") == 0) continue;
         return config_complain(
@@ -118,28 +129,34 @@ static int access_client_read(const struct config *config, const struct config_v
             "belongs under [access]",
             client->key, value->key);
     }
+
     const struct config_value *permissions = config_find(client, "permissions");
     if (permissions == NULL)
         return config_complain(
             config, client->place, error,
             "[access.%.64s] has no permissions; write permissions = [\"read\"], or put a name with a dot in quotes",
             client->key);
+
+    /* Give the list the client's name, so that both forms are read and reported alike. */
     struct config_value list = *permissions;
     list.key = client->key;
     list.key_place = client->key_place;
     return access_row_read(config, &list, row, error);
 }
 
-/* TL7: add the certificate_name of each table in [node] or [access]. The value is a string or a list of strings. */
+/* Add the certificate_name of each table in [node] or [access] to the map (TL7). The value is a string or a list of
+ * strings. */
 static int access_map_read(const struct config *config, const char *table_name, enum holder_kind kind,
                            struct certificate_map *map, struct config_error *error)
 {
     const struct config_value *table = config_find(config_root(config), table_name);
     if (table == NULL || table->type != CONFIG_TABLE) return 0;
+
     for (const struct config_value *holder = table->as.children.first; holder != NULL; holder = holder->next) {
         const struct config_value *names =
             holder->type == CONFIG_TABLE ? config_find(holder, "certificate_name") : NULL;
         bool is_list = names != NULL && names->type == CONFIG_ARRAY && names->as.children.count > 0;
+
         for (const struct config_value *name = is_list ? names->as.children.first : names; name != NULL;
              name = is_list ? name->next : NULL) {
             char why[TLS_WHY_BYTES_MAX] = "certificate_name has no string; write one, such as \"DNS:a.example.org\"";
@@ -166,12 +183,15 @@ int access_read(struct access *access, const struct config *config, struct confi
     if (table->type != CONFIG_TABLE)
         return config_complain(config, table->place, error, "access is %s; write a table [access]",
                                config_type_name(table->type));
+
+    /* Build a new table, so that an error leaves the current permissions in effect. */
     struct access fresh = {.rows = calloc(table->as.children.count + 1, sizeof *fresh.rows),
                            .generation = access->generation + 1};
     if (fresh.rows == NULL) {
         (void)config_complain(config, table->place, error, "out of memory");
         return LOCKSTEP_ENOMEM;
     }
+
     int rc = 0;
     for (const struct config_value *list = table->as.children.first; list != NULL && rc == 0; list = list->next)
         rc = access_client_read(config, list, &fresh.rows[fresh.count++], error);
@@ -181,6 +201,7 @@ int access_read(struct access *access, const struct config *config, struct confi
         access_close(&fresh);
         return rc;
     }
+
     qsort(fresh.rows, fresh.count, sizeof *fresh.rows, access_compare);
     fresh.map.generation = fresh.generation;
     access_close(access);

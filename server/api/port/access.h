@@ -17,9 +17,10 @@ enum {
 struct access_row {
     char name[CERTIFICATE_NAME_BYTES_MAX];
     unsigned permissions; /* a set of enum permission */
-    /* F10: permissions such as "write:order" or "write:/bank.v1.Bank/Deposit", sorted and without repetitions, and the
-     * permissions whose calls they open. */
-    unsigned limited_permissions, limited_count;
+
+    /* Limited permissions (F10), such as "write:order" or "write:/bank.v1.Bank/Deposit", sorted and unique. */
+    unsigned limited_permissions; /* the set of permissions that they grant in part */
+    unsigned limited_count;
     char limited[ACCESS_LIMITED_MAX][ACCESS_LIMITED_BYTES];
 };
 
@@ -28,7 +29,7 @@ struct access {
     struct access_row *rows; /* sorted by name */
     size_t count;
     struct certificate_map map; /* the certificate_name of clients, and also of nodes */
-    uint64_t generation;        /* rises with each access_read(), which tells when open calls need another check */
+    uint64_t generation;        /* incremented by access_read(), so that open calls are checked again */
 };
 
 /* Replace the table by the file's. A file without [access] gives no permissions.
@@ -36,13 +37,16 @@ struct access {
 int access_read(struct access *access, const struct config *config, struct config_error *error);
 void access_close(struct access *access);
 
-/* The holder's row; a row without permissions if the holder has none, or is no client. Valid until the next
+/* The holder's row; a row without permissions if the holder has none, or is not a client. Valid until the next
  * access_read(). O(log count). */
 const struct access_row *access_row_of(const struct access *access, const struct holder *holder);
-/* Whether the row has a limited permission with this word and this name. */
+
+/* Whether the row has the limited permission `word:name`. */
 bool access_row_has(const struct access_row *row, const char *word, const char *name);
+
 /* Whether the row has this permission, limited to the method with this path or to the method's service. */
 bool access_row_has_method(const struct access_row *row, enum permission permission, const char *path);
+
 /* The word for one permission, as in the file. */
 const char *access_permission_name(enum permission permission);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admission.c - see admission.h. Thread: loop. Owns: the TLS codecs of the connections.
- * No connection remembers its permissions: each call looks them up when it opens, so a reloaded [access] counts at once
- * for new calls. admission_review() brings the open calls up to date. */
+/* admission.c - see admission.h. Thread: loop. Owns: the connections' TLS state.
+ * Connections do not cache permissions. Each call looks them up when opening, so a reloaded [access] applies to new
+ * calls immediately. admission_review() rechecks the open calls. */
 #include "server/api/port/admission.h"
 
 #include <stdio.h>
@@ -24,6 +24,7 @@ static void admission_move_on(struct connection *connection, enum connection_kin
     struct admission *admission = &connection->api->admission;
     if (connection->kind == CONNECTION_HANDSHAKE) admission->handshakes--;
     if (next == CONNECTION_HANDSHAKE) admission->handshakes++;
+
     connection->kind = next;
     connection->active_ns = api_now_ns(connection->api);
     connection_touch(connection);
@@ -40,12 +41,19 @@ bool admission_welcome(struct connection *connection)
 {
     const struct holder *holder = tls_other(connection->tls);
     int64_t expires_s = tls_expires_s(connection->tls);
+
     admission_move_on(connection, CONNECTION_SNIFFING);
     connection->api->counters.handshakes++;
-    /* F6: a client that returns with the same certificate is asked again after half of the remaining time. */
+
+    /* Ask the client to reconnect before the certificate expires (F6). Halving the remaining time avoids a reconnect
+     * loop if the client returns with the same certificate. */
     connection->pass.renew_s = expires_s - MIN(ADMISSION_RENEW_S, (expires_s - time(NULL)) / 2);
+
+    /* Without a client certificate, the connection stays unidentified. A relay is admitted later, once its first line
+ * has shown which client's quota applies. */
     connection->pass.may_work_for = (admission_permissions(connection) & PERMISSION_SHARD) != 0;
-    return holder->kind != HOLDER_CLIENT || connection->pass.may_work_for || connection_admit(connection, holder->name);
+    if (holder->kind != HOLDER_CLIENT || connection->pass.may_work_for) return true;
+    return connection_admit(connection, holder->name);
 }
 
 int admission_read_client(struct connection *connection, struct word input)
@@ -53,18 +61,29 @@ int admission_read_client(struct connection *connection, struct word input)
     struct admission_state *pass = &connection->pass;
     struct word rest = input, name = word_of("");
     const bool has_line = word_take(&rest, RPC_WORKS_FOR);
-    if (!pass->may_work_for && has_line) (void)admission_deny(connection, "working for a client", PERMISSION_SHARD);
-    if (!pass->may_work_for) return has_line ? LOCKSTEP_EPROTO : 0;
-    if (has_line) name = word_before(rest, '\n');
-    if (name.bytes >= COMMAND_CLIENT_BYTES_MAX) return LOCKSTEP_EPROTO;
-    if (has_line ? name.bytes == rest.bytes
-                 : memcmp(input.text, RPC_WORKS_FOR, MIN(input.bytes, strlen(RPC_WORKS_FOR))) == 0)
+
+    if (!pass->may_work_for) {
+        if (!has_line) return 0;
+        (void)admission_deny(connection, "working for a client", PERMISSION_SHARD);
+        return LOCKSTEP_EPROTO;
+    }
+
+    /* The line may be split across reads: wait for the newline, or for the rest of the keyword. */
+    if (has_line) {
+        name = word_before(rest, '\n');
+        if (name.bytes >= COMMAND_CLIENT_BYTES_MAX) return LOCKSTEP_EPROTO;
+        if (name.bytes == rest.bytes) return LOCKSTEP_EUNAVAILABLE;
+    } else if (memcmp(input.text, RPC_WORKS_FOR, MIN(input.bytes, strlen(RPC_WORKS_FOR))) == 0) {
         return LOCKSTEP_EUNAVAILABLE;
+    }
+
+    /* Without the line, the relay acts under its own name. */
     pass->may_work_for = false;
     pass->works_for = has_line;
     pass->client = has_line ? (struct holder){.kind = HOLDER_CLIENT} : *tls_other(connection->tls);
     memcpy(pass->client.name, name.text, name.bytes);
     if (name.bytes > 0 && !command_client_is_valid(pass->client.name, name.bytes + 1)) return LOCKSTEP_EPROTO;
+
     if (!connection_admit(connection, pass->client.name[0] != 0 ? pass->client.name : NULL)) return LOCKSTEP_EFULL;
     return has_line ? (int)(name.text + name.bytes + 1 - input.text) : 0;
 }
@@ -73,9 +92,12 @@ void admission_refuse(struct connection *connection, const char *why)
 {
     struct api *api = connection->api;
     char text[TLS_WHY_BYTES_MAX + 128];
+
     admission_move_on(connection, CONNECTION_REFUSED);
     api->counters.handshakes_failed++;
     audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
+
+    /* Anyone can cause failed handshakes, so rate-limit them in the server log (F8). */
     if (api_now_ns(api) < api->admission.quiet_until_ns) return;
     api->admission.quiet_until_ns = api_now_ns(api) + (uint64_t)ADMISSION_QUIET_MS * API_MS;
     snprintf(text, sizeof text, "no TLS handshake with the client at %s: %s", connection->address, why);
@@ -90,13 +112,14 @@ void admission_leave(struct connection *connection)
         admission_refuse(connection,
                          "the connection ended during the handshake; check the client's CA file, and that our "
                          "certificate names the host that the client dials");
+
     tls_close(connection->tls);
     connection->tls = NULL;
 }
 
 /* --- permissions --- */
 
-/* The client whose permissions count. NULL = that client speaks plain text. */
+/* The client that permissions are looked up for, or NULL for a plaintext client. */
 static const struct holder *admission_holder(const struct connection *connection)
 {
     if (connection->pass.works_for) return connection->pass.client.name[0] != 0 ? &connection->pass.client : NULL;
@@ -106,11 +129,12 @@ static const struct holder *admission_holder(const struct connection *connection
 const struct access_row *admission_row(const struct connection *connection)
 {
     static const struct holder nobody;
-    return access_row_of(connection->api->options.access,
-                         admission_holder(connection) != NULL ? admission_holder(connection) : &nobody);
+    const struct holder *holder = admission_holder(connection);
+
+    return access_row_of(connection->api->options.access, holder != NULL ? holder : &nobody);
 }
 
-/* F12: whether the connection works for a client, although its own certificate lacks a permission of a relay. */
+/* Whether the connection forwards for a client without having all the permissions that a relay needs (F12). */
 static bool admission_has_false_relay(const struct connection *connection)
 {
     const unsigned needed = PERMISSION_READ | PERMISSION_WRITE | PERMISSION_SHARD;
@@ -118,32 +142,37 @@ static bool admission_has_false_relay(const struct connection *connection)
            (access_row_of(connection->api->options.access, tls_other(connection->tls))->permissions & needed) != needed;
 }
 
-/* F12: the permissions that a connection can have at most. */
+/* The upper bound on a connection's permissions. A relay must not gain privileges by naming an operator (F12). */
 static unsigned admission_ceiling(const struct connection *connection)
 {
     if (!connection->pass.works_for) return PERMISSIONS_ALL;
-    return !admission_has_false_relay(connection) && node_shards(connection->api->node) != 0
-               ? PERMISSION_READ | PERMISSION_WRITE
-               : 0;
+    if (admission_has_false_relay(connection) || node_shards(connection->api->node) == 0) return 0;
+    return PERMISSION_READ | PERMISSION_WRITE;
 }
 
 unsigned admission_unlimited_permissions(const struct connection *connection)
 {
     const struct api_options *options = &connection->api->options;
-    if (connection->port == PORT_MONITOR) return PERMISSION_MONITOR; /* O6 */
-    if (connection->port == PORT_OWN) return PERMISSIONS_ALL;        /* U8 */
+
+    /* The monitor port is unauthenticated and read-only (O6). The Unix socket accepts only the node's own user and
+     * root, which control the node anyway (U8). */
+    if (connection->port == PORT_MONITOR) return PERMISSION_MONITOR;
+    if (connection->port == PORT_OWN) return PERMISSIONS_ALL;
+
     if (admission_holder(connection) != NULL)
         return admission_row(connection)->permissions & admission_ceiling(connection);
-    return options->tls != NULL && options->tls->clients == TLS_REQUIRE
-               ? 0
-               : admission_ceiling(connection) & ~(unsigned)PERMISSION_DEPLOY; /* F4 */
+
+    /* Where plaintext is allowed at all, it may do everything except deploy code (F4). */
+    if (options->tls != NULL && options->tls->clients == TLS_REQUIRE) return 0;
+    return admission_ceiling(connection) & ~(unsigned)PERMISSION_DEPLOY;
 }
 
 unsigned admission_permissions(const struct connection *connection)
 {
-    const bool has_row = connection->port != PORT_MONITOR && admission_holder(connection) != NULL;
-    return admission_unlimited_permissions(connection) |
-           (has_row ? admission_row(connection)->limited_permissions & admission_ceiling(connection) : 0);
+    const unsigned unlimited = admission_unlimited_permissions(connection);
+    if (connection->port == PORT_MONITOR || admission_holder(connection) == NULL) return unlimited;
+
+    return unlimited | (admission_row(connection)->limited_permissions & admission_ceiling(connection));
 }
 
 struct admission_denial admission_deny_named(struct connection *connection, const char *path, const char *word,
@@ -152,6 +181,7 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
     const struct holder *holder = admission_holder(connection);
     struct admission_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
     if (admission_has_false_relay(connection)) denial.status = GRPC_UNAVAILABLE; /* the client is not at fault */
+
     if (admission_has_false_relay(connection))
         snprintf(denial.text, sizeof denial.text,
                  "the relay %s needs the permissions read, write and shard at this shard; grant them under [access]",
@@ -165,9 +195,10 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
                  "client %s lacks the permission \"%s\"%s; grant it under [access] in the nodes' configuration",
                  holder->name, word, reason);
     else if (holder->kind == HOLDER_NODE)
-        snprintf(denial.text, sizeof denial.text,
-                 "node %s is no client and lacks the permission \"%s\"; use a certificate from 'lockstep cert client'",
-                 holder->name, word);
+        snprintf(
+            denial.text, sizeof denial.text,
+            "node %s is not a client and lacks the permission \"%s\"; use a certificate from 'lockstep cert client'",
+            holder->name, word);
     else if (tls_expires_s(connection->tls) != INT64_MAX)
         snprintf(
             denial.text, sizeof denial.text,
@@ -176,8 +207,9 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
             word);
     else
         snprintf(denial.text, sizeof denial.text,
-                 "a client without a certificate lacks the permission \"%s\"; make one with 'lockstep cert client'",
+                 "a client without a certificate lacks the permission \"%s\"; create one with 'lockstep cert client'",
                  word);
+
     connection->api->counters.denied++;
     audit_refusal(connection, path, denial.status, denial.text);
     return denial;
@@ -185,6 +217,8 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
 
 struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission)
 {
+    /* `permission` may be a set of alternatives. access_permission_name() names the lowest bit; list the other bits
+     * here. */
     char others[64] = "";
     for (unsigned rest = permission & (permission - 1); rest != 0; rest &= rest - 1)
         text_append(others, sizeof others, " or \"%s\"", access_permission_name(rest));
@@ -202,18 +236,21 @@ static void admission_dismiss(struct connection *connection, char *why)
     connection_touch(connection);
 }
 
-/* Returns false if the client has had a second to read why it is dismissed. */
+/* Retire a connection in stages when the certificate is no longer valid: GOAWAY, then the calls, then the socket
+ * (F5). Returns false for the last stage, after the client has had one second to read the reason. */
 static bool admission_certificate_review(struct connection *connection)
 {
     struct admission_state *pass = &connection->pass;
     char why[TLS_WHY_BYTES_MAX];
     int64_t now_s = time(NULL);
     bool is_valid = tls_is_valid(connection->tls, connection->api->options.tls->context, now_s, why);
+
     if (connection->grpc != NULL && pass->renew_s != INT64_MAX && (!is_valid || now_s >= pass->renew_s)) {
         pass->renew_s = INT64_MAX;
-        grpc_conn_announce_end(connection->grpc); /* F6: calls that are on their way are still served */
+        grpc_conn_announce_end(connection->grpc); /* calls already in flight are still served (F6) */
         connection_touch(connection);
     }
+
     pass->invalid_seconds = is_valid ? 0 : pass->invalid_seconds + 1;
     if (pass->invalid_seconds == ADMISSION_GRACE_S + 1) admission_dismiss(connection, why);
     return pass->invalid_seconds <= ADMISSION_GRACE_S + 1;
@@ -226,6 +263,7 @@ bool admission_review(struct connection *connection)
         api_now_ns(connection->api) - connection->active_ns > options->handshake_ns_max)
         admission_refuse(connection, "the other end did not finish the handshake in time");
     if (connection->tls == NULL || !tls_is_ready(connection->tls)) return true;
+
     if (connection->pass.generation != options->access->generation) {
         connection->pass.generation = options->access->generation;
         connection_visit_calls(connection, connection->api->owner->call_review, NULL);
@@ -254,17 +292,25 @@ size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNE
     const struct tls_policy *tls = api->options.tls;
     size_t count = 0;
     if (tls == NULL) return 0;
-    count += admission_expiry_warning("this node's certificate", tls->warn_s, tls->expires_s,
-                                      "renew it with 'lockstep cert node', or see why its issuer has not", &ret[count]);
-    count += admission_expiry_warning("the CA", tls->ca_warn_s, tls->ca_expires_s,
-                                      "replace it with 'lockstep cert ca --rotate'", &ret[count]);
-    if (tls->relay_expires_s != 0 && node_shards(api->node) != 0)
-        count += admission_expiry_warning(
-            "the certificate of this node's relay", tls->relay_warn_s, tls->relay_expires_s,
-            "renew it with 'lockstep cert client', or see why its issuer has not", &ret[count]);
-    if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* TL6 */
+
+    if (admission_expiry_warning("this node's certificate", tls->warn_s, tls->expires_s,
+                                 "renew it with 'lockstep cert node', or see why its issuer has not", &ret[count]))
+        count++;
+    if (admission_expiry_warning("the CA", tls->ca_warn_s, tls->ca_expires_s,
+                                 "replace it with 'lockstep cert ca --rotate'", &ret[count]))
+        count++;
+
+    const bool uses_relay = tls->relay_expires_s != 0 && node_shards(api->node) != 0;
+    if (uses_relay &&
+        admission_expiry_warning("the certificate of this node's relay", tls->relay_warn_s, tls->relay_expires_s,
+                                 "renew it with 'lockstep cert client', or see why its issuer has not", &ret[count]))
+        count++;
+
+    /* An outdated revocation list stays in effect, and only causes a warning (TL6). */
+    if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s)
         ret[count++] = (struct node_owner_warning){PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated",
                                                    "get the current list from the CA"};
+
     if (tls->clients != TLS_REQUIRE)
         ret[count++] = (struct node_owner_warning){PROBLEM_TLS_OPTIONAL, "clients without TLS have all permissions",
                                                    "set tls.clients = \"require\" when all clients have certificates"};

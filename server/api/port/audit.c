@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.c - see audit.h. Thread: loop; the files are written in libuv's pool. Owns: the lines that wait.
- * 1  Anybody can cause refusals, so refusals share neither memory nor a file with the calls of operators.
- * 2  A file is opened for each batch of lines, so that an operator may move the file away at any time.
- * 3  A full disk must not prevent the repair of a cluster: lines that cannot be written go to the node's log. */
+/* audit.c - see audit.h. Thread: loop; the files are written on libuv's thread pool. Owns: the pending lines.
+ *
+ * Anyone can cause denials, so they share neither memory nor a file with operator calls. Each batch of lines reopens
+ * the file, so an operator can move the file away at any time. A full disk must not prevent repairing the cluster,
+ * so lines that cannot be written go to the server log. */
 #include "server/api/port/audit.h"
 
 #include <errno.h>
@@ -18,9 +19,9 @@
 #include "server/api/port/port.h"
 
 enum {
-    AUDIT_BACKLOG_BYTES_MAX = 512 << 10, /* beyond this, operators are refused */
-    AUDIT_WAITING_BYTES_MAX = 4 << 20, /* the backlog, the longest line, and the lines of the calls that run already */
-    AUDIT_LOGGED_BYTES_MAX = 640,      /* a longer line takes several lines of the node's log */
+    AUDIT_BACKLOG_BYTES_MAX = 512 << 10, /* beyond this, operator calls are rejected */
+    AUDIT_WAITING_BYTES_MAX = 4 << 20,   /* the backlog, the longest line, and the calls in progress */
+    AUDIT_LOGGED_BYTES_MAX = 640,        /* a longer line takes several lines of the node's log */
     AUDIT_REFUSALS_PER_SECOND = 4,
 };
 
@@ -32,11 +33,13 @@ static int audit_file_append(int fd, const struct buffer *lines)
     off_t end = lseek(fd, 0, SEEK_END);
     ssize_t written = write(fd, buffer_bytes(lines), buffer_count(lines));
     if (written < 0) return errno;
+
+    /* After a short write, remove the partial line so that the file stays valid JSON lines. */
     if ((size_t)written < buffer_count(lines)) return ftruncate(fd, end) == 0 ? ENOSPC : errno;
     return fdatasync(fd) == 0 ? 0 : errno;
 }
 
-/* Replace the older file by a full file. Thread: pool. */
+/* If the file is full, rename it to NAME.1. Returns false if that fails. Thread: pool. */
 static bool audit_file_rotate(const struct audit_file *file)
 {
     struct stat about;
@@ -54,16 +57,23 @@ static void audit_file_write(uv_work_t *work)
     if (fd >= 0) close(fd);
 }
 
+/* Copy newline-terminated audit lines to the server log, splitting long ones. */
 static void audit_log_instead(struct api *api, int error, const char *lines, size_t bytes)
 {
     char entry[AUDIT_LOGGED_BYTES_MAX + 128];
-    for (size_t at = 0, count; at < bytes; at += count + (lines[at + count] == '\n')) {
-        for (count = 0; count < AUDIT_LOGGED_BYTES_MAX && lines[at + count] != '\n';) count++;
+
+    for (size_t at = 0; at < bytes;) {
+        size_t count = 0;
+        while (count < AUDIT_LOGGED_BYTES_MAX && lines[at + count] != '\n') count++;
+
         if (at == 0 || lines[at - 1] == '\n')
             snprintf(entry, sizeof entry, "not written (%s): %.*s", strerror(error), (int)count, lines + at);
         else
             snprintf(entry, sizeof entry, "continued: %.*s", (int)count, lines + at);
         api->options.log(api->options.log_context, NODE_LOG_WARN, "audit", entry);
+
+        at += count;
+        if (lines[at] == '\n') at++;
     }
 }
 
@@ -76,6 +86,7 @@ static void audit_file_written(uv_work_t *work, int status)
     if (file->error != 0)
         audit_log_instead(file->api, file->error, (const char *)buffer_bytes(&file->writing),
                           buffer_count(&file->writing));
+
     buffer_clear(&file->writing);
     audit_file_start(file);
     api_handle_closed(file->api);
@@ -84,9 +95,13 @@ static void audit_file_written(uv_work_t *work, int status)
 static void audit_file_start(struct audit_file *file)
 {
     if (buffer_count(&file->writing) > 0 || buffer_count(&file->waiting) == 0) return;
+
+    /* Swap the buffers, so that the loop can keep adding lines during the write. */
     const struct buffer empty = file->writing;
     file->writing = file->waiting;
     file->waiting = empty;
+
+    /* The write counts as a handle, which keeps the API server alive until completion. */
     file->api->handles++;
     int rc = uv_queue_work(file->api->options.loop, &file->work, audit_file_write, audit_file_written);
     lk_assert(rc == 0);
@@ -98,6 +113,7 @@ static void audit_file_add(struct audit_file *file, struct json *line)
     json_end(line);
     const char *bytes = (const char *)buffer_bytes(line->buffer);
     const size_t count = buffer_count(line->buffer);
+
     if (line->buffer->incomplete) /* only without memory: the texts are brief */
         file->api->options.log(file->api->options.log_context, NODE_LOG_WARN, "audit", "a line is lost: no memory");
     else if (!buffer_append(&file->waiting, bytes, count))
@@ -117,6 +133,7 @@ static void audit_file_open(struct audit_file *file, struct api *api, const char
 void audit_open(struct api *api)
 {
     if (api->options.audit_folder == NULL) return;
+
     audit_file_open(&api->audit.calls, api, "audit.log");
     audit_file_open(&api->audit.refusals, api, "refusals.log");
     audit_file_open(&api->audit.backups, api, "backups.log");
@@ -145,7 +162,7 @@ static struct json audit_json(struct audit *audit)
     return json_to_buffer(&audit->line);
 }
 
-/* Begin a line with the present time. */
+/* Begin a line with the current time. */
 static struct json audit_line_begin(struct audit *audit)
 {
     struct json line = audit_json(audit);
@@ -171,8 +188,10 @@ static void audit_put_status(struct json *line, enum grpc_status status, const c
 
 static bool audit_covers(const struct audit_entry *call)
 {
+    /* A backup takes many calls. Only the first on each connection is recorded. */
     if (call->permission == PERMISSION_BACKUP && call->fields == NULL && call->connection->has_read_backup)
         return false;
+
     return (call->permission & (PERMISSION_OPERATE | PERMISSION_BACKUP)) != 0 && !call->is_written &&
            call->connection->api->options.audit_folder != NULL;
 }
@@ -184,9 +203,10 @@ static struct audit_file *audit_file_of(const struct audit_entry *call)
     return call->permission == PERMISSION_BACKUP ? &audit->backups : &audit->calls;
 }
 
+/* An operator call must not run unless the audit line can be queued (F7). */
 static bool audit_has_space(const struct audit_file *file)
 {
-    return buffer_count(&file->waiting) <= AUDIT_BACKLOG_BYTES_MAX; /* F7 */
+    return buffer_count(&file->waiting) <= AUDIT_BACKLOG_BYTES_MAX;
 }
 
 bool audit_request(struct audit_entry *call, const ProtobufCMessage *request)
@@ -194,10 +214,13 @@ bool audit_request(struct audit_entry *call, const ProtobufCMessage *request)
     struct connection *connection = call->connection;
     if (!audit_covers(call)) return true;
     if (!audit_has_space(audit_file_of(call))) return false;
+
+    /* The request will be gone when the outcome is known, so format the arguments now. */
     struct json fields = audit_json(&connection->api->audit);
     fields.depth = 1; /* within the object of the line, which audit_outcome() writes */
     audit_put_caller(&fields, connection, call->path);
     json_brief_message(&fields, "arguments", request);
+
     const size_t count = buffer_count(fields.buffer);
     call->fields = fields.buffer->incomplete ? NULL : pool_take(&connection->budget, count + 1);
     if (call->fields == NULL) return false;
@@ -212,10 +235,13 @@ void audit_outcome(struct audit_entry *call, enum grpc_status status, const char
     struct audit *audit = &call->connection->api->audit;
     if (!audit_covers(call)) return;
     call->is_written = true;
+
     if (call->fields == NULL) { /* the call ended before it could run */
         audit_refusal(call->connection, call->path, status, message);
         return;
     }
+
+    /* Long operations are polled with identical requests. Record only the first poll and the final outcome. */
     const size_t count = strlen(call->fields);
     bool is_repeated =
         count == buffer_count(&audit->previous) && memcmp(call->fields, buffer_bytes(&audit->previous), count) == 0;
@@ -228,6 +254,7 @@ void audit_outcome(struct audit_entry *call, enum grpc_status status, const char
         if (response != NULL) json_brief_message(&line, "result", response);
         audit_file_add(audit_file_of(call), &line);
     }
+
     pool_give(&call->connection->budget, call->fields);
 }
 
@@ -238,6 +265,7 @@ int audit_operation(const struct connection *connection, const char *path, const
     if (api->options.audit_folder == NULL) return 0;
     if (bytes > AUDIT_REQUEST_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     if (!audit_has_space(&api->audit.calls)) return LOCKSTEP_EFULL;
+
     struct json fields = audit_line_begin(&api->audit);
     audit_put_caller(&fields, connection, path);
     if (bytes > 0) json_bytes(&fields, noun, request, bytes);
@@ -247,11 +275,12 @@ int audit_operation(const struct connection *connection, const char *path, const
 
 /* --- refusals --- */
 
-/* Whether a refusal gets a line. If the limit forbids the line, the refusal is counted. */
+/* Apply the rate limit for denials (F8). Returns false, and counts the omission, if no line may be written. */
 static bool audit_refusal_admit(struct api *api)
 {
     struct audit *audit = &api->audit;
     if (api->options.audit_folder == NULL) return false;
+
     if (audit->refusals_left == 0) {
         audit->omitted++;
         return false;
@@ -263,6 +292,7 @@ static bool audit_refusal_admit(struct api *api)
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
 {
     if (!audit_refusal_admit(connection->api)) return;
+
     struct json fields = audit_line_begin(&connection->api->audit);
     audit_put_caller(&fields, connection, what);
     audit_put_status(&fields, status, why);
@@ -272,6 +302,7 @@ void audit_refusal(const struct connection *connection, const char *what, enum g
 void api_audit_peer(struct api *api, const char *host, const char *why)
 {
     if (!audit_refusal_admit(api)) return;
+
     struct json fields = audit_line_begin(&api->audit);
     json_brief_text(&fields, "name", "");
     json_brief_text(&fields, "address", host);
@@ -284,6 +315,7 @@ void audit_second(struct audit *audit)
 {
     if (audit->refusals_left + AUDIT_REFUSALS_PER_SECOND <= AUDIT_REFUSALS_BURST)
         audit->refusals_left += AUDIT_REFUSALS_PER_SECOND;
+
     if (audit->omitted == 0) return;
     struct json fields = audit_line_begin(audit);
     json_number(&fields, "omitted", audit->omitted);

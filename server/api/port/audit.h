@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.h - JSON lines for the calls of operators (F7), and for refusals (F8). docs/security.md has the format.
+/* audit.h - JSON lines for operator calls (F7) and denials (F8). docs/security.md has the format.
  * Thread: loop. Nothing is recorded without api_options.audit_folder. */
 #ifndef LOCKSTEP_SERVER_API_PORT_AUDIT_H
 #define LOCKSTEP_SERVER_API_PORT_AUDIT_H
@@ -22,6 +22,7 @@ struct audit_file {
     struct api *api;
     char path[PATH_MAX + 16];
     struct buffer waiting;
+
     /* While `writing` has bytes, the following fields belong to a thread of libuv's pool. */
     uv_work_t work;
     struct buffer writing;
@@ -30,8 +31,8 @@ struct audit_file {
 
 struct audit {
     struct audit_file calls, backups, refusals;
-    uint32_t refusals_left; /* lines that may be written now */
-    uint64_t omitted;       /* refusals since the last second that got no line */
+    uint32_t refusals_left; /* token bucket for refusals.log */
+    uint64_t omitted;       /* denials dropped by the rate limit since the last report */
     struct buffer line;     /* being written */
     struct buffer previous; /* the client, path and arguments of the last call */
 };
@@ -47,24 +48,29 @@ struct audit_entry {
 };
 
 void audit_open(struct api *api);
+
 /* Call this when the API server has no handles any more: a running write counts as a handle. */
 void audit_close(struct audit *audit);
+
 /* Call once a second. */
 void audit_second(struct audit *audit);
 
 /* Keep the arguments of a call that needs `operate` or `backup`.
  * Returns false if the call must not run, because its line might be lost. */
 bool audit_request(struct audit_entry *call, const ProtobufCMessage *request);
+
 /* Write the line of such a call. Only the first outcome of a call counts. response  may be NULL */
 void audit_outcome(struct audit_entry *call, enum grpc_status status, const char *message,
                    const ProtobufCMessage *response);
+
 /* Write the line of a request that needs `operate` besides `read` or `write`, before the request runs. The line has all
  * bytes of the request, because an abridged request could hide its meaning.
  * noun    "command" or "query"
  * Errors  the request must not run. ETOOBIG: beyond AUDIT_REQUEST_BYTES_MAX; EFULL: too many lines wait for the disk */
 int audit_operation(const struct connection *connection, const char *path, const char *noun, const uint8_t *request,
                     size_t bytes);
-/* what  a path, "handshake" or "connection" */
+
+/* Record a denial, subject to the rate limit. `what` is a method path, "handshake" or "connection". */
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why);
 
 #endif

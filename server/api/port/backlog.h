@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backlog.h - takes memory back from stalled clients (Z8). Thread: loop.
+/* backlog.h - reclaims memory from stalled clients (Z8). Thread: loop.
  *
- * A connection has a backlog while holding memory that only its client can free: replies that the client has not read, or a
- * request that the client has not finished. Data in the kernel's socket buffers counts, because the cgroup pays for them.
- * Connections with a backlog are queued by the time of their last progress. When memory is short, the first ones are closed. */
+ * A connection has a backlog while holding memory that only the client can free: unread replies, or an incomplete
+ * request. Kernel socket buffers count too, because they are charged to the cgroup. Connections with a backlog are
+ * queued by the time of their last progress. When memory is short, the oldest are closed. */
 #ifndef LOCKSTEP_SERVER_API_PORT_BACKLOG_H
 #define LOCKSTEP_SERVER_API_PORT_BACKLOG_H
 
@@ -34,17 +34,22 @@ struct backlogs {
 
 /* Call this when the pool is open. */
 void backlogs_open(struct api *api);
+
 /* Close stalled connections while memory is short. Call once per iteration, outside of the codecs' callbacks. */
 void backlogs_shed(struct api *api);
-/* Z3: close the client connection that has been stalled for longest, to admit another. Returns false if there is none. */
+
+/* Close the longest stalled client connection to admit another (Z3). Returns false if there is none. */
 bool backlogs_make_way(struct api *api, const struct connection *newcomer);
 
 /* Call this after serving a connection. Makes a system call at most once in 16 KiB of traffic. */
 void backlog_update(struct connection *connection);
-/* As backlog_update(), but also measures a socket that may have drained or filled by itself. */
+
+/* As backlog_update(), but also measures a socket that may have drained or filled without an event. */
 void backlog_refresh(struct connection *connection);
+
 /* Whether the connection is stalled while its client's other calls are rejected for lack of memory. Refresh first. */
 bool backlog_starves_client(const struct connection *connection);
+
 /* Call this just before the socket is closed. Discards the socket's backlog, unless the node is stopping. */
 void backlog_close(struct connection *connection);
 

@@ -1,25 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* connection.c - the connections of all ports: reading, writing, and closing connections that exceed a limit.
- * Thread: loop. Owns: the sockets.
+/* connection.c - reads, writes and times out the connections of all ports. Thread: loop. Owns: the sockets.
  *
  *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every iteration -> closed
  *           (unidentified.h)  +-> HANDSHAKE -+->         -> HTTP1 (http_advance) ->
  *                              (admission.h) +-> REFUSED
  *
- *   - F11: a connection is unidentified until connection_admit() counts the connection for a client.
- *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
- *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open entry;
- *     consensus starts later, in the node's iteration. All output is written by api_flush(), once per iteration.
- *   - Consensus runs on the same thread. So reading and writing for clients end after iteration_ns_max each, and
- *     continue in the next iteration. Input that was read and not handled waits in `in`; unread input waits in the
- *     socket, new connections in the listener. Clients take turns, and so do the connections of a client (quotas.h); a
- *     connection gets a slice of input and a buffer of output.
- *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
- *   - Every connection has limits for memory (grpc/server.h, and the pool) and for time. A connection is closed and
- *     counted if its client sends no request, does not read its answers, or has had no call for long.
- *   - If the socket takes only a part of a write, the rest is copied and libuv writes the copy. Until then no more
- *     output is taken from the codec, so a client that does not read costs at most this copy beyond the codec's
- *     limits. */
+ * A connection is unidentified until connection_admit() assigns it to a client (F11). Monitor connections start as
+ * HTTP1, and so never reach the TLS or gRPC code (O6).
+ *
+ * Input goes straight to the codec, and the codec's callbacks copy commands into the node's open log entry. All output
+ * is written by api_flush(), once per iteration. An HTTP/1.1 request is handled only after the previous response is sent.
+ *
+ * Consensus runs on the same thread, so reading and writing each stop after iteration_ns_max, and resume in the next
+ * iteration. Meanwhile, input that was already read waits in `in`, unread input in the socket, and new connections in
+ * the listener. Clients are served round-robin, and so are the connections of one client (quotas.h).
+ *
+ * After a partial write, the remainder is copied for libuv, and no more output is taken from the codec until that write
+ * completes. A client that does not read therefore costs at most one such copy beyond the codec's limits. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -86,6 +83,7 @@ bool connection_has_memory(const struct connection *connection, size_t bytes)
 
 void connection_answered(struct connection *connection)
 {
+    /* Pending requests point to the connection, and count against the quota until the node answers them (Z1). */
     if (connection->closed && connection->asked + connection->asked_queries == 0 && connection->http_call == NULL)
         api_connection_free(connection);
 }
@@ -94,6 +92,7 @@ static void on_connection_closed(uv_handle_t *handle)
 {
     struct connection *connection = handle->data;
     struct api *api = connection->api;
+
     pool_give(&connection->budget, connection->write_bytes);
     LIST_INSERT_HEAD(&api->closed, connection, link);
     connection->closed = true;
@@ -106,16 +105,20 @@ void api_connection_close(struct connection *connection)
     struct api *api = connection->api;
     if (connection->closing) return;
     connection->closing = true;
-    grpc_conn_close(connection->grpc); /* cancels the connection's calls */
+
+    /* End the calls first, because they return memory to the connection's budgets. */
+    grpc_conn_close(connection->grpc);
     connection->grpc = NULL;
     api->owner->http_close(connection);
     admission_leave(connection);
     unidentified_remove(connection);
+
     pool_give(&connection->budget, connection->in);
     http1_reader_reset(&connection->http_reader);
     pool_give(&connection->budget, connection->http.bytes);
     buffer_close(&connection->http.rest);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
+
     quota_enqueue(connection, QUEUE_NONE);
     if (connection->quota != NULL) connection->quota->used[QUOTA_CONNECTIONS]--;
     LIST_REMOVE(connection, link);
@@ -123,6 +126,7 @@ void api_connection_close(struct connection *connection)
         TAILQ_REMOVE(&api->monitors, connection, monitor_link);
     else if (connection->quota != NULL && !connection->quota->is_unidentified)
         api->connection_count--;
+
     backlog_close(connection);
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
 }
@@ -141,7 +145,7 @@ bool api_iteration_is_over(struct api *api)
 
 /* ---- reading ---- */
 
-static void broke_protocol(struct connection *connection)
+static void connection_fail_protocol(struct connection *connection)
 {
     connection->api->counters.protocol_errors++;
     connection->last_answer = true; /* send the codec's last output (GOAWAY), then close the socket */
@@ -159,6 +163,7 @@ static bool grpc_begin(struct connection *connection)
                                             .messages_bytes_max = API_CONN_SEND_BYTES_MAX +
                                                                   4 * (size_t)api->options.grpc_message_bytes_max,
                                             .untouched = {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+
     connection->kind = CONNECTION_GRPC;
     connection->active_ns = api_now_ns(api);
     if (grpc_conn_open(connection->budget.pool, &limits, api->owner->grpc, connection, &connection->grpc) != 0)
@@ -173,19 +178,20 @@ static size_t in_count(const struct connection *connection)
     return connection->in_end - connection->in_first;
 }
 
-/* HTTP/1.1: whether a part of a request has come, or a request that is not begun yet. */
+/* HTTP/1.1: whether a partial or unprocessed request is buffered. */
 static bool in_has_request(const struct connection *connection)
 {
     return in_count(connection) > 0 || connection->http_reader.message != NULL;
 }
 
-/* Keep input for later. ret  false: no memory, or the client has too much input waiting */
+/* Buffer input for later. Returns false if out of memory, or if too much input is already buffered. */
 static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     size_t count = in_count(connection);
     if (connection->in_first > 0) memmove(connection->in, connection->in + connection->in_first, count);
     connection->in_first = 0;
     connection->in_end = count;
+
     if (count + n > connection->in_capacity) {
         size_t capacity = count + n;
         if (capacity > API_HTTP_IN_BYTES_MAX + sizeof connection->api->decrypted) return false;
@@ -194,6 +200,7 @@ static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t 
         connection->in = in;
         connection->in_capacity = capacity;
     }
+
     memcpy(connection->in + count, bytes, n);
     connection->in_end += n;
     return true;
@@ -203,6 +210,8 @@ static void in_drop(struct connection *connection, size_t n)
 {
     connection->in_first += n;
     if (in_count(connection) > 0) return;
+
+    /* Idle connections hold no input buffer. */
     pool_give(&connection->budget, connection->in);
     connection->in = NULL;
     connection->in_first = connection->in_end = connection->in_capacity = 0;
@@ -214,21 +223,25 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer);
 static bool in_is_full(const struct connection *connection)
 {
     if (connection->kind == CONNECTION_WAITING) return true;
+
+    /* New gRPC input bypasses the buffer, and would overtake any bytes still waiting there. */
     return in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : API_HTTP_IN_BYTES_MAX);
 }
 
-/* Pause or resume reading, depending on how much input waits in `in`. ret  false: close the connection */
+/* Pause or resume reading, depending on how much input waits in `in`. Returns false to close the connection. */
 static bool reading_adjust(struct connection *connection)
 {
     bool pause = connection->unread || in_is_full(connection);
     if (pause == connection->paused || connection->half_closed) return true;
+
     connection->paused = pause;
     if (!pause) return uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) == 0;
     uv_read_stop((uv_stream_t *)&connection->tcp);
     return true;
 }
 
-/* Give the input to the codec until the iteration's time is used up. ret  false: close the connection */
+/* Feed input to the codec in slices until the iteration's time is used up, and buffer the rest. At least one slice
+ * is always handled. Returns false to close the connection. */
 static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     size_t at = 0;
@@ -236,33 +249,43 @@ static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_
     do {
         size_t slice = n - at < API_SLICE_BYTES ? n - at : API_SLICE_BYTES;
         if (grpc_conn_receive(connection->grpc, bytes + at, slice) != 0) {
-            broke_protocol(connection);
+            connection_fail_protocol(connection);
             return true;
         }
         at += slice;
     } while (at < n && !api_iteration_is_over(connection->api));
-    return at == n || (in_keep(connection, bytes + at, n - at) && reading_adjust(connection));
+
+    if (at == n) return true;
+    return in_keep(connection, bytes + at, n - at) && reading_adjust(connection);
 }
 
-/* Give the codec a slice of the input that an earlier iteration left. ret  false: close the connection */
+/* Feed the codec one slice of buffered input. Returns false to close the connection. */
 static bool grpc_take_kept(struct connection *connection)
 {
     size_t slice = in_count(connection) < API_SLICE_BYTES ? in_count(connection) : API_SLICE_BYTES;
     if (slice == 0 || connection->last_answer) return true;
+
     if (grpc_conn_receive(connection->grpc, connection->in + connection->in_first, slice) != 0)
-        broke_protocol(connection);
+        connection_fail_protocol(connection);
     in_drop(connection, slice);
     return reading_adjust(connection);
 }
 
-/* Decide by the first bytes whether the client speaks gRPC or HTTP/1.1. ret  false: close the connection */
-static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
+/* Detect gRPC or HTTP/1.1 from the first bytes. Returns false to close the connection. */
+static bool connection_sniff(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     if (!in_keep(connection, bytes, n)) return false;
+
+    /* A relay's first line precedes the protocol. Rejections close the connection here, because returning false
+     * would count them as protocol errors. */
     const int used = admission_read_client(connection, word_of_bytes(connection->in, in_count(connection)));
     if (used < 0 && used != LOCKSTEP_EUNAVAILABLE) api_connection_close(connection);
     if (used < 0) return true;
-    if (used > 0) memmove(connection->in, connection->in + used, connection->in_end -= (size_t)used);
+    if (used > 0) {
+        connection->in_end -= (size_t)used;
+        memmove(connection->in, connection->in + used, connection->in_end);
+    }
+
     switch (proto_sniff(connection->in, in_count(connection))) {
     case SNIFF_MORE: return true;
     case SNIFF_HTTP1:
@@ -271,7 +294,8 @@ static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
         return true;
     case SNIFF_HTTP2: break;
     }
-    /* F4: where plain text has permissions, the preface of HTTP/2 is all that a client can show. */
+
+    /* Where plaintext has permissions, the HTTP/2 preface is enough to count as a client (F4). */
     if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
         !connection_admit(connection, NULL)) {
         api_connection_close(connection);
@@ -280,11 +304,13 @@ static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
     return grpc_begin(connection) && reading_adjust(connection);
 }
 
-/* ret  false: close the connection */
+/* Handle plaintext or decrypted input. Returns false to close the connection. */
 static bool plain_take(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_take(connection, bytes, n);
-    if (connection->kind == CONNECTION_SNIFFING) return sniff(connection, bytes, n);
+    if (connection->kind == CONNECTION_SNIFFING) return connection_sniff(connection, bytes, n);
+
+    /* HTTP/1.1 is parsed during the flush. The first byte after an idle period starts the request timeout. */
     if (connection->has_called && !in_has_request(connection)) connection->active_ns = api_now_ns(connection->api);
     connection_touch(connection);
     return in_keep(connection, bytes, n) && reading_adjust(connection);
@@ -300,7 +326,7 @@ static void reading_end(struct connection *connection)
         api_connection_close(connection);
 }
 
-/* Continue the handshake, and hand the decrypted input on. ret  false: close the connection */
+/* Handle TLS input: continue the handshake, or decrypt. Returns false to close the connection. */
 static bool records_take(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     struct api *api = connection->api;
@@ -308,30 +334,36 @@ static bool records_take(struct connection *connection, const uint8_t *bytes, si
     const char *why = tls_why(connection->tls);
     unidentified_note_read(connection);
     if (tls_has_output(connection->tls)) connection_touch(connection);
+
     if (connection->kind == CONNECTION_HANDSHAKE) {
         if (why != NULL) admission_refuse(connection, why);
         if (!tls_is_ready(connection->tls)) return true;
         if (!admission_welcome(connection)) return false;
     }
+
     if (why != NULL || (n > 0 && !plain_take(connection, api->decrypted, n))) return false;
     if (rc == LOCKSTEP_ECLOSED) reading_end(connection);
     return true;
 }
 
-/* F2: whether the first TLS record is complete. If not, the kernel stays silent about the socket until the record is
- * complete. A second report without the record means that the socket has ended, which the handshake will find. */
+/* Whether the first TLS record is complete. An incomplete record stays in the socket, and needs no slot (F2). */
 static bool first_record_has_come(struct connection *connection, int fd, const uint8_t *bytes, ssize_t n)
 {
     enum { HEADER_BYTES = 5 };
-    int awaited = HEADER_BYTES + (n < HEADER_BYTES ? 0 : MIN(bytes[3] << 8 | bytes[4], TLS_RECORD_BYTES));
+    const int body_bytes = n < HEADER_BYTES ? 0 : MIN(bytes[3] << 8 | bytes[4], TLS_RECORD_BYTES);
+    const int awaited = HEADER_BYTES + body_bytes;
+
+    /* Being woken again for the same missing bytes means that the socket has ended. Let the handshake report that. */
     bool has_come = n >= awaited || awaited == connection->unidentified.bytes_awaited;
     if (has_come && connection->unidentified.bytes_awaited == 0) return true;
+
+    /* Raise the low-water mark so that the unread bytes do not keep waking the loop, or restore the default. */
     connection->unidentified.bytes_awaited = has_come ? 1 : awaited;
-    return setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->unidentified.bytes_awaited, sizeof(int)) != 0 ||
-           has_come;
+    if (setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->unidentified.bytes_awaited, sizeof(int)) != 0) return true;
+    return has_come;
 }
 
-/* F1: tell TLS from plain text. The bytes stay in the socket, so a waiting unidentified connection needs no memory. */
+/* Distinguish TLS from plaintext (F1). The bytes stay in the socket, so a waiting connection needs no buffer. */
 static void first_bytes_peek(struct connection *connection)
 {
     uv_os_fd_t fd;
@@ -339,6 +371,7 @@ static void first_bytes_peek(struct connection *connection)
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
     ssize_t n = recv(fd, bytes, API_IN_BYTES, MSG_PEEK | MSG_DONTWAIT);
     if (n < 0 && errno == EAGAIN) return;
+
     connection->unidentified.speaks_tls = n > 0 && bytes[0] == TLS_FIRST_BYTE;
     if (n <= 0) {
         connection->kind = CONNECTION_SNIFFING; /* the next read ends the connection */
@@ -356,9 +389,11 @@ static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
     struct connection *connection = handle->data;
     struct api *api = connection->api;
     if (connection->kind == CONNECTION_NEW) first_bytes_peek(connection);
-    /* F2: a handshake is slow, so it runs in its address's turn. */
+
+    /* Handshakes are expensive, so they always go through the fair scheduler in connections_serve() (F2). */
     bool later = connection->kind <= CONNECTION_HANDSHAKE || api_iteration_is_over(api);
-    /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and report UV_ENOBUFS. */
+
+    /* All connections share one buffer. An empty buffer makes libuv skip the read and report UV_ENOBUFS. */
     *ret = uv_buf_init((char *)api->in, later ? 0 : API_IN_BYTES);
 }
 
@@ -366,13 +401,16 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
 {
     struct connection *connection = stream->data;
     struct api *api = connection->api;
+
     if (n == UV_ENOBUFS && connection->kind == CONNECTION_NEW) return; /* too few bytes have come */
     if (n == UV_ENOBUFS) {
+        /* on_read_buffer() has deferred this read. Stop polling until reading_catch_up() gets to the connection. */
         connection->unread = connection->paused = true;
         uv_read_stop(stream);
         connection_touch(connection);
         return;
     }
+
     if (n == UV_EOF) {
         reading_end(connection);
         return;
@@ -382,6 +420,7 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
         return;
     }
     if (n == 0 || connection->last_answer || connection->kind == CONNECTION_REFUSED) return;
+
     connection->backlog.traffic_bytes += n;
     const uint8_t *bytes = (const uint8_t *)buffer->base;
     bool good =
@@ -398,15 +437,17 @@ bool connection_begin_reading(struct connection *connection)
 }
 
 /* Read the input for which on_read_buffer() had no time. The loop does not poll such a socket, so thousands of waiting
- * connections cost nothing. ret  false: close the connection */
+ * connections cost nothing. Returns false to close the connection. */
 static bool reading_catch_up(struct connection *connection)
 {
     uv_os_fd_t fd;
     if (!connection->unread || in_is_full(connection)) return true;
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return false;
+
     uv_buf_t buffer = uv_buf_init((char *)connection->api->in, API_IN_BYTES);
     ssize_t n = recv(fd, buffer.base, buffer.len, MSG_DONTWAIT);
     if (n < 0 && errno != EAGAIN) return false;
+
     connection->unread = false;
     if (n >= 0) on_read((uv_stream_t *)&connection->tcp, n > 0 ? n : UV_EOF, &buffer);
     return !connection->closing && reading_adjust(connection);
@@ -415,14 +456,16 @@ static bool reading_catch_up(struct connection *connection)
 /* ---- writing ---- */
 
 /* The next bytes for the client. For HTTP/1.1, they belong to a single answer. */
-static size_t produce(struct connection *connection, uint8_t *to, size_t capacity)
+static size_t connection_produce(struct connection *connection, uint8_t *to, size_t capacity)
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, capacity);
     if (connection->kind != CONNECTION_HTTP1) return 0;
+
     const struct port_owner *owner = connection->api->owner;
     const uint8_t *input = connection->in != NULL ? connection->in + connection->in_first : (const uint8_t *)"";
     in_drop(connection, owner->http_advance(connection, input, in_count(connection), in_has_request(connection)));
     size_t n = owner->http_send(connection, to, capacity);
+
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
      * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
     if (n > 0 && !in_has_request(connection)) connection->active_ns = api_now_ns(connection->api);
@@ -441,20 +484,23 @@ static bool connection_is_over(const struct connection *connection)
 static uv_buf_t connection_output(struct connection *connection)
 {
     struct api *api = connection->api;
-    size_t taken, n = connection->said_goodbye ? 0 : produce(connection, api->out, sizeof api->out);
+    size_t n = connection->said_goodbye ? 0 : connection_produce(connection, api->out, sizeof api->out);
     if (connection->tls == NULL) return uv_buf_init((char *)api->out, (unsigned)n);
+
     if (n == 0 && !connection->said_goodbye && connection_is_over(connection)) {
         connection->said_goodbye = true;
         tls_shutdown(connection->tls);
     }
+
+    size_t taken;
     size_t bytes =
         tls_encrypt(connection->tls, &(struct iovec){api->out, n}, 1, api->encrypted, sizeof api->encrypted, &taken);
     if (taken < n) connection->last_answer = true; /* the codec has failed */
     return uv_buf_init((char *)api->encrypted, (unsigned)bytes);
 }
 
-/* The reason of a refusal is sent. Let the client close first: closing a socket with unread input resets the connection,
- * and the client would report the reset instead of the reason. */
+/* Shut down the sending side, and let the client close first. Closing a socket with unread input resets the
+ * connection, and the client would see the reset instead of the last response. */
 static void connection_linger(struct connection *connection)
 {
     uv_os_fd_t fd;
@@ -478,6 +524,7 @@ static void on_written(uv_write_t *write, int status)
     struct api *api = connection->api;
     connection->writing = false;
     if (connection->closing) return; /* write_bytes is freed when the handle is closed */
+
     pool_give(&connection->budget, connection->write_bytes);
     connection->write_bytes = NULL;
     connection->moved_ns = api_now_ns(api);
@@ -487,29 +534,32 @@ static void on_written(uv_write_t *write, int status)
         connection_touch(connection); /* the iteration's flush continues the output */
 }
 
-/* Let libuv write the bytes that the socket did not take. ret  false: no memory, or the socket is broken */
+/* Queue a copy of the bytes that the socket did not accept. Returns false if out of memory, or on a socket error. */
 static bool write_later(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     struct api *api = connection->api;
     connection->write_bytes = pool_take(&connection->budget, n);
     if (connection->write_bytes == NULL) return false;
     memcpy(connection->write_bytes, bytes, n);
+
     uv_buf_t buffer = uv_buf_init((char *)connection->write_bytes, (unsigned)n);
     connection->write.data = connection;
     if (uv_write(&connection->write, (uv_stream_t *)&connection->tcp, &buffer, 1, on_written) != 0) return false;
+
     connection->writing = true;
     connection->moved_ns = api_now_ns(api);
     connection->write_left = n;
     return true;
 }
 
-/* A connection's share of an iteration: handle a slice of kept input and write up to a buffer of output. ret  false:
- * close the connection */
+/* Serve a connection once: handle a slice of buffered input, and write up to one buffer of output. Returns false to
+ * close the connection. */
 static bool connection_flush(struct connection *connection)
 {
     struct api *api = connection->api;
     size_t sent = 0, n = 0;
     if (connection->kind == CONNECTION_GRPC && !grpc_take_kept(connection)) return false;
+
     while (!connection->writing && sent < sizeof api->out) {
         uv_buf_t buffer = connection_output(connection);
         n = buffer.len;
@@ -517,6 +567,7 @@ static bool connection_flush(struct connection *connection)
         sent += n;
         connection->backlog.traffic_bytes += (int64_t)n;
         connection->moved_ns = api_now_ns(api);
+
         int taken = uv_try_write((uv_stream_t *)&connection->tcp, &buffer, 1);
         if (taken == UV_EAGAIN) taken = 0;
         if (taken < 0) return false;
@@ -524,19 +575,22 @@ static bool connection_flush(struct connection *connection)
             return false;
         if (connection->kind == CONNECTION_HTTP1) break;
     }
+
+    /* If input or output may be left, go to the back of the client's queue. */
     bool kept = connection->kind == CONNECTION_GRPC && in_count(connection) > 0 && !connection->last_answer;
-    /* There may be more output: continue in the connection's next iteration. */
     if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
     if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
     backlog_update(connection);
     if (connection->writing || n > 0) return true;
 
-    /* Z8: the socket stays open, and so stays accounted for, until the client has taken the last reply. */
+    /* Keep the socket open until the client has received the last reply, so that its buffer stays accounted for
+     * (Z8). */
     if (connection_is_over(connection)) backlog_refresh(connection);
     if (connection->backlog.send_bytes > 0 && connection_is_over(connection)) {
         connection_linger(connection);
         return true;
     }
+
     if (connection->kind == CONNECTION_REFUSED || connection->lingers) connection_linger(connection);
     return !connection_is_over(connection) || (connection->lingers && !connection->half_closed);
 }
@@ -552,9 +606,13 @@ static bool connection_is_idle(const struct connection *connection)
 void connections_serve(struct api *api)
 {
     if (!quotas_are_due(&api->quotas)) return;
-    struct connection *connection;
-    uint64_t now_ns = api->begun_ns = uv_hrtime();
-    while (now_ns - api->begun_ns < api->options.iteration_ns_max && (connection = quotas_next(&api->quotas)) != NULL) {
+
+    uint64_t now_ns = uv_hrtime();
+    api->begun_ns = now_ns;
+    while (now_ns - api->begun_ns < api->options.iteration_ns_max) {
+        struct connection *connection = quotas_next(&api->quotas);
+        if (connection == NULL) break;
+
         bool good = reading_catch_up(connection);
         quota_enqueue(connection, QUEUE_NONE); /* connection_flush() may queue the connection again */
         if (!good || !connection_flush(connection))
@@ -563,6 +621,8 @@ void connections_serve(struct api *api)
             connection_touch(connection);
         else if (connection_is_idle(connection))
             quota_enqueue(connection, QUEUE_IDLE);
+
+        /* A connection closed above is still valid: libuv frees the handle only in a later callback. */
         uint64_t before_ns = now_ns;
         now_ns = uv_hrtime();
         quota_charge(&api->quotas, connection->quota, (int64_t)(now_ns - before_ns));
@@ -571,7 +631,7 @@ void connections_serve(struct api *api)
 
 /* ---- admitting ---- */
 
-/* GOAWAY tells the client that a call which is on its way was not begun. */
+/* Send GOAWAY first, so that the client knows that calls still in transit were not started. */
 void connection_evict(struct connection *connection)
 {
     connection->api->counters.replaced++;
@@ -582,7 +642,7 @@ void connection_evict(struct connection *connection)
     api_connection_close(connection);
 }
 
-/* A connection that is closed at once cannot be told why, so the log tells the operator. */
+/* A connection that is closed immediately cannot be told the reason, so log the reason for the operator. */
 static void connection_log_refusal(struct api *api, const char *why)
 {
     api->counters.refused++;
@@ -599,8 +659,12 @@ bool connection_admit(struct connection *connection, const char *name)
         return false;
     api->connection_count++;
     connection_touch(connection);
+
     bool is_over_quota = connection->quota->used[QUOTA_CONNECTIONS] > quota_limit(api, QUOTA_CONNECTIONS);
     if (!is_over_quota && api->connection_count <= api->options.connections_max) return true;
+
+    /* A client over its quota may replace only its own connections. At the node's limit, any idle or stalled
+     * connection can go (Z3). */
     struct connection *idle = is_over_quota ? TAILQ_FIRST(&connection->quota->idle) : TAILQ_FIRST(&api->quotas.idle);
     if (idle == NULL && !is_over_quota && backlogs_make_way(api, connection)) return true;
     if (idle != NULL)
@@ -609,19 +673,21 @@ bool connection_admit(struct connection *connection, const char *name)
         connection_log_refusal(api, quota_refusal(connection, QUOTA_CONNECTIONS).text);
     else
         connection_log_refusal(
-            api, "a connection is refused, because all are in use; raise limits.connections, or the memory limit");
+            api, "connection rejected, because all are in use; raise limits.connections, or the memory limit");
     return idle != NULL;
 }
 
 /* ---- time ---- */
 
-static bool is_deaf(struct connection *connection, uint64_t now_ns)
+/* Whether the client has left output unread for longer than stall_ns_max. */
+static bool connection_is_not_reading(struct connection *connection, uint64_t now_ns)
 {
     if (!connection_has_output(connection)) {
         const struct backlog *backlog = &connection->backlog;
         connection->moved_ns = now_ns;
         return backlog->send_bytes > 0 && now_ns - backlog->progress_ns > connection->api->options.stall_ns_max;
     }
+
     if (connection->writing) {
         size_t left = uv_stream_get_write_queue_size((uv_stream_t *)&connection->tcp);
         if (left != connection->write_left) connection->moved_ns = now_ns;
@@ -630,23 +696,30 @@ static bool is_deaf(struct connection *connection, uint64_t now_ns)
     return now_ns - connection->moved_ns > connection->api->options.stall_ns_max;
 }
 
-static void look_at(struct connection *connection, uint64_t now_ns)
+/* Apply the timeout for the connection's current state. */
+static void connection_check_timeouts(struct connection *connection, uint64_t now_ns)
 {
     struct api *api = connection->api;
     uint64_t quiet_ns = now_ns - connection->active_ns;
+
+    /* A connection that cannot make calls gets only the short timeout. */
     bool may_call = admission_permissions(connection) != 0 && !connection->last_answer;
     uint64_t idle_ns_max = may_call ? api->options.idle_ns_max : api->options.silence_ns_max;
+
     backlog_refresh(connection);
-    if (is_deaf(connection, now_ns) || backlog_starves_client(connection)) {
+    if (connection_is_not_reading(connection, now_ns) || backlog_starves_client(connection)) {
         api->counters.closed_deaf++;
         api_connection_close(connection);
     } else if (connection->http_call != NULL && !in_is_full(connection)) {
-        connection->active_ns = now_ns; /* with full input, the client's end would go unnoticed */
+        /* A running call is activity. With a full input buffer, though, reading is paused and a disconnect would go
+         * unnoticed, so the timeout below applies. */
+        connection->active_ns = now_ns;
     } else if (connection->awaited_ns != 0) {
         connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
         bool is_between_calls = connection->has_called && !in_has_request(connection);
-        if (connection->backlog.send_bytes > 0 && !connection_has_output(connection)) return; /* is_deaf() applies */
+        if (connection->backlog.send_bytes > 0 && !connection_has_output(connection))
+            return; /* the stall timeout applies */
         if (quiet_ns <= (is_between_calls ? idle_ns_max : api->options.silence_ns_max)) return;
         api->counters.closed_silent++;
         api_connection_close(connection);
@@ -668,7 +741,7 @@ void connections_review(struct api *api, uint64_t now_ns)
     for (struct connection *next, *c = LIST_FIRST(&api->connections); c != NULL; c = next) {
         next = LIST_NEXT(c, link);
         if (admission_review(c))
-            look_at(c, now_ns);
+            connection_check_timeouts(c, now_ns);
         else
             api_connection_close(c);
     }

@@ -22,10 +22,12 @@ static bool connection_accept(struct connection *connection, uv_stream_t *listen
 {
     struct sockaddr_storage address;
     int bytes = sizeof address;
+
     if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0) return false;
     if (uv_tcp_getpeername(&connection->tcp, (struct sockaddr *)&address, &bytes) != 0) return false;
     if (uv_ip_name((struct sockaddr *)&address, connection->host, sizeof connection->host) != 0) return false;
     connection->network = tcp_network_of(tcp_host_of((struct sockaddr *)&address));
+
     bool is_v6 = address.ss_family == AF_INET6;
     uint16_t port = is_v6 ? ((struct sockaddr_in6 *)&address)->sin6_port : ((struct sockaddr_in *)&address)->sin_port;
     snprintf(connection->address, sizeof connection->address, is_v6 ? "[%s]:%d" : "%s:%d", connection->host,
@@ -37,44 +39,54 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
 {
     char network[INET6_ADDRSTRLEN];
     if (!connection_accept(connection, listener)) return false;
+
+    /* Group IPv6 connections by /64, because a single host can use any address in that range. */
     if (IN6_IS_ADDR_V4MAPPED(&connection->network))
         strcpy(network, connection->host);
     else
         (void)uv_inet_ntop(AF_INET6, &connection->network, network, sizeof network);
+
     if (!quota_join(connection, network, QUOTA_OF_UNIDENTIFIED)) return false;
     unidentified_add(connection);
     connection->api->counters.accepted++;
     return true;
 }
 
-/* O6: the oldest connection is closed to make space, busy or not, so that nobody keeps a probe out by holding
- * connections. A host, or an IPv6 /64, with more than a quarter of the connections replaces its own. */
+/* When the monitor port is full, close the oldest connection, busy or not, so that nobody can block probes by
+ * holding connections (O6). A host or IPv6 /64 with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
     struct api *api = connection->api;
     connection->kind = CONNECTION_HTTP1;
     quota_join_monitor(connection);
     TAILQ_INSERT_TAIL(&api->monitors, connection, monitor_link);
+
     if (!connection_accept(connection, listener)) return false;
     if (connection->quota->used[QUOTA_CONNECTIONS] <= API_MONITOR_CONNECTIONS_MAX) return true;
+
     struct connection *oldest_own = NULL;
     unsigned own = 0;
-    for (struct connection *c = TAILQ_FIRST(&api->monitors); c != connection; c = TAILQ_NEXT(c, monitor_link))
-        if (IN6_ARE_ADDR_EQUAL(&c->network, &connection->network) && own++ == 0) oldest_own = c;
+    for (struct connection *c = TAILQ_FIRST(&api->monitors); c != connection; c = TAILQ_NEXT(c, monitor_link)) {
+        if (!IN6_ARE_ADDR_EQUAL(&c->network, &connection->network)) continue;
+        if (oldest_own == NULL) oldest_own = c;
+        own++;
+    }
+
     api_connection_close(own > API_MONITOR_CONNECTIONS_MAX / 4 ? oldest_own : TAILQ_FIRST(&api->monitors));
     return true;
 }
 
-/* U8: the kernel names the client's user. Root could become the node's user anyway. Other users get no place. */
+/* Accept only the node's own user, as reported by the kernel, and root, which could become that user anyway (U8). */
 static bool connection_accept_own(struct connection *connection, uv_stream_t *listener)
 {
     struct ucred client;
     uv_os_fd_t fd;
     connection->kind = CONNECTION_SNIFFING;
-    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 ||
-        uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0 || !fds_peer_read(fd, &client) ||
-        (client.uid != geteuid() && client.uid != 0))
-        return false;
+
+    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0) return false;
+    if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0 || !fds_peer_read(fd, &client)) return false;
+    if (client.uid != geteuid() && client.uid != 0) return false;
+
     snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
     strcpy(connection->host, "unix");
     return quota_join(connection, connection->host, QUOTA_OF_UNIDENTIFIED) && connection_admit(connection, NULL);
@@ -95,28 +107,33 @@ static void on_connection(uv_stream_t *listener, int status)
     enum port_kind port = PORT_CLIENT;
     while (listener != (uv_stream_t *)&api->ports[port].listener) port++;
     if (status != 0 || api->stopping) return;
+
     /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
      * api_flush() accepts it later. */
     bool may_take = api->node != NULL && !api_iteration_is_over(api);
     struct connection *connection = may_take ? calloc(1, sizeof *connection) : NULL;
     api->ports[port].offered = connection == NULL;
     if (connection == NULL) return;
+
     connection->port = port;
     connection->api = api;
     uv_tcp_init(api->options.loop, &connection->tcp);
     api->handles++;
     connection->tcp.data = connection;
+
     connection->budget = (struct pool_budget){.pool = &api->pool, .bytes_max = API_POOL_BYTES_MAX};
     connection->http_reader.budget = &connection->budget;
     connection->held =
         (struct pool_budget){.pool = &api->pool, .bytes_max = 2 * (size_t)api->options.grpc_message_bytes_max};
     connection->answers = (struct pool_budget){.pool = &api->pool, .bytes_max = API_CONN_ANSWER_BYTES_MAX};
+
     connection->active_ns = connection->moved_ns = api_now_ns(api);
     LIST_INSERT_HEAD(&api->connections, connection, link);
     if (!port_kinds[port].accept(connection, listener)) {
         api_connection_close(connection);
         return;
     }
+
     uv_tcp_nodelay(&connection->tcp, 1);
     uv_tcp_keepalive(&connection->tcp, 1, KEEPALIVE_SECONDS);
     if (!connection_begin_reading(connection)) api_connection_close(connection);
@@ -126,6 +143,7 @@ bool ports_catch_up(struct api *api)
 {
     bool offered = false;
     for (struct port *port = api->ports; port < api->ports + PORTS && !api->stopping; port++) {
+        /* Reset the time budget, so that even an overloaded node accepts one connection per port and iteration. */
         api->begun_ns = 0;
         if (port->offered) on_connection((uv_stream_t *)&port->listener, 0);
         offered |= port->offered;
@@ -133,7 +151,8 @@ bool ports_catch_up(struct api *api)
     return offered;
 }
 
-/* O6: the kernel keeps a connection until its first bytes have come, so a probe gets its place together with its request. */
+/* Accept connections only once their first bytes have arrived, so that a probe is not evicted before sending the
+ * request (O6). */
 static void listener_await_requests(uv_tcp_t *listener)
 {
     uv_os_fd_t fd;
@@ -141,13 +160,14 @@ static void listener_await_requests(uv_tcp_t *listener)
         (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){MONITOR_DEFER_SECONDS}, sizeof(int));
 }
 
-static int bind_to(struct api *api, enum port_kind kind, const char *address, char *why, size_t why_capacity)
+static int listener_bind(struct api *api, enum port_kind kind, const char *address, char *why, size_t why_capacity)
 {
     const char *name = port_kinds[kind].name;
     uv_tcp_t *listener = &api->ports[kind].listener;
     char host[256], port[8];
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
+
     if (!dial_address_split(address, host, port))
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401", name, address);
@@ -156,15 +176,17 @@ static int bind_to(struct api *api, enum port_kind kind, const char *address, ch
         return text_fail(LOCKSTEP_EIO, why, why_capacity,
                          "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
                          address, gai_strerror(error), name);
+
     api->ports[kind].is_loopback = tcp_address_is_loopback(address);
     int rc = uv_tcp_bind(listener, found->ai_addr, 0);
     freeaddrinfo(found);
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
     if (rc == 0 && kind == PORT_MONITOR) listener_await_requests(listener);
     if (rc == 0) return 0;
+
     (void)snprintf(why, why_capacity, "%s address %s: cannot listen: %s; ", name, address, uv_strerror(rc));
     if (rc == UV_EADDRINUSE)
-        text_append(why, why_capacity, "end the process that has it, or give this node another port");
+        text_append(why, why_capacity, "stop the process that uses it, or give this node another port");
     else
         text_append(why, why_capacity, "write listen_%s with an address of this host", name);
     return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
@@ -175,6 +197,7 @@ static int bind_own_socket(struct api *api, char *why, size_t why_capacity)
     uv_tcp_t *listener = &api->ports[PORT_OWN].listener;
     uv_os_fd_t tcp_fd = -1;
     (void)uv_fileno((uv_handle_t *)&api->ports[PORT_CLIENT].listener, &tcp_fd);
+
     int fd = own_socket_bind(tcp_fd);
     int rc = fd >= 0 ? uv_tcp_open(listener, fd) : uv_translate_sys_error(errno);
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
@@ -187,9 +210,9 @@ static int bind_own_socket(struct api *api, char *why, size_t why_capacity)
 
 int ports_bind(struct api *api, char *why, size_t why_capacity)
 {
-    int rc = bind_to(api, PORT_CLIENT, api->options.listen, why, why_capacity);
+    int rc = listener_bind(api, PORT_CLIENT, api->options.listen, why, why_capacity);
     if (rc == 0) rc = bind_own_socket(api, why, why_capacity);
     if (rc == 0 && api->options.listen_monitor != NULL)
-        rc = bind_to(api, PORT_MONITOR, api->options.listen_monitor, why, why_capacity);
+        rc = listener_bind(api, PORT_MONITOR, api->options.listen_monitor, why, why_capacity);
     return rc;
 }

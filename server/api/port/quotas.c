@@ -12,15 +12,15 @@
 #include "server/api/port/port.h"
 
 enum {
-    QUOTA_QUANTUM_NS = 250000,
-    QUOTA_ASKING_NS = 1000 * API_MS,
+    QUOTA_QUANTUM_NS = 250000,       /* the credit that a client receives in each round */
+    QUOTA_ASKING_NS = 1000 * API_MS, /* how long streams yield after a unary request (Z6) */
     /* A longer visit means that the thread was not running, which is not the client's fault. */
     QUOTA_DEBT_NS_MAX = 10 * API_MS,
 };
 
 static const struct {
     const char *name; /* for struct quota_use; NULL = this kind does not rank clients */
-    const char *unit; /* for a refusal */
+    const char *unit; /* for error messages */
 } quota_kinds[] = {
     [QUOTA_CONNECTIONS] = {"connections", "connections"},
     [QUOTA_STREAMS] = {"streams", "streams and watchers"},
@@ -36,6 +36,7 @@ static_assert(sizeof quota_kinds / sizeof *quota_kinds == QUOTA_NONE, "a row for
 
 /* --- limits --- */
 
+/* One client's share of a node-wide limit, rounded up. */
 static uint64_t quota_of(const struct api *api, uint64_t whole)
 {
     uint32_t percent = api->options.quota_percent;
@@ -56,6 +57,7 @@ void quotas_open(struct api *api)
     };
     for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) api->quotas.limits[kind] = quota_of(api, wholes[kind]);
     memcpy(api->quotas.wholes, wholes, sizeof wholes);
+
     TAILQ_INIT(&api->quotas.due[false]);
     TAILQ_INIT(&api->quotas.due[true]);
     TAILQ_INIT(&api->quotas.idle);
@@ -66,6 +68,8 @@ void quotas_open(struct api *api)
 uint64_t quota_limit(const struct api *api, enum quota_kind kind)
 {
     if (kind != QUOTA_SESSIONS) return api->quotas.limits[kind];
+
+    /* The session table is shared by the whole cluster, and the percentage is applied twice. */
     return quota_of(api, quota_of(api, node_sessions(api->node)->sessions_max));
 }
 
@@ -81,7 +85,11 @@ enum quota_kind quota_reached(const struct connection *connection, bool is_query
     const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
     enum quota_kind count = is_query ? QUOTA_QUERIES : QUOTA_COMMANDS;
     enum quota_kind bytes = is_query ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES;
+
     if (used[count] >= limits[count]) return count;
+
+    /* The request that crosses the byte limit is still admitted, so that a small quota cannot block a large request
+     * forever. */
     if (used[bytes] >= limits[bytes] && request_bytes > 0) return bytes;
     return quota_forwards_reach(connection, limits[QUOTA_FORWARDS]) ? QUOTA_FORWARDS : QUOTA_NONE;
 }
@@ -143,6 +151,7 @@ static struct quota *quota_find(struct api *api, const char *client, enum quota_
 {
     struct quota *fresh = calloc(1, sizeof *fresh);
     if (fresh == NULL) return NULL;
+
     snprintf(fresh->client, sizeof fresh->client, "%s", client);
     fresh->is_named = holder == QUOTA_OF_NAME;
     fresh->is_unidentified = holder == QUOTA_OF_UNIDENTIFIED;
@@ -151,6 +160,8 @@ static struct quota *quota_find(struct api *api, const char *client, enum quota_
     TAILQ_INIT(&fresh->idle);
     TAILQ_INIT(&fresh->unidentified);
     TAILQ_INIT(&fresh->waiting);
+
+    /* tsearch() inserts the new quota, or returns the existing one. */
     struct quota **found = tsearch(fresh, &api->quotas.tree, quota_compare);
     struct quota *quota = found != NULL ? *found : NULL;
     if (quota != fresh) free(fresh);
@@ -162,12 +173,15 @@ bool quota_join(struct connection *connection, const char *client, enum quota_ho
     lk_assert(connection->grpc == NULL);
     struct quota *quota = quota_find(connection->api, client, holder);
     if (quota == NULL) return false;
+
+    /* Take the new reference before dropping the old one, which may free the old quota. */
     unidentified_remove(connection);
     quota->references++;
     quota->used[QUOTA_CONNECTIONS]++;
     pool_budget_move(&connection->budget, &quota->memory);
     pool_budget_move(&connection->held, &quota->memory);
     pool_budget_move(&connection->answers, &quota->memory);
+
     quota_enqueue(connection, QUEUE_NONE);
     if (connection->quota != NULL) connection->quota->used[QUOTA_CONNECTIONS]--;
     quota_leave(connection);
@@ -185,7 +199,11 @@ void quota_join_monitor(struct connection *connection)
 void quota_leave(struct connection *connection)
 {
     struct quota *quota = connection->quota;
-    if (quota == NULL || connection->port == PORT_MONITOR || --quota->references > 0) return;
+    if (quota == NULL || connection->port == PORT_MONITOR) return;
+
+    quota->references--;
+    if (quota->references > 0) return;
+
     if (connection->api->quotas.asker == quota) connection->api->quotas.asker = NULL;
     tdelete(quota, &connection->api->quotas.tree, quota_compare);
     pool_close(&quota->memory);
@@ -224,6 +242,8 @@ static void quota_rank(const void *tree_node, VISIT visit, void *context)
     struct quota_ranking *ranking = context;
     struct quota_use use = quota_use_of(ranking->quotas, *(struct quota *const *)tree_node);
     if (use.quota->is_unidentified) return;
+
+    /* Insertion sort. If the ranking is full, the last client drops out. */
     size_t at = ranking->count;
     while (at > 0 && quota_use_exceeds(use, ranking->uses[at - 1])) at--;
     if (at == ranking->capacity) return;
@@ -245,10 +265,12 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 {
     struct quotas *all = &connection->api->quotas;
     struct quota *quota = connection->quota;
+
     /* Idle connections are closed to make space for clients. Unidentified connections and those of the monitor port
      * take none of that space. */
     if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || quota->is_unidentified)) queue = QUEUE_NONE;
     if (connection->queue == queue) return;
+
     struct quota_list *due = &all->due[quota->is_unidentified];
     if (connection->queue == QUEUE_DIRTY) {
         TAILQ_REMOVE(&quota->dirty, connection, quota_link);
@@ -257,6 +279,7 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
         TAILQ_REMOVE(&quota->idle, connection, quota_link);
         TAILQ_REMOVE(&all->idle, connection, idle_link);
     }
+
     connection->queue = queue;
     if (queue == QUEUE_DIRTY) {
         /* At the head of the list, so that a client uses its credit up even if its queue is often empty. */
@@ -273,23 +296,27 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 
 struct connection *quotas_next(struct quotas *quotas)
 {
-    /* Z2: while clients wait, all unidentified connections together get half of the time, however many addresses they
-     * have. */
+    /* While clients are waiting, all unidentified connections together get half of the time, regardless of how many
+     * addresses they use (Z2). */
     bool unidentified_go =
         TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->unidentified_lead_ns < 0);
     struct quota_list *due = &quotas->due[unidentified_go];
-    struct quota *quota;
-    while ((quota = TAILQ_FIRST(due)) != NULL && quota->credit_ns <= 0) {
+
+    /* Rotate the list, adding one quantum to each client, until the first client has credit. */
+    for (struct quota *quota = TAILQ_FIRST(due); quota != NULL; quota = TAILQ_FIRST(due)) {
+        if (quota->credit_ns > 0) return TAILQ_FIRST(&quota->dirty);
+
         if (quota->credit_ns < -QUOTA_DEBT_NS_MAX) quota->credit_ns = -QUOTA_DEBT_NS_MAX;
         quota->credit_ns += QUOTA_QUANTUM_NS;
         TAILQ_REMOVE(due, quota, link);
         TAILQ_INSERT_TAIL(due, quota, link);
     }
-    return quota != NULL ? TAILQ_FIRST(&quota->dirty) : NULL;
+    return NULL;
 }
 
 void quota_charge(struct quotas *quotas, struct quota *quota, int64_t spent_ns)
 {
+    /* Clamp the lead, so that neither side can save up time while the other is idle. */
     int64_t lead_ns = quotas->unidentified_lead_ns + (quota->is_unidentified ? spent_ns : -spent_ns);
     quotas->unidentified_lead_ns = MAX(-QUOTA_QUANTUM_NS, MIN(lead_ns, QUOTA_DEBT_NS_MAX));
     quota->credit_ns -= spent_ns;

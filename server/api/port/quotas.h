@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* quotas.h - client quotas: how much of this node each client uses, and which client is served next.
- * Thread: loop. A client is the name in a certificate; a connection without a name counts for its address. A client has a
- * struct quota while it has connections, or requests in the node. The rules are worded in README.md. */
+/* quotas.h - client quotas: tracks each client's resource usage, and schedules clients fairly. Thread: loop.
+ * A client is identified by the name in its certificate, or else by its IP address. A struct quota exists while the
+ * client has connections, or requests in the node. Rules Z1 to Z8 are in ../README.md. */
 #ifndef LOCKSTEP_SERVER_API_PORT_QUOTAS_H
 #define LOCKSTEP_SERVER_API_PORT_QUOTAS_H
 
@@ -28,10 +28,10 @@ enum quota_kind {
     QUOTA_NONE,
 };
 
-/* Whose connections a quota counts. */
+/* How the owner of a quota is identified. */
 enum quota_holder { QUOTA_OF_NAME, QUOTA_OF_ADDRESS, QUOTA_OF_UNIDENTIFIED };
 
-/* The time that a client's small jobs and its large jobs have had. Each size has its thread. */
+/* The JSON transcoding time that a client has received, for small and for large jobs. Each size has its own thread. */
 struct json_client {
     uint64_t served_ns[2];
 };
@@ -41,27 +41,32 @@ struct quota {
     bool is_named;        /* false: `client` is an address */
     bool is_unidentified; /* counts the unidentified connections of the address, apart from its client */
     uint32_t references;  /* connections, including closed connections that wait for the node */
+
     uint64_t used[QUOTA_FORWARDS];
     struct pool memory;
     struct json_client json;
-    TAILQ_HEAD(, connection) dirty, idle;         /* the oldest first */
-    TAILQ_ENTRY(quota) link;                      /* in quotas.due, while `dirty` has a connection */
-    int64_t credit_ns;                            /* time left until the next client is served */
+
+    TAILQ_HEAD(, connection) dirty, idle; /* the oldest first */
+    TAILQ_ENTRY(quota) link;              /* in quotas.due, while `dirty` has a connection */
+    int64_t credit_ns;                    /* time left until the next client is served */
+
     struct connection_list unidentified, waiting; /* for unidentified.c; the stalest first */
     TAILQ_ENTRY(quota) waiting_link;
 };
 
 struct quotas {
     void *tree;           /* of tsearch() */
-    struct quota monitor; /* O6: of all connections of the monitor port; not in the tree */
+    struct quota monitor; /* shared by all monitor connections (O6); not in the tree */
     uint64_t limits[QUOTA_SESSIONS], wholes[QUOTA_SESSIONS]; /* for one client, and for all together */
     TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_unidentified */
     int64_t unidentified_lead_ns;  /* how much more time the unidentified connections have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
-    uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
-    /* The client of the newest unary request, and until when that client and any other client count as asking. */
-    const struct quota *asker;
-    uint64_t asker_until_ns, others_until_ns;
+    uint64_t quiet_until_ns;       /* rate limit for logging rejected connections */
+
+    /* Enough to tell in O(1) whether any other client has recently made a unary request (Z6). */
+    const struct quota *asker; /* the client of the latest unary request */
+    uint64_t asker_until_ns;   /* until when that client counts as active */
+    uint64_t others_until_ns;  /* the same for the latest request of any other client */
 };
 
 enum connection_queue {
@@ -76,44 +81,56 @@ struct quota_text {
 
 /* Call this when the API server has its node. */
 void quotas_open(struct api *api);
+
 /* Count a connection and its memory for this client, instead of its previous client. Returns false without memory. */
 bool quota_join(struct connection *connection, const char *client, enum quota_holder holder);
+
 /* Count a new connection of the monitor port, whose memory is not a part of the clients' pool. */
 void quota_join_monitor(struct connection *connection);
+
 /* Call this before a closed connection is freed. */
 void quota_leave(struct connection *connection);
+
 /* The name for the client's commands; NULL = the client has only an address. */
 const char *quota_name(const struct quota *quota);
 
 /* How much a client may use; UINT64_MAX = only the node's own limit applies. */
 uint64_t quota_limit(const struct api *api, enum quota_kind kind);
+
 /* The limit that forbids another command or query of this size for the connection's client, or QUOTA_NONE. */
 enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes);
+
 /* Whether the client's streams must wait. They leave an eighth of the quota to unary calls, which cannot wait.
- * Z6: while other clients ask, the streams get a quarter of the commands. */
+ * While other clients make unary requests, streams get only a quarter of the command quota (Z6). */
 bool quota_holds_streams(const struct connection *connection);
-/* Z6: note that the client has made a unary command or query. */
+
+/* Record a unary command or query, so that other clients' streams yield (Z6). */
 void quota_note_request(const struct connection *connection);
-/* Count a refusal, and return a sentence that names the client and the limit. */
+
+/* Count a rejection, and return a message that names the client and the limit. */
 struct quota_text quota_refusal(const struct connection *connection, enum quota_kind kind);
 
-/* How near a client is to its nearest limit, which is the node's limit if there are no quotas. */
+/* A client's usage of the limit that it is closest to. Without quotas, the node's limits apply. */
 struct quota_use {
     const struct quota *quota;
     const char *limit; /* "connections"; "" = the client is below 1 % of every limit */
     uint32_t percent;
 };
+
 /* Find the clients with the highest percentages, and among equals those with the most connections. Returns their number.
  * Visits every client, so call this only when an operator asks. */
 size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t capacity);
 
 /* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */
 void quota_enqueue(struct connection *connection, enum connection_queue queue);
+
 /* The dirty connection to serve next; NULL = there is none. Call quota_charge() afterwards.
  * Source: deficit round robin (Shreedhar and Varghese, SIGCOMM 1995). */
 struct connection *quotas_next(struct quotas *quotas);
+
 /* Count the time that was spent on a connection of this quota. */
 void quota_charge(struct quotas *quotas, struct quota *quota, int64_t spent_ns);
+
 /* Whether any connection is dirty. */
 bool quotas_are_due(const struct quotas *quotas);
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.h - the state of the API server, with a part for each layer, and of its connections. Thread: loop. */
+/* state.h - the state of the API server and its connections, shared by all layers. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_API_PORT_STATE_H
 #define LOCKSTEP_SERVER_API_PORT_STATE_H
 
@@ -28,7 +28,7 @@ enum {
     API_DEADLINE_DEFAULT_MS = 10000, /* for a unary call without a deadline */
     /* Longer deadlines of unary calls are capped at this, so that waiting calls do not fill the node. */
     API_DEADLINE_MAX_MS = 600000,
-    /* Size of the table of deadlines: a deadline within this many ticks is looked at once, when due. */
+    /* Size of the timing wheel for deadlines. A deadline within this many ticks is visited only when due. */
     API_TICKS_AHEAD_MAX = 16384,
     API_WATCHERS_MAX = 16384,
     API_CALLS_MAX = 1024,               /* open calls per connection */
@@ -44,10 +44,10 @@ enum {
     API_HTTP_IN_BYTES_MAX = 65536, /* input that waits */
     /* memory for decoding a message of a rarely used method */
     API_UNPACK_BYTES_MAX = 65536,
-    API_COUNTED_METHODS_MAX = 2 * LOCKSTEP_METHODS_MAX, /* of all versions of the machine since the node's start */
+    API_COUNTED_METHODS_MAX = 2 * LOCKSTEP_METHODS_MAX, /* across all state machine versions since startup */
 };
 
-static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "those of all unary calls");
+static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "every unary deadline fits the timing wheel");
 
 #define API_TICK_NS ((uint64_t)API_TICK_MS * API_MS)
 
@@ -80,7 +80,7 @@ struct port {
 struct http_output {
     uint8_t *bytes; /* memory of the pool; NULL: no answer waits */
     size_t first, end;
-    struct buffer rest; /* follows those bytes; `bytes` is larger by this much, so that the client's quota counts it */
+    struct buffer rest; /* sent after `bytes`, which is over-allocated to charge this to the quota */
 };
 
 /* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
@@ -92,20 +92,22 @@ struct connection {
     struct quota *quota;         /* of the connection's client */
     enum connection_queue queue;
     TAILQ_ENTRY(connection) quota_link, idle_link, monitor_link;
+
     enum connection_kind kind;
     bool writing;     /* libuv is still writing; the next write waits */
     bool last_answer; /* close the connection when everything is written */
     bool half_closed; /* HTTP/1.1: the client sends no more; close when all its requests are answered */
-    bool lingers;     /* HTTP/1.1: a refused body may still come, so the client closes first */
-    bool has_called;  /* HTTP/1.1: a request was a call, so the connection may be idle like one of gRPC */
+    bool lingers;     /* HTTP/1.1: a rejected body may still arrive, so let the client close first */
+    bool has_called;  /* HTTP/1.1: has made a call, and so gets gRPC's idle timeout */
     bool unread;      /* input waits in the socket until the connection is flushed */
     bool paused;      /* reading is paused, because `in` holds enough or because of `unread` */
     bool drained;     /* GOAWAY was sent */
     bool closing;     /* uv_close() was called */
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
-    bool has_read_backup;
-    bool said_goodbye;           /* TLS: nothing more may be sent */
+    bool has_read_backup; /* only the first backup request is audited */
+    bool said_goodbye;    /* TLS: close_notify is queued, and nothing may follow */
+
     char address[64];            /* the client's HOST:PORT; on the Unix socket, its user and process */
     char host[INET6_ADDRSTRLEN]; /* names a client without a certificate */
     struct in6_addr network;     /* tcp_network_of() the host */
@@ -113,19 +115,23 @@ struct connection {
     struct admission_state pass;
     struct unidentified unidentified;
     struct backlog backlog;
+
     struct grpc_conn *grpc;
     struct http1_reader http_reader;
     struct http_output http;
     struct http_call *http_call; /* the HTTP/1.1 request that is a call, until its answer is complete; or NULL */
     struct call *running_call;   /* its call, until that ends */
-    uint64_t awaited_ns;         /* since when an HTTP/1.1 request waits for the machine; 0: none waits */
-    uint8_t *in;                 /* input that was read and not handled yet; memory of the pool */
+    uint64_t awaited_ns;         /* since when an HTTP/1.1 request waits for the state machine; 0: none */
+
+    uint8_t *in; /* input that was read and not handled yet; memory of the pool */
     size_t in_first, in_end, in_capacity;
     struct pool_budget budget;  /* memory of input, writes, calls and batches */
     struct pool_budget held;    /* memory of messages that wait to be proposed */
     struct pool_budget answers; /* memory of the streams' answers */
+
     /* Commands and queries of this connection in the node, including those of ended calls. */
     uint32_t asked, asked_queries;
+
     uv_write_t write;
     uint8_t *write_bytes; /* the bytes that libuv is writing */
     uint64_t active_ns;   /* last complete HTTP/1.1 request; for gRPC, its start or the last time a call was open */
@@ -145,40 +151,39 @@ struct watchers {
     /* By history_cursor.commands, in the order of their next timed visits. */
     TAILQ_HEAD(watcher_queue, watcher) queues[2];
     uint32_t count;
-    uint64_t tick_ns; /* the time of the last tick; so the bookmarks of a connection leave in one write */
+    uint64_t tick_ns; /* time of the last tick, to batch a connection's bookmarks into one write */
     uint64_t epoch;   /* rises when every watcher needs a visit */
     bool is_current;  /* the node's view in the previous iteration */
 };
 
-/* The calls of the machine's service. */
+/* Calls to the state machine's own services. */
 struct service_calls {
-    struct call_queue ready, delayed; /* go on in this iteration; after the next tick */
+    struct call_queue ready, delayed; /* to resume in this iteration; after the next tick */
     struct buffer query, status;      /* scratch memory for a step */
 };
 
 /* The calls of proto/api/methods.h, and of Entities.Watch. */
 struct method_calls {
-    struct call_queue ready, delayed; /* ask as soon as they may; after the next tick */
+    struct call_queue ready, delayed; /* to resume as soon as possible; after the next tick */
     uint32_t count, waiting;          /* without the watches; those that wait for a reply or a job */
     uint32_t asking;                  /* waiting calls whose request is in the node */
-    uint32_t take_turn;
-    uint64_t
-        outage_ns[SHARDS_MAX]; /* when the nth shard last failed a Take; Take then leaves that shard out for a while */
+    uint32_t take_turn;               /* rotates the shard at which a Take begins */
+    uint64_t outage_ns[SHARDS_MAX];   /* when each shard last failed a Take, to skip that shard for a while */
     struct buffer scratch;
 };
 
 LIST_HEAD(call_list, call);
 
-/* What the port needs from the layers above it. */
+/* Callbacks from the port to the higher layers. */
 struct port_owner {
     const struct grpc_conn_ops *grpc; /* their owner is the connection */
-    /* Go on with the HTTP call, or read on in the present request. Returns the number of bytes that were used. */
+    /* Continue the HTTP call, or parse more of the current request. Returns the number of bytes consumed. */
     size_t (*http_advance)(struct connection *connection, const uint8_t *bytes, size_t n, bool has_request);
     size_t (*http_send)(struct connection *connection, uint8_t *to, size_t capacity);
     bool (*http_has_output)(const struct connection *connection);
     void (*http_close)(struct connection *connection);
-    void (*call_review)(struct call *call, void *unused); /* F5: [access] has changed */
-    void (*call_dismiss)(struct call *call, void *why);   /* F5: the certificate is no longer valid */
+    void (*call_review)(struct call *call, void *unused); /* [access] has changed (F5) */
+    void (*call_dismiss)(struct call *call, void *why);   /* the certificate is no longer valid (F5) */
     void (*closed)(struct api *api);                      /* the last handle is closed */
 };
 
@@ -187,12 +192,15 @@ struct api {
     const struct port_owner *owner;
     struct port ports[PORTS];
     uv_timer_t tick;
+
     /* Open libuv handles of the API server and its connections; closing the last handle frees the API server. */
     unsigned handles;
     bool stopping, closing;
     uv_idle_t busy;    /* active while work is left for the next iteration, so that the loop does not sleep */
     uint64_t begun_ns; /* when this iteration's reading or writing began; 0: not yet */
     struct node *node; /* NULL before api_attach() */
+
+    /* The port layer. */
     struct pool pool;
     struct backlogs backlogs;
     struct quotas quotas;
@@ -200,37 +208,45 @@ struct api {
     struct admission admission;
     struct audit audit;
     LIST_HEAD(, connection) connections, closed;
-    uint32_t connection_count;                   /* of clients, without unidentified connections and the monitor port */
-    TAILQ_HEAD(, connection) monitors;           /* the connections of the monitor port, the oldest first */
-    struct call_list calls[API_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
+    uint32_t connection_count;         /* of clients, without unidentified connections and the monitor port */
+    TAILQ_HEAD(, connection) monitors; /* the connections of the monitor port, the oldest first */
+
+    /* The calls layer. */
+    struct call_list calls[API_TICKS_AHEAD_MAX]; /* timing wheel of the calls with a deadline */
     uint64_t ticked;                             /* the last tick that was checked */
     uint32_t call_count;
     struct work *works;
     uint32_t work_free, work_count;
-    uint32_t works_used;       /* the free list ends here, and the later works are not touched yet */
-    uint32_t works_waiting;    /* works whose call is still open */
+    uint32_t works_used;    /* the free list ends here, and the later works are not touched yet */
+    uint32_t works_waiting; /* works whose call is still open */
+
+    /* The handlers. */
     struct call_queue waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;
     struct service_calls service_calls;
     struct method_calls methods;
     LIST_HEAD(, forwarder) forwarders;
-    struct shard_answer *shard_answers; /* for the page; NULL until a page has asked */
+    struct shard_answer *shard_answers; /* for the dashboard; NULL until first requested */
     struct buffer http_call_text;       /* scratch memory of http_entities.c */
     struct json_thread *json[2];        /* for small jobs, and for large jobs; NULL before the first such job */
-    struct call_queue watches;          /* of health */
+    struct call_queue watches;          /* calls of Health.Watch */
     uint8_t health[3];                  /* the last status sent to watchers, by service */
-    uint64_t health_table_hash;         /* of the machine's service at that time */
+    uint64_t health_table_hash;         /* hash of the service table at that time */
     bool changed;                       /* the node's status may have changed: tell the watchers at the next flush */
+
     uint64_t scanned_ns;
     size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */
-    uint64_t support_next_ns; /* Support is refused before this time */
-    char code_line[256];      /* U8: the last log line about a request to run code, and the request's ticket */
+    uint64_t support_next_ns; /* rate limit: Support is rejected before this time */
+    char code_line[256];      /* the last logged deployment request (U8), and its ticket */
     uint64_t code_ticket;
+
     struct arena unpack;
     struct api_counters counters;
     struct method_counts *method_counts[API_COUNTED_METHODS_MAX]; /* a hash table; NULL: the slot is free */
     struct node_status status;                                    /* scratch memory, because the struct is large */
+
+    /* I/O buffers shared by all connections. Their contents are valid only while one connection is being served. */
     uint8_t in[API_IN_BYTES];
     uint8_t out[API_OUT_BYTES];
     uint8_t decrypted[API_IN_BYTES + TLS_RECORD_BYTES];
