@@ -349,7 +349,7 @@ class FaultyCommands(SharedFaulty):
         self.wait(lambda: "machine: the last word\n" in node.output.read_text())
 
     def test_a_query_that_the_machine_does_not_answer_is_named_so(self):
-        self.assertIn("the machine does not answer this query", self.lockstep("query", "minus", code=5))
+        self.assertIn("the state machine does not answer this query", self.lockstep("query", "minus", code=5))
 
     def test_every_kind_of_fault_costs_one_error(self):
         for command, reason in (
@@ -826,7 +826,7 @@ class OtherComputers(BankCase):
         self.refuse_a_transfer()
         follower = self.nodes.followers(leader)[0]
         for verb in ("store", "try", "upgrade"):
-            self.assertIn("takes no code in plain text", self.lockstep("machine", verb, self.second, code=5))
+            self.assertIn("does not accept code over plaintext", self.lockstep("machine", verb, self.second, code=5))
         upgrade = {"prefix": leader.prefix, "to": follower.client_endpoint}
         self.assertIn("lockstep machine store", self.lockstep("machine", "upgrade", self.second, code=5, **upgrade))
         tried = self.json("machine", "try", self.second, prefix=follower.prefix, to=leader.client_endpoint)
@@ -849,7 +849,7 @@ class OtherComputers(BankCase):
         leader = self.nodes.start_steady()
         follower = self.nodes.followers(leader)[0]
         self.refuse_a_transfer()
-        self.assertIn("takes no code in plain text", self.lockstep("machine", "upgrade", self.second, code=5))
+        self.assertIn("does not accept code over plaintext", self.lockstep("machine", "upgrade", self.second, code=5))
         for verb in ("store", "try", "upgrade"):
             self.assertIn('"deploy"', self.lockstep("machine", verb, self.second, *operator.flags(), code=5))
         self.assertIn('"operate"', self.lockstep("cluster", "finalize-upgrade", *builder.flags(), code=5))

@@ -41,8 +41,9 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
                                           .members = PB_ITEMS(members, 0),
                                           .tls = api->options.tls != NULL,
                                           .shards = node_shards(api->node)};
+
     for (unsigned peer = 0; peer < options->member_count; peer++) {
-        if (options->members[peer].name[0] == 0) continue;
+        if (options->members[peer].name[0] == 0) continue; /* the slot is unused */
         struct pb_member *member = &members[response.members.count++];
         *member = (struct pb_member){
             .name = word_of(options->members[peer].name),
@@ -55,11 +56,12 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
         response.leader = member->name;
         response.leader_client = member->client;
     }
+
     buffer_clear(to);
     return pb_append(to, &response);
 }
 
-/* K4: an ordinary client does not learn the peer addresses. */
+/* Ordinary clients may call Locate, so the response omits the peer addresses (K4). */
 static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes, (void)n; /* LocateRequest has no fields */
@@ -82,6 +84,7 @@ static void ping_message(struct call *call, const uint8_t *bytes, size_t n)
     struct api *api = call_api(call);
     node_status_read(api->node, &api->status);
 
+    /* A failed ping makes the client try another node, which may have better luck reaching the other shards (SV26). */
     bool is_serving = node_is_serving(api->node, &api->status);
     if (node_shards(api->node) != 0) connection_visit_calls(call->connection, ping_check_call, &is_serving);
 
@@ -97,24 +100,28 @@ static void init_cluster_message(struct call *call, const uint8_t *bytes, size_t
     const Lockstep__V1__InitClusterRequest *request =
         call_request(call, &lockstep__v1__init_cluster_request__descriptor, bytes, n);
     if (request == NULL) return;
+
     int rc = node_cluster_init(node, request->at_once ? NODE_INIT_AT_ONCE : NODE_INIT_ORDERED);
     if (rc == LOCKSTEP_EEXIST) {
         call_finish(call, GRPC_FAILED_PRECONDITION,
-                    "nothing was changed: the cluster exists, and this node is no member; `lockstep status` shows how "
-                    "to admit it");
+                    "nothing was changed: the cluster exists, and this node is not a member; `lockstep status` shows "
+                    "how to admit it");
         return;
     }
+
+    /* Until the cluster is bootstrapped, report the progress. The client polls. */
     Lockstep__V1__InitClusterResponse response = LOCKSTEP__V1__INIT_CLUSTER_RESPONSE__INIT;
     response.cluster = response_text(node_options_of(node)->cluster);
     if (rc == 0)
         response.cluster_id = node_cluster_id(node);
     else
         response.text = response_text(node_overview(node)->headline);
+
     call->audit.will_repeat = rc != 0;
     call_respond(call, &response.base);
 }
 
-/* named  the request named a target */
+/* `named` says whether the request specified a target. */
 static void transfer_fail(struct call *call, int error, bool named)
 {
     if (error == LOCKSTEP_ENOTFOUND)
@@ -122,7 +129,7 @@ static void transfer_fail(struct call *call, int error, bool named)
                     named ? "no other voter has this name; `lockstep status` shows the names"
                           : "there is no other voter; `lockstep member add` adds one");
     else if (error == LOCKSTEP_EEXIST)
-        call_finish(call, GRPC_ALREADY_EXISTS, "this member leads already");
+        call_finish(call, GRPC_ALREADY_EXISTS, "this member is already the leader");
     else if (error == LOCKSTEP_ETIMEDOUT)
         call_finish(call, GRPC_ABORTED, "the target did not take over in time; is it up, and caught up?");
     else if (error == LOCKSTEP_EUNAVAILABLE)
@@ -139,6 +146,7 @@ static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
     const Lockstep__V1__TransferLeaderRequest *request =
         call_request(call, &lockstep__v1__transfer_leader_request__descriptor, bytes, n);
     if (request == NULL) return;
+
     uint32_t work = work_take(api, WORK_COMMAND, call);
     int rc = work != WORK_NONE ? node_transfer(api->node, request->target, work) : LOCKSTEP_EFULL;
     if (!work_await(call, work, rc)) transfer_fail(call, rc, request->target[0] != 0);
@@ -150,9 +158,11 @@ void transfer_answered(struct call *call, int error)
         transfer_fail(call, error, true);
         return;
     }
+
     struct api *api = call->connection->api;
     const struct node_options *options = node_options_of(api->node);
     Lockstep__V1__TransferLeaderResponse response = LOCKSTEP__V1__TRANSFER_LEADER_RESPONSE__INIT;
+
     node_status_read(api->node, &api->status);
     unsigned leader = api->status.leader_peer;
     if (leader < RAFT_MEMBERS_MAX) response.leader = response_text(options->members[leader].name);
@@ -160,7 +170,7 @@ void transfer_answered(struct call *call, int error)
     call_respond(call, &response.base);
 }
 
-/* Log time has gone back also if the tick was skipped. */
+/* Log time is rewound even if the state machine skips the tick. */
 static void rewind_answered(struct call *call, const struct reply *outcome)
 {
     Lockstep__V1__RewindTimeResponse response = LOCKSTEP__V1__REWIND_TIME_RESPONSE__INIT;
@@ -177,10 +187,13 @@ static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
     const Lockstep__V1__RewindTimeRequest *request =
         call_request(call, &lockstep__v1__rewind_time_request__descriptor, bytes, n);
     if (request == NULL) return;
+
+    /* The cluster name serves as confirmation. */
     if (strcmp(request->cluster, node_options_of(api->node)->cluster) != 0) {
         call_finish(call, GRPC_FAILED_PRECONDITION, "nothing was changed: the cluster has another name");
         return;
     }
+
     const struct node_command tick = {.kind = COMMAND_TICK, .rewinds = true};
     uint32_t work = work_take(api, WORK_COMMAND, call);
     int rc = work != WORK_NONE ? node_propose(api->node, &tick, false, work) : LOCKSTEP_EFULL;

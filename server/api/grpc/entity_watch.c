@@ -4,10 +4,10 @@
  *   Show ─> for one entity, its present state ─> events, from this node's watcher or from a watch of forward.h
  *     ^───────────── the entity has moved ─────────┘
  *
- * A bookmark has a place CLUSTER_ID-POSITION-NUMBER for each shard, with commas. One entity needs only the place at its shard. Its
- * epoch is added to the id, because the entity may have been elsewhere in between. An x before the place says that the
- * entity does not exist there, so a move of its bucket is no news.
- * Rule, worded in README.md: SV19 state-then-changes. */
+ * A bookmark is a comma-separated list with one place, CLUSTER_ID-POSITION-NUMBER, per shard. A watch on a single entity
+ * needs only the place on the entity's shard. There, the bucket's epoch is added to the cluster id, so that the bookmark
+ * no longer matches if the entity has moved away and back. A leading x means that the client already knows that the
+ * entity does not exist, so a move need not report that again. See SV19 in ../README.md. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -18,21 +18,30 @@
 enum { PLACE_TEXT_BYTES = 16 + 1 + 20 + 1 + 10 + 1, SHOW_DEADLINE_MS = 3000, BOOKMARK_MS = 900 };
 
 struct entity_watch {
-    struct address address; /* the key of a type's watch is empty */
-    bool has_key, is_absent;
-    enum entity_watch_state { WATCH_SHOWING, WATCH_FOLLOWING, WATCH_BLOCKED, WATCH_ENDING } state;
-    uint64_t epoch, told_ns;
+    struct address address; /* the key is empty when watching a whole type */
+    bool has_key;
+    bool is_absent; /* the client was last told that the entity does not exist */
+    enum entity_watch_state {
+        WATCH_SHOWING,   /* querying the current state */
+        WATCH_FOLLOWING, /* streaming events */
+        WATCH_BLOCKED,   /* the client is not reading, so the upstream watch is closed */
+        WATCH_ENDING,    /* the upstream watch has failed */
+    } state;
+    uint64_t epoch;   /* of the entity's bucket */
+    uint64_t told_ns; /* time of the last response */
+
     struct forwarder *forwarder;
     struct forward *forward;
     struct lockstep_watch *upstream;
-    bool has_all_places;            /* otherwise the places of a watch from now on are still coming */
+    bool has_all_places;            /* false until every shard has reported a starting position */
     struct lockstep_result failure; /* of the upstream watch */
     char failure_text[LOCKSTEP_TEXT_BYTES_MAX];
     uint32_t place_count;
     struct lockstep_bookmark *places; /* memory of the pool */
 };
 
-/* Let entity_watch_advance() go on. A watch of the C client cannot be closed in its own callback. */
+/* Change the state, and leave the rest to entity_watch_advance(): a C client watch cannot be closed from its own
+ * callback. */
 static void entity_watch_change(struct call *call, enum entity_watch_state state)
 {
     call->entity_watch->state = state;
@@ -41,12 +50,13 @@ static void entity_watch_change(struct call *call, enum entity_watch_state state
 
 /* --- bookmarks --- */
 
-/* false = there is no memory. */
+/* Update one shard's place in the bookmark. Returns false if out of memory. */
 static bool entity_watch_note(struct call *call, struct lockstep_bookmark place)
 {
     struct entity_watch *watch = call->entity_watch;
     uint32_t i = 0;
     while (i < watch->place_count && !watch->has_key && watch->places[i].cluster_id != place.cluster_id) i++;
+
     if (i == watch->place_count) {
         struct lockstep_bookmark *places =
             i < SHARDS_MAX ? pool_resize(&call->connection->budget, watch->places, (i + 1) * sizeof place) : NULL;
@@ -54,41 +64,58 @@ static bool entity_watch_note(struct call *call, struct lockstep_bookmark place)
         watch->places = places;
         watch->place_count++;
     }
+
     watch->places[i] = place;
     return true;
+}
+
+/* Parse CLUSTER_ID-POSITION-NUMBER. */
+static bool entity_watch_parse_place(struct word text, struct lockstep_bookmark *place)
+{
+    const struct word id = word_split(&text, '-');
+    const struct word position = word_split(&text, '-');
+    const struct word number = text;
+    *place =
+        (struct lockstep_bookmark){.position = word_to_number(position), .number = (uint32_t)word_to_number(number)};
+
+    if (id.bytes != 16 || !text_parse_hex(id.text, id.bytes, (uint8_t *)&place->cluster_id)) return false;
+    place->cluster_id = __builtin_bswap64(place->cluster_id);
+    if (place->cluster_id == 0 || place->position == 0) return false;
+
+    /* word_to_number() also returns 0 for malformed text, and the number must fit 32 bits. */
+    return word_is(number, "0") || (place->number != 0 && place->number == word_to_number(number));
 }
 
 static bool entity_watch_read_bookmark(struct call *call, struct word text)
 {
     if (text.bytes > SHARDS_MAX * PLACE_TEXT_BYTES) return false;
     call->entity_watch->is_absent = call->entity_watch->has_key && text.bytes > 1 && word_take(&text, "x");
+
     while (text.bytes > 0) {
-        struct word number = word_split(&text, ','), id = word_split(&number, '-'), position = word_split(&number, '-');
-        struct lockstep_bookmark place = {.position = word_to_number(position),
-                                          .number = (uint32_t)word_to_number(number)};
-        if (id.bytes != 16 || !text_parse_hex(id.text, id.bytes, (uint8_t *)&place.cluster_id)) return false;
-        place.cluster_id = __builtin_bswap64(place.cluster_id);
-        if (place.cluster_id == 0 || place.position == 0 ||
-            (!word_is(number, "0") && (place.number == 0 || place.number != word_to_number(number))) ||
-            !entity_watch_note(call, place))
-            return false;
+        struct lockstep_bookmark place;
+        if (!entity_watch_parse_place(word_split(&text, ','), &place)) return false;
+        if (!entity_watch_note(call, place)) return false;
     }
     return true;
 }
 
-/* Send a response with the present bookmark. false = there is no memory. */
+/* Send a response with the current bookmark. Returns false if out of memory. */
 static bool entity_watch_send(struct call *call, struct pb_watch_entities_response response)
 {
     struct entity_watch *watch = call->entity_watch;
     char bookmark[SHARDS_MAX * PLACE_TEXT_BYTES], *end = bookmark;
+
     if (watch->has_key && (response.absent || response.entity.address.bytes > 0))
         watch->is_absent = response.absent || response.entity.ended;
+
     if (watch->is_absent) *end++ = 'x';
-    for (const struct lockstep_bookmark *place = watch->places;
-         place != NULL && place < watch->places + watch->place_count; place++)
-        end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, place > watch->places ? "," : "",
-                       place->cluster_id + watch->epoch, place->position, place->number);
+    for (uint32_t i = 0; i < watch->place_count; i++) {
+        const struct lockstep_bookmark *place = &watch->places[i];
+        end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, i > 0 ? "," : "", place->cluster_id + watch->epoch,
+                       place->position, place->number);
+    }
     response.bookmark = word_between(bookmark, end);
+
     struct buffer *bytes = &call_api(call)->methods.scratch;
     buffer_clear(bytes);
     watch->told_ns = api_now_ns(call_api(call));
@@ -100,11 +127,25 @@ static bool entity_watch_send_event(struct call *call, struct lockstep_bookmark 
     struct pb_watch_entities_response response = {0};
     (void)pb_read(data, &response.entity);
     response.entity.address = name;
+
+    /* The bookmark points to the next event, so that resuming does not repeat this one. */
     at.number++;
     return entity_watch_note(call, at) && entity_watch_send(call, response);
 }
 
 /* --- events of this node --- */
+
+/* Whether this node's events are no longer sufficient, so that the watch must restart. */
+static bool entity_watch_needs_other_shards(const struct call *call, const struct pb_watch_response *response)
+{
+    const struct entity_watch *watch = call->entity_watch;
+    if (response->shards == 0) return false;
+    if (!watch->has_key) return true; /* a type is spread over all shards */
+
+    /* Follow a moved entity only after all local events have been sent. */
+    if (response->events.count > 0) return false;
+    return node_bucket_served_epoch(call_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1;
+}
 
 static int entity_watch_take_response(struct call *call, const struct pb_watch_response *response)
 {
@@ -113,21 +154,19 @@ static int entity_watch_take_response(struct call *call, const struct pb_watch_r
     const struct pb_event *events = response->events.items;
     bool is_sent = true;
     if (watch->state != WATCH_FOLLOWING || call_is_full(call)) return LOCKSTEP_EFULL;
+
     for (const struct pb_event *event = events; is_sent && event < events + response->events.count; event++)
         is_sent =
             entity_watch_send_event(call, (struct lockstep_bookmark){next->cluster_id, event->position, event->number},
                                     event->name, event->data);
-    /* A type needs all shards at once. One entity goes on at another shard when all its events of this shard are sent. */
-    if (response->shards != 0 &&
-        (!watch->has_key ||
-         (response->events.count == 0 &&
-          node_bucket_served_epoch(call_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1)))
-        entity_watch_change(call, WATCH_SHOWING);
-    if (response->events.count > 0) return is_sent ? 0 : LOCKSTEP_ENOMEM;
-    return entity_watch_note(call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
-                   entity_watch_send(call, (struct pb_watch_entities_response){0})
-               ? 0
-               : LOCKSTEP_ENOMEM;
+
+    if (entity_watch_needs_other_shards(call, response)) entity_watch_change(call, WATCH_SHOWING);
+
+    /* Without events, still pass on the bookmark, which shows the client that the watch is alive (W6). */
+    if (response->events.count == 0)
+        is_sent = entity_watch_note(call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
+                  entity_watch_send(call, (struct pb_watch_entities_response){0});
+    return is_sent ? 0 : LOCKSTEP_ENOMEM;
 }
 
 /* --- events of other shards --- */
@@ -139,7 +178,8 @@ static void entity_watch_upstream_ended(void *context, const struct lockstep_res
     watch->failure =
         (struct lockstep_result){.error = result->error, .fate = LOCKSTEP_NOT_APPENDED, .text = watch->failure_text};
     snprintf(watch->failure_text, sizeof watch->failure_text, "%s", result->text);
-    /* One entity may have left the silent shard. If it has not, Show ends the call. */
+
+    /* The entity may have moved off the unresponsive shard, so look again. Otherwise Show fails, and ends the call. */
     const bool is_silent = result->error != LOCKSTEP_EFULL && !forward_error_is_final(result->error, true);
     entity_watch_change(call, watch->has_key && is_silent ? WATCH_SHOWING : WATCH_ENDING);
 }
@@ -153,7 +193,8 @@ static void entity_watch_check_output(struct call *call, bool is_sent)
         entity_watch_change(call, WATCH_BLOCKED);
 }
 
-/* Until every shard has a place, a bookmark would lack one. The watch begins only then, so earlier events are left out. */
+/* A watch begins only when every shard has a place. Earlier events are dropped, because their bookmarks would be
+ * incomplete. */
 static void entity_watch_upstream_event(void *context, const struct lockstep_event *event)
 {
     struct call *call = context;
@@ -170,13 +211,21 @@ static void entity_watch_upstream_progress(void *context, const struct lockstep_
     const struct shard_map *map = client_refresh_map(forwarder_root(watch->forwarder));
     uint32_t shards = 0;
     if (watch->state != WATCH_FOLLOWING) return;
+
+    /* Removed shards count too, because they also have a place in the bookmark (SH15). */
     bool is_noted = entity_watch_note(call, *next);
     for (uint32_t number = 1; map != NULL && number <= map->last; number++)
-        shards += map->shards[number].status != SHARD_STATUS_UNKNOWN; /* SH15: a removed shard has a place, too */
+        if (map->shards[number].status != SHARD_STATUS_UNKNOWN) shards++;
     watch->has_all_places |= watch->place_count >= shards;
-    if (!is_noted ||
-        (watch->has_all_places && api_now_ns(call_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2))
-        entity_watch_check_output(call, is_noted && entity_watch_send(call, (struct pb_watch_entities_response){0}));
+
+    /* Every shard reports progress, so limit how often bookmarks go to the client. */
+    const bool is_due = api_now_ns(call_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2;
+    if (!is_noted)
+        entity_watch_check_output(call, false);
+    else if (watch->has_all_places && is_due)
+        entity_watch_check_output(call, entity_watch_send(call, (struct pb_watch_entities_response){0}));
+
+    /* A newer epoch means that the entity's bucket has moved. */
     if (watch->state == WATCH_FOLLOWING && watch->has_key && map != NULL &&
         map->owners[address_bucket(&watch->address)].epoch > watch->epoch)
         entity_watch_change(call, WATCH_SHOWING);
@@ -184,11 +233,14 @@ static void entity_watch_upstream_progress(void *context, const struct lockstep_
 
 /* --- steps --- */
 
+/* Returns false if the call has ended. */
 static bool entity_watch_hold_forwarder(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
     char why[API_ERROR_TEXT_BYTES_MAX];
-    if (watch->forwarder == NULL && (watch->forwarder = forwarder_hold(call, true, why)) == NULL) {
+
+    if (watch->forwarder == NULL) watch->forwarder = forwarder_hold(call, true, why);
+    if (watch->forwarder == NULL) {
         call_finish(call, GRPC_UNAVAILABLE, why);
         return false;
     }
@@ -201,12 +253,27 @@ static struct history_cursor entity_watch_cursor(const struct entity_watch *watc
                                    .prefix = {(const uint8_t *)watch->address.text, watch->address.bytes}};
 }
 
+/* The C client for the shard with this cluster id, or NULL. */
+static struct lockstep_client *entity_watch_find_shard(struct lockstep_client *root, const struct shard_map *map,
+                                                       uint64_t cluster_id)
+{
+    for (uint32_t nth = 0;; nth++) {
+        uint32_t number;
+        struct lockstep_client *client = lockstep_client_shard(root, nth, &number);
+        if (client == NULL) return NULL;
+        if (map != NULL && map->shards[number].cluster_id == cluster_id) return client;
+    }
+}
+
+/* Start streaming events from the bookmark. */
 static void entity_watch_follow(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
     const struct node *node = call_api(call)->node;
     struct history_cursor cursor = entity_watch_cursor(watch);
     watch->has_all_places = watch->place_count > 0;
+
+    /* Without sharding, or for an entity on this shard, the local history has all the events. */
     if (watch->place_count > 0 &&
         (node_shards(node) == 0 || (watch->has_key && watch->places->cluster_id == node_cluster_id(node)))) {
         cursor.position = watch->places->position;
@@ -214,12 +281,13 @@ static void entity_watch_follow(struct call *call)
         watcher_begin(call, cursor, watch->places->cluster_id, entity_watch_take_response);
         return;
     }
+
+    /* For a type, the C client merges the events of all shards. A single entity needs only one shard. */
     if (!entity_watch_hold_forwarder(call)) return;
-    struct lockstep_client *root = forwarder_client(watch->forwarder), *client = root;
-    const struct shard_map *map = client_refresh_map(root);
-    for (uint32_t nth = 0, number; watch->has_key && (client = lockstep_client_shard(root, nth, &number)) != NULL;
-         nth++)
-        if (map != NULL && map->shards[number].cluster_id == watch->places->cluster_id) break;
+    struct lockstep_client *client = forwarder_client(watch->forwarder);
+    const struct shard_map *map = client_refresh_map(client);
+    if (watch->has_key) client = entity_watch_find_shard(client, map, watch->places->cluster_id);
+
     const struct lockstep_watch_options options = {.size = sizeof options,
                                                    .deadline_ms = watch->has_key ? SHOW_DEADLINE_MS : 0,
                                                    .prefix = cursor.prefix.bytes,
@@ -233,13 +301,14 @@ static void entity_watch_follow(struct call *call)
                                                        watch->has_key ? *watch->places : (struct lockstep_bookmark){0},
                                                    .starts = watch->places,
                                                    .start_count = watch->has_key ? 0 : watch->place_count};
+
     if (client == NULL || lockstep_watch_open(client, &options, &watch->upstream) != 0)
         call_finish(call, GRPC_UNAVAILABLE, "this node cannot watch the other shards now; try again");
     else if (watch->has_key)
         watch_end_in_silence(watch->upstream);
 }
 
-/* cluster_id  of the shard that has answered */
+/* Handle the answer to Show, which came from the shard with `cluster_id`. */
 static void entity_watch_shown(struct call *call, const struct reply *answer, uint64_t cluster_id)
 {
     struct entity_watch *watch = call->entity_watch;
@@ -249,19 +318,26 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
         call_refuse_as_machine(call, answer);
         return;
     }
+
+    /* Resume from the bookmark only if the entity is still on the same shard, in the same epoch. */
     const uint64_t marked_id = watch->place_count > 0 ? watch->places->cluster_id + watch->epoch : 0;
     const bool has_moved = watch->has_key && is_shard && marked_id != cluster_id + shown.epoch;
     const bool begins = watch->place_count == 0 || has_moved;
     bool is_sent = true;
     call->retry = (struct retry){0};
+
+    /* A client's bookmark has the epoch folded into the id. Separate the two again. */
     if (watch->has_key && is_shard) watch->epoch = shown.epoch;
     if (!begins && watch->has_key && is_shard) watch->places->cluster_id = cluster_id;
+
+    /* Send the current state, and watch from the next position, so that no change is missed or repeated (SV19). */
     if (begins && (watch->has_key || !is_shard))
         is_sent = entity_watch_note(call, (struct lockstep_bookmark){cluster_id, shown.position + 1, 0});
     if (is_sent && begins && watch->has_key)
         is_sent = entity_watch_send(
             call, (struct pb_watch_entities_response){.entity = shown.entity,
                                                       .absent = shown.entity.address.bytes == 0 && !watch->is_absent});
+
     if (is_sent)
         entity_watch_change(call, WATCH_FOLLOWING);
     else
@@ -281,15 +357,17 @@ static void entity_watch_forwarded(struct call *call, const struct lockstep_resu
 static void entity_watch_answered(struct call *call, const struct reply *answer)
 {
     struct api *api = call_api(call);
-    const struct reply *moved = &(struct reply){.error = LOCKSTEP_EUNAVAILABLE},
-                       *failure = answer->code == LOCKSTEP_MOVED ? moved : answer;
+
+    /* After a redirect, retry: the next attempt is routed again. */
+    const struct reply moved = {.error = LOCKSTEP_EUNAVAILABLE};
+    const struct reply *failure = answer->code == LOCKSTEP_MOVED ? &moved : answer;
     if (failure->error == 0)
         entity_watch_shown(call, answer, node_cluster_id(api->node));
     else if (!retry_later(call, failure, &api->methods.delayed))
         call_fail_reply(call, failure, "the watch");
 }
 
-/* For a type, any key checks the name. */
+/* Query the entity's state. For a type, query a dummy key, which checks that the type exists. */
 static void entity_watch_show(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
@@ -297,6 +375,7 @@ static void entity_watch_show(struct call *call)
     char address[ADDRESS_BYTES + 1], bytes[ADDRESS_BYTES + 8];
     snprintf(address, sizeof address, "%s%s", watch->address.text, watch->has_key ? "" : "-");
     const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_show_request){word_of(address), true}));
+
     if (node_shards(api->node) != 0 &&
         node_bucket_served_epoch(api->node, target_of_request(KIND_SHOW, request).bucket) == 0) {
         if (!entity_watch_hold_forwarder(call)) return;
@@ -306,8 +385,10 @@ static void entity_watch_show(struct call *call)
         if (rc != 0) call_fail(call, rc, "the watch");
         return;
     }
+
     uint32_t work = work_admit(call, WORK_QUERY, request.bytes);
     if (work == WORK_NONE) return;
+
     const struct node_query query = {.kind = KIND_SHOW,
                                      .client = quota_name(call->connection->quota),
                                      .consistency = NODE_FOLLOWER,
@@ -321,9 +402,12 @@ static void entity_watch_show(struct call *call)
 static void entity_watch_advance(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
+
+    /* Every state change starts by closing the previous source of events. */
     watcher_end(call);
     lockstep_watch_close(watch->upstream);
     watch->upstream = NULL;
+
     if (watch->state == WATCH_BLOCKED && !call_is_full(call)) watch->state = WATCH_FOLLOWING;
     if (watch->state == WATCH_ENDING)
         call_fail_forwarded(call, &watch->failure);
@@ -353,24 +437,29 @@ static void entity_watch_message(struct call *call, const uint8_t *bytes, size_t
                          &call_not_appended, 1);
         return;
     }
-    struct entity_watch *watch = call->entity_watch = pool_take(&call->connection->budget, sizeof *watch);
+
+    struct entity_watch *watch = pool_take(&call->connection->budget, sizeof *watch);
+    call->entity_watch = watch;
     if (watch == NULL) {
         call_fail_quota(call, QUOTA_MEMORY);
         return;
     }
+
+    /* A type is watched by the prefix "TYPE/". */
     *watch = (struct entity_watch){.has_key = word_before(request.address, '/').bytes < request.address.bytes};
     snprintf(address, sizeof address, "%.*s%s", WORD_WHOLE(request.address), watch->has_key ? "" : "/");
     address_set(&watch->address, word_of(address));
+
     const struct history_cursor cursor = entity_watch_cursor(watch);
     int rc = call_api(call)->stopping ? LOCKSTEP_EUNAVAILABLE : admission_check_watch(call, &cursor);
     if (rc != 0)
         call_fail(call, rc, "the watch");
-    else if (call->connection->pass.works_for) /* SV18: this call would be forwarded again */
+    else if (call->connection->pass.works_for) /* a forwarded call must not be forwarded again (SV18) */
         call_finish_with(call, GRPC_PERMISSION_DENIED, "a node that works for a client must call Lockstep.Watch",
                          &call_not_appended, 1);
     else if (!entity_watch_read_bookmark(call, request.bookmark))
-        call_finish_with(call, GRPC_INVALID_ARGUMENT,
-                         "the bookmark is not that of a response; leave it out to start over", &call_not_appended, 1);
+        call_finish_with(call, GRPC_INVALID_ARGUMENT, "the bookmark is invalid; omit it to start over",
+                         &call_not_appended, 1);
     else
         entity_watch_show(call);
 }
@@ -386,6 +475,7 @@ static void entity_watch_end(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
     if (watch == NULL) return;
+
     watcher_end(call);
     lockstep_watch_close(watch->upstream);
     forward_abandon(watch->forward);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lockstep.c - Propose and Query: unary calls. Thread: loop.
- * A command is copied from the received bytes directly into the open entry; a reply from the machine's reply queue
- * directly into the bytes to send. Each `message` function makes one attempt, and retry.c repeats it (SV4). */
+/* lockstep.c - the unary RPCs Propose and Query. Thread: loop.
+ * A command is copied from the receive buffer straight into the open log entry, and a reply from the state machine's
+ * queue straight into the send buffer. Each `message` function makes one attempt; retry.c repeats it (SV4). */
 #include <stdio.h>
 
 #include "server/api/grpc/handlers.h"
@@ -18,6 +18,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail_key(call);
         return;
     }
+
     int rc = admission_check_command(call, &request);
     if (rc != 0) {
         call_fail(call, rc, "the command");
@@ -27,10 +28,14 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     call->retry.is_of_session = request.session != 0;
     if (!retry_begin(call, bytes, n)) return;
 
-    /* M13: the cluster cannot recognise a copy of such a command, so the node must find out what became of it. */
+    /* The cluster cannot deduplicate a command without a session or key. Before a retry, the node must therefore
+     * trace whether the first attempt was applied (M13). */
     const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;
+
     uint32_t work = work_admit(call, WORK_COMMAND, request.command.bytes);
     if (work == WORK_NONE) return;
+
+    /* An idempotency key is stored in the session and seq fields. */
     struct node_command command = {.session =
                                        call->key.seq != 0 ? call_key(call, request.kind).session : request.session,
                                    .seq = call->key.seq != 0 ? call->key.seq : request.seq,
@@ -44,7 +49,8 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     if (!work_await(call, work, rc)) call->method->applied(call, &(struct reply){.error = rc});
 }
 
-/* rc  of call_put(). Without the trailer, clients would take the request for too large. */
+/* End the call according to `rc`, the result of call_put(). Without the retry trailer, clients would read
+ * RESOURCE_EXHAUSTED as "request too large". */
 static void call_finish_put(struct call *call, int rc, const char *if_unread)
 {
     static const struct grpc_pair retry = {{"lockstep-retry-after-ms", 23}, {"100", 3}};
@@ -71,20 +77,23 @@ static void fail_other_cluster(struct call *call, uint64_t cluster_id)
 {
     char text[API_ERROR_TEXT_BYTES_MAX];
     snprintf(text, sizeof text,
-             "min_index is of cluster %016llx, and this is cluster %016llx: it was restored or recovered, and may lack "
-             "what was written "
-             "before; read without min_index, and use the indexes of new answers",
+             "min_index belongs to cluster %016llx, but this is cluster %016llx: it was restored or recovered, and may "
+             "lack earlier writes; read without min_index, and use the indexes of new responses",
              (unsigned long long)cluster_id, (unsigned long long)node_cluster_id(call->connection->api->node));
     call_finish(call, GRPC_NOT_FOUND, text);
 }
 
-/* SH8: an index of another shard means nothing here. A linearizable read reflects at least as much, and is redirected if need be.
- * For a bucket of this shard, another cluster id still tells of a restore. */
+/* Replace a min_index from another shard, which is meaningless here, by a linearizable read (SH8). That read is at
+ * least as fresh, and is redirected if necessary. */
 static void query_forget_other_shard(const struct node *node, struct pb_query_request *request)
 {
     if (request->min_index == 0 || node_shards(node) == 0 || request->cluster_id == node_cluster_id(node)) return;
+
+    /* If this shard owns the bucket, a different cluster id indicates a restore, which the client must be told
+     * about. */
     uint32_t bucket = target_of_request(request->kind, request->query).bucket;
     if (bucket != BUCKET_NONE && node_bucket_served_epoch(node, bucket) != 0) return;
+
     request->min_index = request->cluster_id = 0;
     if (request->consistency != CONSISTENCY_LINEARIZABLE) request->consistency = CONSISTENCY_FOLLOWER;
 }
@@ -97,6 +106,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
+
     call->may_wait &= request.kind == KIND_AWAIT_REPLY;
     int rc = admission_check_request(call, request.kind, request.query, true);
     if (rc != 0) {
@@ -107,6 +117,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 
     uint32_t work = work_admit(call, WORK_QUERY, request.query.bytes);
     if (work == WORK_NONE) return;
+
     query_forget_other_shard(api->node, &request);
     struct node_query query = {.kind = (uint16_t)request.kind,
                                .client = quota_name(call->connection->quota),
@@ -120,6 +131,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
                                .ret_place = &api->works[work].place};
     rc = node_query(api->node, &query, call->may_forward, work);
     if (work_await(call, work, rc) || retry_handles(call, &(struct reply){.error = rc})) return;
+
     if (rc == LOCKSTEP_ENOTFOUND)
         fail_other_cluster(call, request.cluster_id);
     else
@@ -136,6 +148,7 @@ static void query_resume(struct call *call)
 
 static void query_answered(struct call *call, const struct reply *answer)
 {
+    /* The query is waiting for a deferred reply, which methods.c handles. */
     if (call->method_call != NULL) {
         method_call_answered(call, answer);
         return;
@@ -143,14 +156,14 @@ static void query_answered(struct call *call, const struct reply *answer)
     if (answer->error != 0 && retry_handles(call, answer)) return;
 
     if (answer->error == LOCKSTEP_EINVAL)
-        call_finish(call, GRPC_UNIMPLEMENTED, "the machine does not answer this query; check the query's text");
+        call_finish(call, GRPC_UNIMPLEMENTED, "the state machine does not answer this query; check the query's text");
     else if (answer->error == LOCKSTEP_ETIMEDOUT)
         call_finish(call, GRPC_DEADLINE_EXCEEDED,
-                    "this node did not reach the index that was asked for in time; wait longer, or ask another node");
+                    "this node did not reach the requested index in time; wait longer, or ask another node");
     else if (answer->error == LOCKSTEP_ECLOSED)
-        call_finish(call, GRPC_ABORTED,
-                    "the leader was lost while it had this query, which may be the reason: look at its log before you "
-                    "ask again");
+        call_finish(
+            call, GRPC_ABORTED,
+            "the leader was lost while it had this query, which may be the reason: check its log before you retry");
     else if (answer->error != 0)
         call_fail_reply(call, answer, "the query");
     else if (answer->code == LOCKSTEP_PENDING && call->may_wait)

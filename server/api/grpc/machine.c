@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - ChangeMachine and DescribeMachine. Thread: loop. Used rarely: protobuf-c encodes and decodes the
- * messages. Both calls are answered at once; the client repeats ChangeMachine until the action is done.
- * U8: a machine's file is code, so the actions that name a file need the permission `deploy`. */
+/* machine.c - the RPCs ChangeMachine and DescribeMachine. Thread: loop.
+ * Both are answered immediately; the client polls ChangeMachine until the action is done. A plugin is executable
+ * code, so actions that name a file need the `deploy` permission (U8). */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,7 +35,9 @@ static void change_machine_deny(struct call *call, const struct machine_action *
     const struct node *node = connection->api->node;
     const struct node_options *options = node_options_of(node);
     char text[API_ERROR_TEXT_BYTES_MAX];
-    if (action->needs_leader && node_leader(node) != options->self) { /* the client may reach the leader's socket */
+
+    if (action->needs_leader && node_leader(node) != options->self) {
+        /* Redirect instead of denying: the client may have access to the leader's Unix socket. */
         call_fail(call, LOCKSTEP_ENOTLEADER, "the request");
     } else if (connection->tls != NULL) {
         const struct admission_denial denial = admission_deny(connection, call->path, action->permission);
@@ -43,19 +45,20 @@ static void change_machine_deny(struct call *call, const struct machine_action *
     } else {
         connection->api->counters.denied++;
         snprintf(text, sizeof text,
-                 "%s takes no code in plain text over TCP; run this command on the computer of %s, as the node's user "
+                 "%s does not accept code over plaintext TCP; run this command on the host of %s, as the node's user "
                  "or as root, or use a certificate with the permission \"deploy\"",
                  options->members[options->self].name, options->members[options->self].name);
         call_finish(call, GRPC_PERMISSION_DENIED, text);
     }
 }
 
-/* A client repeats its request until the action is done, so an attempt is logged only once. */
+/* Log a deployment once, although the client polls with the same request. */
 static void change_machine_log(struct api *api, const struct node_machine_request *request, const char *verb)
 {
     char line[sizeof api->code_line];
     snprintf(line, sizeof line, "%s asks to %s the file %s", request->client, verb, version_hex(&request->id).text);
     if (request->ticket == api->code_ticket && strcmp(line, api->code_line) == 0) return;
+
     api->code_ticket = request->ticket;
     strcpy(api->code_line, line);
     api->options.log(api->options.log_context, NODE_LOG_INFO, "api", line);
@@ -73,6 +76,9 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.differences = result->differences;
     response.failed = result->error == LOCKSTEP_EINVAL && !result->needs_confirmation;
     call->audit.will_repeat = result->error == 0 && !result->done;
+
+    /* Only errors that call for a retry elsewhere or later become a status. Other failures are fields of the
+     * response. */
     if (result->error == LOCKSTEP_ENOTLEADER || result->error == LOCKSTEP_EUNAVAILABLE)
         call_fail(call, result->error, "the request");
     else
@@ -84,12 +90,15 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
     const Lockstep__V1__ChangeMachineRequest *message =
         call_request(call, &lockstep__v1__change_machine_request__descriptor, bytes, n);
     if (message == NULL) return;
+
     const struct connection *connection = call->connection;
     size_t row = (size_t)message->action;
     if (row == 0 || row >= sizeof machine_actions / sizeof machine_actions[0]) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this build does not know the requested action");
         return;
     }
+
+    /* The required permission depends on the action, so the router could not check it. */
     const struct machine_action *action = &machine_actions[row];
     if ((admission_permissions(connection) & action->permission) == 0) {
         change_machine_deny(call, action);
@@ -99,6 +108,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
         call_finish(call, GRPC_INVALID_ARGUMENT, "sha256 must have 32 bytes");
         return;
     }
+
     struct node_machine_request request = {.action = action->action,
                                            .ticket = message->ticket,
                                            .follows = message->follow,
@@ -112,12 +122,14 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .total_bytes = message->total_bytes};
     if (action->permission == PERMISSION_DEPLOY)
         memcpy(request.id.sha256, message->sha256.data, sizeof request.id.sha256);
+
     if (connection->quota->is_named)
         snprintf(request.client, sizeof request.client, "client %s at %s", connection->quota->client,
                  connection->address);
     else
         snprintf(request.client, sizeof request.client, "%s", connection->address);
     if (action->verb != NULL) change_machine_log(connection->api, &request, action->verb);
+
     struct node_machine_result result;
     node_machine_request(call->connection->api->node, &request, &result);
     change_machine_answer(call, &result);
@@ -140,7 +152,7 @@ struct machine_description {
     Lockstep__V1__Frame frames[SKIPPED_KEPT][FRAMES_MAX], *frame_pointers[SKIPPED_KEPT][FRAMES_MAX];
 };
 
-/* "" = the id names no version. */
+/* Returns the id in hex, or "" for the zero id. */
 static char *description_add_id(struct machine_description *d, const struct version_id *id)
 {
     struct version_hex *hex = &d->texts[d->text_count++];
@@ -167,7 +179,9 @@ static void description_add_members(struct machine_description *d, const struct 
     d->response.members = d->member_pointers;
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (options->members[peer].name[0] == 0) continue;
-        Lockstep__V1__MachineMember *member = d->member_pointers[d->response.n_members++] = &d->members[peer];
+
+        Lockstep__V1__MachineMember *member = &d->members[peer];
+        d->member_pointers[d->response.n_members++] = member;
         lockstep__v1__machine_member__init(member);
         member->name = response_text(options->members[peer].name);
         member->client = response_text(options->members[peer].client);
@@ -182,10 +196,14 @@ static void description_add_backtrace(struct machine_description *d, size_t i)
 {
     const struct frames *frames = d->overview.backtraces[i];
     Lockstep__V1__SkippedCommand *skipped = &d->skipped[i];
+
+    /* A backtrace that is recorded but has no frames yet is still being resolved. */
     skipped->backtrace_pending = frames == NULL && d->overview.record.skipped[i].backtrace.offsets[0] != 0;
     skipped->backtrace = d->frame_pointers[i];
+
     for (size_t f = 0; frames != NULL && f < frames->count; f++) {
-        Lockstep__V1__Frame *frame = skipped->backtrace[skipped->n_backtrace++] = &d->frames[i][f];
+        Lockstep__V1__Frame *frame = &d->frames[i][f];
+        skipped->backtrace[skipped->n_backtrace++] = frame;
         lockstep__v1__frame__init(frame);
         frame->function = response_text(frames->of[f].function);
         frame->file = response_text(frames->of[f].file);
@@ -201,9 +219,12 @@ static void description_add_skipped(struct machine_description *d, const struct 
     d->response.skipped_total = d->overview.commands_skipped;
     d->response.skipped = d->skipped_pointers;
     d->response.n_skipped = machine_record_skipped(record);
+
     for (size_t i = 0; i < d->response.n_skipped; i++) {
-        Lockstep__V1__SkippedCommand *skipped = d->skipped_pointers[i] = &d->skipped[i];
+        Lockstep__V1__SkippedCommand *skipped = &d->skipped[i];
+        d->skipped_pointers[i] = skipped;
         d->reasons[i] = fault_text(record->skipped[i].fault);
+
         lockstep__v1__skipped_command__init(skipped);
         skipped->position = record->skipped[i].position;
         skipped->last_position = record->skipped[i].last;
@@ -211,6 +232,8 @@ static void description_add_skipped(struct machine_description *d, const struct 
         skipped->seq = record->skipped[i].mark.seq;
         skipped->reason = d->reasons[i].text;
         description_add_backtrace(d, i);
+
+        /* The record stores only a hash of the method's path. */
         for (size_t m = 0; service != NULL && m < service->method_count; m++)
             if (service->methods[m].path_hash == record->skipped[i].mark.method)
                 skipped->method = response_text(service->methods[m].path);
@@ -234,6 +257,7 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
         call_fail(call, rc, "the request");
         return;
     }
+
     struct machine_record *record = &d.overview.record;
     d.response.cluster = response_text(options->cluster);
     d.response.cluster_id = node_cluster_id(node);
@@ -243,16 +267,19 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     d.response.user_id = geteuid();
     d.response.machine = response_text(options->plugin->name);
     d.response.format_level = d.overview.format_level;
+
     d.configured = plugin_version(options->plugin);
     d.response.active = description_add_version(&d, &record->active);
     d.response.active_from = record->active_from;
     d.response.previous = description_add_version(&d, &record->previous);
     d.response.configured = description_add_version(&d, &d.configured);
+
     for (unsigned i = 0; i < d.overview.stored.count; i++)
         d.stored[i] = description_add_id(&d, &d.overview.stored.ids[i]);
     qsort(d.stored, d.overview.stored.count, sizeof *d.stored, description_compare_ids);
     d.response.stored = d.stored;
     d.response.n_stored = d.overview.stored.count;
+
     description_add_members(&d, node);
     description_add_skipped(&d, node_service(node));
     call_respond(call, &d.response.base);

@@ -12,7 +12,7 @@
 /* The change ends this long before the call's deadline, so that the answer arrives in time. */
 enum { ANSWER_MS = 300 };
 
-/* ret  false: the address does not fit, or holds blanks or control characters */
+/* Returns false if the address does not fit, or contains spaces or control characters. */
 static bool member_address_copy(char *to, size_t capacity, const char *from)
 {
     for (const char *at = from; *at != 0; at++)
@@ -37,7 +37,7 @@ static const char *request_find_unused_field(const struct node_change_request *r
     return NULL;
 }
 
-/* Check and convert a request. ret  NULL, or why the request is invalid */
+/* Validate and convert a request. Returns NULL, or the reason why the request is invalid. */
 static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, struct node_change_request *ret)
 {
     static const enum node_change_kind kinds[] = {
@@ -48,27 +48,34 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
         [LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_MOVE] = NODE_CHANGE_MOVE,
         [LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_SET_PRIORITY] = NODE_CHANGE_SET_PRIORITY,
     };
+
     size_t kind = (size_t)from->change;
     if (kind == 0 || kind >= sizeof kinds / sizeof kinds[0]) return "this version does not know the requested change";
     *ret = (struct node_change_request){.kind = kinds[kind], .learner = from->learner, .force = from->force};
+
     if (from->priority > UINT8_MAX) return "the priority is above 255";
     ret->priority = (uint8_t)from->priority;
     ret->sets_priority = from->sets_priority || from->priority != 0 || ret->kind == NODE_CHANGE_SET_PRIORITY;
+
     if (from->name[0] == 0) return "the name is missing";
     if (!text_is_name(from->name) || (from->old_name[0] != 0 && !text_is_name(from->old_name)))
         return "a name is not valid; " TEXT_NAME_FORM;
     (void)snprintf(ret->name, sizeof ret->name, "%s", from->name);
     (void)snprintf(ret->old_name, sizeof ret->old_name, "%s", from->old_name);
+
     if (!member_address_copy(ret->client, sizeof ret->client, from->client) ||
         !member_address_copy(ret->peer, sizeof ret->peer, from->peer))
-        return "an address is longer than 271 bytes, or holds blanks or control characters";
+        return "an address is longer than 271 bytes, or contains spaces or control characters";
     char host[256], port[8];
     if ((ret->client[0] != 0 && !dial_address_split(ret->client, host, port)) ||
         (ret->peer[0] != 0 && !dial_address_split(ret->peer, host, port)))
         return "an address is not HOST:PORT; write it like 127.0.0.1:7401";
     if (tcp_address_is_any(ret->client) || tcp_address_is_any(ret->peer))
         return "nobody can connect to 0.0.0.0 or [::]; give the new node's own address";
-    if (ret->kind == NODE_CHANGE_REPLACE && ret->old_name[0] == 0) return "the name of the member that goes is missing";
+
+    /* Check the fields that each kind of change requires. */
+    if (ret->kind == NODE_CHANGE_REPLACE && ret->old_name[0] == 0)
+        return "the name of the member to replace is missing";
     if (ret->kind == NODE_CHANGE_ADD && (ret->client[0] == 0 || ret->peer[0] == 0))
         return "the client or the peer address is missing";
     if (ret->kind == NODE_CHANGE_MOVE && ret->client[0] == 0 && ret->peer[0] == 0)
@@ -82,16 +89,20 @@ static void change_member_message(struct call *call, const uint8_t *bytes, size_
     const Lockstep__V1__ChangeMemberRequest *message =
         call_request(call, &lockstep__v1__change_member_request__descriptor, bytes, n);
     if (message == NULL) return;
+
     struct node_change_request request;
     const char *why = request_read(message, &request);
     if (why != NULL) {
         call_finish(call, GRPC_INVALID_ARGUMENT, why);
         return;
     }
+
     request.timeout_ns = call_left_ns(call, ANSWER_MS);
     uint32_t work = work_take(api, WORK_COMMAND, call);
     int rc = work != WORK_NONE ? node_change_members(api->node, &request, work) : LOCKSTEP_EFULL;
     if (work_await(call, work, rc)) return;
+
+    /* With a leader and no shutdown in progress, EUNAVAILABLE points to a concurrent change. */
     if (rc == LOCKSTEP_EUNAVAILABLE && !api->stopping && node_leader(api->node) < RAFT_MEMBERS_MAX)
         call_finish(call, GRPC_UNAVAILABLE, "another change of members is under way; `lockstep status` shows it");
     else
@@ -114,6 +125,7 @@ void change_answered(struct call *call, const struct node_change_result *result)
         call_finish(call, member_error_status(result->error), result->why);
         return;
     }
+
     Lockstep__V1__ChangeMemberResponse response = LOCKSTEP__V1__CHANGE_MEMBER_RESPONSE__INIT;
     response.configuration_index = result->index;
     response.member_id = result->id;

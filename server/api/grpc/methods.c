@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* methods.c - the calls of proto/api/methods.h. Thread: loop. Owns: a copy of each call's request.
+/* methods.c - calls for entities, jobs and shards (proto/api/methods.h). Thread: loop. Owns: a copy of each call's request.
  *
  *                  ┌─> this shard's node ─┐      a redirect; no leader yet (SV4) ──> ask again
  *   request ─> ask ┤                      ├─ answer ─ a pending reply; no job ─────> sleep until an event, then ask again
  *                  └─> forward.h ─────────┘      anything else ────────────────────> the response, or an Error
  *
- * The machine's reply is the response, so no message is encoded here. The node's callbacks may not ask the node, so they only queue
- * the call. A Query for KIND_AWAIT_REPLY waits here, too.
- * Rules, worded in README.md: SV7 events-wake; SV16 calls-wait-for-replies; SV17 applied-stays-applied; SV18 any-shard. */
+ * The state machine's reply is already the encoded response. The node's callbacks must not submit new requests, so they
+ * only queue the call for method_calls_serve(). A Query for KIND_AWAIT_REPLY also waits here.
+ * Rules in ../README.md: SV7 events-wake; SV16 calls-wait-for-replies; SV17 applied-stays-applied; SV18 any-shard. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -16,15 +16,15 @@
 #include "server/api/grpc/handlers.h"
 
 enum {
-    METHODS_ASKING_MAX =
-        256, /* in an iteration, and waiting calls in the node: a flood of wake-ups leaves the capacity to clients */
-    WAIT_CHECK_MS = 10000,  /* between two queries without an event */
-    WAIT_FAILING_MS = 5000, /* longer than an election */
+    /* Limits the calls resumed per iteration, and the woken calls with a request in the node, so that a flood of
+ * wake-ups leaves capacity for new requests. */
+    METHODS_ASKING_MAX = 256,
+    WAIT_CHECK_MS = 10000,  /* polling interval if no event arrives */
+    WAIT_FAILING_MS = 5000, /* how long a waiting call tolerates errors; longer than an election */
     WAIT_STALENESS_MS = 2000,
     FORWARD_DEADLINE_MS = 10000,
-    TAKE_LOOK_MS =
-        1000, /* between two rounds over the shards without an event; and the time that a shard has for a look */
-    TAKE_ANSWER_MS = 1000,
+    TAKE_LOOK_MS = 1000,   /* interval between rounds over the shards, and timeout for checking one shard */
+    TAKE_ANSWER_MS = 1000, /* an unsuccessful Take returns at most this long before the deadline */
 };
 
 struct method_call {
@@ -34,27 +34,31 @@ struct method_call {
     char key[KEY_TEXT_BYTES_MAX + 1];
     struct forwarder *forwarder;
     struct forward *forward;
-    bool is_redirected; /* this shard has refused, although the node had taken the bucket for served */
+    bool is_redirected; /* this shard has answered MOVED, although the node expected to own the bucket */
     bool is_waiting;    /* the call counts as a stream */
     bool is_repeated;
     uint64_t woken_ns;
-    raft_index index; /* a state before this entry does not know what the call waits for */
+    raft_index index; /* min_index for queries: older states do not know the awaited reply */
     uint64_t cluster_id;
-    /* Take looks at the queue first, so that an idle worker adds nothing to the log. */
+
+    /* Take first checks the queue with a query, so that idle workers add nothing to the log. */
     struct {
-        bool sees_jobs, has_seen_queue, is_late;
-        uint32_t nth, shards_left; /* of the present round */
+        bool sees_jobs;            /* the next request is the Take command, not the check */
+        bool has_seen_queue;       /* at least one shard has answered */
+        bool is_late;              /* too close to the deadline to keep waiting */
+        uint32_t nth, shards_left; /* position in the current round over the shards */
         uint64_t round_ns, events; /* the next round begins at this time, or when the number of events differs */
         uint64_t deadline_ns;      /* the client's */
     } take;
 };
 
-/* false = there is no memory. */
+/* Replace the stored request, which later attempts repeat. Returns false if out of memory. */
 static bool method_call_keep_request(struct call *call, enum pb_kind kind, struct word request)
 {
     struct method_call *m = call->method_call;
     char *memory = pool_take(&call->connection->budget, request.bytes + 1);
     if (memory == NULL) return false;
+
     m->request = (struct word){memcpy(memory, request.text, request.bytes), request.bytes};
     pool_give(&call->connection->budget, m->memory);
     m->memory = memory;
@@ -62,7 +66,7 @@ static bool method_call_keep_request(struct call *call, enum pb_kind kind, struc
     return true;
 }
 
-/* A worker's calls may be repeated anyway, and a Take without jobs must not be kept. */
+/* Job methods ignore the idempotency key: they are safe to repeat, and an empty Take must not be replayed. */
 static struct key_id method_call_key(const struct call *call)
 {
     const enum pb_kind kind = call->method_call->kind;
@@ -98,14 +102,18 @@ static enum grpc_status method_status_of(int32_t code)
     }
 }
 
+/* End the call with an Error. The text becomes the status message, and the other fields go into trailers. */
 static void call_finish_with_error(struct call *call, enum grpc_status status, struct pb_error error, bool is_repeated)
 {
     enum { FIELDS_BYTES_MAX = 264 }; /* more than any address needs */
     char text[API_ERROR_TEXT_BYTES_MAX], code[16], fields[FIELDS_BYTES_MAX], encoded[FIELDS_BYTES_MAX / 3 * 4];
-    const bool is_pending = error.code == LOCKSTEP_PENDING,
-               is_refusal = error.code < LOCKSTEP_PENDING || error.code > LOCKSTEP_ENDED;
-    snprintf(text, sizeof text, "%s%.*s", is_repeated && is_refusal && !call->key_is_brief ? CALL_REPEATED_REFUSAL : "",
-             WORD_WHOLE(error.message));
+    const bool is_pending = error.code == LOCKSTEP_PENDING;
+    const bool is_refusal = error.code < LOCKSTEP_PENDING || error.code > LOCKSTEP_ENDED;
+
+    const bool needs_new_key = is_repeated && is_refusal && !call->key_is_brief;
+    snprintf(text, sizeof text, "%s%.*s", needs_new_key ? CALL_REPEATED_REFUSAL : "", WORD_WHOLE(error.message));
+
+    /* Trailers must be small, so omit the fields of unbounded size. */
     error.message = error.moved.request = word_of("");
     const size_t bytes = pb_bytes(&error) <= sizeof fields ? (size_t)(pb_write(fields, &error) - fields) : 0;
     struct grpc_pair pairs[4] = {
@@ -116,6 +124,7 @@ static void call_finish_with_error(struct call *call, enum grpc_status status, s
         pairs[count++] =
             (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text(is_pending ? "pending" : "refused")};
     if (is_repeated) pairs[count++] = call_repeated;
+
     call_finish_with(call, status, text, pairs, count);
 }
 
@@ -133,7 +142,7 @@ static void method_call_respond(struct call *call, struct reply reply)
     else if (reply.code != 0)
         call_refuse_as_machine(call, &reply);
     else if (call_reply(call, reply_body(&reply)))
-        call_finish_with(call, GRPC_OK, "", &call_repeated, reply.is_repeated);
+        call_finish_with(call, GRPC_OK, "", &call_repeated, reply.is_repeated ? 1 : 0);
     else
         call_finish(call, GRPC_UNAVAILABLE, "the call has run, but this client has used up its memory");
 }
@@ -143,22 +152,28 @@ void method_call_give_up(struct call *call, enum grpc_status status, const char 
     const struct method_call *m = call->method_call;
     struct pb_error error = {.code = LOCKSTEP_PENDING};
     char text[GRPC_STATUS_MESSAGE_BYTES_MAX];
+
     if (m->kind != KIND_AWAIT_REPLY) {
-        call_finish_with(call, status, why, &call_not_appended, m->forward == NULL && call->work == WORK_NONE);
+        /* A request that is still in flight may yet be appended. */
+        const bool is_in_flight = m->forward != NULL || call->work != WORK_NONE;
+        call_finish_with(call, status, why, &call_not_appended, is_in_flight ? 0 : 1);
         return;
     }
+
+    /* Tell the client how to fetch the reply later (SV17). */
     (void)pb_read(m->request, &error.pending);
     snprintf(text, sizeof text, "the command was applied, but has no reply yet, and %s", why);
     error.message = word_of(text);
     call_finish_with_error(call, status, error, false);
 }
 
-/* The node has failed with the request: try again soon, or end the call. */
+/* Handle an error from the node: retry soon, or end the call. */
 static void method_call_failed(struct call *call, const struct reply *reply)
 {
     struct method_call *m = call->method_call;
     struct api *api = call_api(call);
     const bool is_query = pb_method_of(m->kind)->is_query || (m->kind == KIND_TAKE && !m->take.sees_jobs);
+
     if (!m->is_waiting) {
         if (!retry_later(call, reply, &api->methods.delayed))
             call_fail_reply(call, reply, is_query ? "the query" : "the command");
@@ -171,24 +186,29 @@ static void method_call_failed(struct call *call, const struct reply *reply)
                     "the cluster was restored or recovered while the reply was pending; the outcome is unknown");
     else if (!api->stopping && api_now_ns(api) - m->woken_ns < (uint64_t)WAIT_FAILING_MS * API_MS)
         call_enqueue(call, &api->methods.delayed);
+    else if (api->stopping)
+        method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
+    else if (reply->error == LOCKSTEP_EFULL)
+        method_call_give_up(call, GRPC_UNAVAILABLE, "this node is full");
     else
-        method_call_give_up(call, GRPC_UNAVAILABLE,
-                            api->stopping                    ? "this node is stopping"
-                            : reply->error == LOCKSTEP_EFULL ? "this node is full"
-                                                             : "this node has no leader or no working machine");
+        method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no leader or no working state machine");
 }
 
 /* --- waiting --- */
 
-/* Count the call as one that waits. false = the call has ended. */
+/* Mark the call as waiting. Returns false if the call has ended. */
 static bool method_call_begin_to_wait(struct call *call)
 {
     struct connection *connection = call->connection;
     if (call->method_call->is_waiting) return true;
+
     call->method_call->is_waiting = true;
     connection->api->methods.waiting++;
     connection_touch(connection); /* a client of HTTP/1.1 may have closed its side already */
-    if (++connection->quota->used[QUOTA_STREAMS] <= quota_limit(connection->api, QUOTA_STREAMS)) return true;
+
+    /* A waiting call is long-lived, and so counts as a stream. method_call_end() undoes this, even on failure. */
+    connection->quota->used[QUOTA_STREAMS]++;
+    if (connection->quota->used[QUOTA_STREAMS] <= quota_limit(connection->api, QUOTA_STREAMS)) return true;
     method_call_give_up(call, GRPC_UNAVAILABLE, quota_refusal(connection, QUOTA_STREAMS).text);
     return false;
 }
@@ -200,30 +220,38 @@ static void method_call_wake(struct call *call)
     call_enqueue(call, &call_api(call)->methods.ready);
 }
 
-/* SV7: the state after the command at this position was of no use, so the event comes later. */
+/* Sleep until the event occurs. The watch starts right after the position of the last answer, so an event that has
+ * occurred since then is not lost (SV7). */
 static void method_call_sleep(struct call *call, const char *event, log_position position)
 {
     const struct history_cursor cursor = {
         .exact = true, .prefix = {(const uint8_t *)event, strlen(event)}, .position = position + 1};
     if (!method_call_begin_to_wait(call)) return;
+
     if (call_api(call)->stopping)
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
     else if (!watcher_sleep(call, cursor, (struct lockstep_bytes){0}, WAIT_CHECK_MS, method_call_wake))
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no space for another waiting call");
 }
 
-/* SV16. is_local  the answer is this shard's */
+/* The entity has deferred the reply, so turn the call into an AwaitReply (SV16). `is_local`: this shard has
+ * answered. */
 static void method_call_await_reply(struct call *call, const struct reply *answer, bool is_local)
 {
     struct method_call *m = call->method_call;
     const struct pb_pending_reply pending = pb_error_of(answer->code, reply_body(answer)).pending;
     char request[512], event[sizeof EVENT_REPLY + 20];
+
     call->may_be_applied = true;
     m->is_repeated |= answer->is_repeated;
+
+    /* An index from another shard is meaningless here. */
     m->index = is_local ? MAX(m->index, answer->index) : 0;
     m->cluster_id = node_cluster_id(call_api(call)->node);
     sprintf(event, EVENT_REPLY "%" PRIu64, pending.number);
     call_lift_default_deadline(call);
+
+    /* A local call sleeps until the reply's event. A forwarded call asks again, and then waits on the owning shard. */
     if (pb_bytes(&pending) > sizeof request ||
         !method_call_keep_request(call, KIND_AWAIT_REPLY, word_between(request, pb_write(request, &pending))))
         call_finish(call, GRPC_UNAVAILABLE, "the command was applied, but this client has used up its memory");
@@ -242,15 +270,19 @@ static struct word take_queue(const struct method_call *m)
     return target_of_request(KIND_TAKE, m->request).name;
 }
 
-/* The present shard has no job, or has failed. position  0 = the shard is not this node's */
+/* The current shard has no job, or has failed. Try the next shard, wait, or respond. `position` is used only for a
+ * local Take. */
 static void take_found_nothing(struct call *call, log_position position)
 {
     struct method_call *m = call->method_call;
     char event[sizeof EVENT_QUEUE + LOCKSTEP_WORD_BYTES];
     snprintf(event, sizeof event, EVENT_QUEUE "%.*s", WORD_SHOWN(take_queue(m)));
+
     m->take.sees_jobs = false;
     m->take.nth++;
-    if (m->take.shards_left > 0 && --m->take.shards_left > 0)
+    if (m->take.shards_left > 0) m->take.shards_left--;
+
+    if (m->take.shards_left > 0)
         method_call_wake(call);
     else if (!m->take.has_seen_queue)
         method_call_give_up(call, GRPC_UNAVAILABLE, "no shard answers; see `lockstep shard list`");
@@ -262,6 +294,7 @@ static void take_found_nothing(struct call *call, log_position position)
         call_enqueue(call, &call_api(call)->methods.delayed);
 }
 
+/* Handle the answer to either step of a Take: the check of the queue, or the command. */
 static void take_answered(struct call *call, const struct reply *answer)
 {
     struct method_call *m = call->method_call;
@@ -270,43 +303,59 @@ static void take_answered(struct call *call, const struct reply *answer)
     m->take.has_seen_queue = true;
     m->take.sees_jobs = was_look && pb_read(reply_body(answer), &queue) && queue.waiting > 0;
     if (!was_look && m->forwarder == NULL) m->index = answer->index;
+
+    /* If another worker was faster, check again, which yields the position to sleep from. */
+    const bool checks_again = !was_look && m->forwarder == NULL && call->may_wait && !m->take.is_late;
     if (!was_look && answer->body_bytes > 0)
         method_call_respond(call, *answer);
-    else if (m->take.sees_jobs || (!was_look && m->forwarder == NULL && call->may_wait && !m->take.is_late))
-        method_call_wake(call); /* to take the jobs; or to look again, which tells from where to sleep */
+    else if (m->take.sees_jobs || checks_again)
+        method_call_wake(call);
     else
         take_found_nothing(call, answer->position);
 }
 
-/* The client of the shard that is asked next. NULL = the call has been queued, or has ended. */
+/* The client for the next shard to ask. Returns NULL if the call has been queued or has ended. */
 static struct lockstep_client *take_choose_shard(struct call *call, struct lockstep_client *root)
 {
     struct method_call *m = call->method_call;
     struct api *api = call_api(call);
     const struct shard_map *map = client_refresh_map(root);
     uint32_t count = 0, number;
-    if (client_map_is_refused(root)) { /* SH14 */
+
+    /* After a restore, this shard's map cannot be used until the shard has rejoined (SH14). */
+    if (client_map_is_refused(root)) {
         method_call_give_up(call, GRPC_UNAVAILABLE,
                             "this shard was restored or recovered, and waits for `lockstep shard rejoin` to end");
         return NULL;
     }
+
+    /* The C client has not fetched the current map yet. */
     if (map == NULL || map->last < node_shards(api->node)) {
         method_call_failed(call, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE});
         return NULL;
     }
-    for (number = 1; number <= map->last; number++) count += shard_map_has(map, number);
+
+    for (number = 1; number <= map->last; number++)
+        if (shard_map_has(map, number)) count++;
+
+    /* Start a new round when a job has arrived, or when the polling interval has passed. */
     if (m->take.shards_left == 0) {
         const uint64_t events = m->is_waiting ? forwarder_queue_events(m->forwarder, take_queue(m)) : UINT64_MAX;
         if (events == m->take.events && api_now_ns(api) < m->take.round_ns) {
             call_enqueue(call, &api->methods.delayed);
             return NULL;
         }
+
         m->take.events = events;
         m->take.round_ns = api_now_ns(api) + (uint64_t)TAKE_LOOK_MS * API_MS;
         m->take.shards_left = count;
-        m->take.nth = api->methods.take_turn++; /* so no shard's jobs wait for ever */
+        m->take.nth = api->methods.take_turn++; /* rotate the first shard, so that no shard starves */
     }
-    struct lockstep_client *client = lockstep_client_shard(root, m->take.nth %= MAX(count, 1), &number);
+
+    m->take.nth %= MAX(count, 1);
+    struct lockstep_client *client = lockstep_client_shard(root, m->take.nth, &number);
+
+    /* Skip a shard that failed recently, or every round would wait for a timeout there. */
     const uint64_t outage_ns = api->methods.outage_ns[m->take.nth];
     const bool is_avoided = outage_ns != 0 && api_now_ns(api) < outage_ns + (uint64_t)WAIT_FAILING_MS * API_MS;
     if (client != NULL && (m->take.sees_jobs || !is_avoided)) return client;
@@ -326,7 +375,7 @@ static void method_call_conclude(struct call *call, const struct reply *answer, 
         method_call_wake(call);
     } else if (answer->code >= LOCKSTEP_MOVED && call->may_be_applied && m->kind == KIND_AWAIT_REPLY &&
                call->method != &method_query) {
-        /* SV17: as the answer to a command, this refusal would say that nothing was applied. */
+        /* Passing this rejection on would wrongly tell the client that the command was not applied (SV17). */
         method_call_give_up(call, GRPC_UNAVAILABLE, "its shard is fenced");
     } else if (answer->code == 0 && m->kind == KIND_TAKE) {
         take_answered(call, answer);
@@ -337,7 +386,8 @@ static void method_call_conclude(struct call *call, const struct reply *answer, 
 
 void method_call_answered(struct call *call, const struct reply *answer)
 {
-    call_api(call)->methods.asking -= call->method_call->is_waiting;
+    if (call->method_call->is_waiting) call_api(call)->methods.asking--;
+
     if (answer->error != 0)
         method_call_failed(call, answer);
     else
@@ -348,6 +398,7 @@ static void method_call_forwarded(struct call *call, const struct lockstep_resul
 {
     struct method_call *m = call->method_call;
     const bool is_outage = forward_met_outage(result);
+
     if (m->kind == KIND_TAKE && is_outage) { /* a shard that does not answer must not hold up the jobs of others */
         call->may_be_applied |= result->fate == LOCKSTEP_UNKNOWN;
         take_found_nothing(call, 0);
@@ -367,24 +418,36 @@ static void method_call_forwarded(struct call *call, const struct lockstep_resul
 
 /* --- asking --- */
 
+/* Send the request to another shard. Returns an error for the caller to handle, or 0, in which case the call may
+ * have ended. */
 static int method_call_forward(struct call *call, struct method_request request)
 {
     struct method_call *m = call->method_call;
     char why[API_ERROR_TEXT_BYTES_MAX];
-    if (m->forwarder == NULL && (m->forwarder = forwarder_hold(call, false, why)) == NULL) {
+
+    if (m->forwarder == NULL) m->forwarder = forwarder_hold(call, false, why);
+    if (m->forwarder == NULL) {
         method_call_give_up(call, GRPC_UNAVAILABLE, why);
         return 0;
     }
+
     struct lockstep_client *client = forwarder_client(m->forwarder);
-    if (m->kind == KIND_TAKE && (client = take_choose_shard(call, client)) == NULL) return 0;
-    /* A waiting call ends by its own deadline, and any other call by that of its request, which tells the outcome. */
+    if (m->kind == KIND_TAKE) client = take_choose_shard(call, client);
+    if (client == NULL) return 0;
+
+    /* A waiting call must expire before the forwarded request. For any other call, the request must expire first,
+     * because only its result tells whether the command was appended. */
     const uint64_t left_ms = m->is_waiting ? call_left_ns(call, 0) / API_MS + 4 * API_TICK_MS
                                            : call_left_ns(call, 2 * API_TICK_MS) / API_MS + 1;
-    request.deadline_ms = request.kind == KIND_GET_QUEUE ? TAKE_LOOK_MS
-                          : m->kind == KIND_TAKE         ? FORWARD_DEADLINE_MS
-                                                         : (uint32_t)MIN(left_ms, FORWARD_DEADLINE_MS);
+    if (request.kind == KIND_GET_QUEUE)
+        request.deadline_ms = TAKE_LOOK_MS;
+    else if (m->kind == KIND_TAKE)
+        request.deadline_ms = FORWARD_DEADLINE_MS;
+    else
+        request.deadline_ms = (uint32_t)MIN(left_ms, FORWARD_DEADLINE_MS);
 
-    /* C11: FORWARD_DEADLINE_MS limits the search for a node that serves. If it also ended a slow request, the client would repeat it. */
+    /* FORWARD_DEADLINE_MS limits only the search for a serving node. If a slow request timed out too, the client
+     * would retry it (C11). */
     if (request.kind != KIND_GET_QUEUE && request.kind != KIND_AWAIT_REPLY) request.deadline_ms_max = (uint32_t)left_ms;
 
     request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
@@ -394,16 +457,20 @@ static int method_call_forward(struct call *call, struct method_request request)
     return forward_begin(call, m->forwarder, client, &request, method_call_forwarded, outage_ns, &m->forward);
 }
 
-/* As in SV3, a query's response does not cross the link between nodes. */
+/* Submit the request to this node. Returns like method_call_forward(). */
 static int method_call_ask_node(struct call *call, struct method_request request)
 {
     struct method_call *m = call->method_call;
     struct api *api = call_api(call);
-    const bool is_query = pb_method_of(request.kind)->is_query, may_be_stale = m->is_waiting || request.kind != m->kind;
+    const bool is_query = pb_method_of(request.kind)->is_query;
     const enum work_kind kind = is_query ? WORK_QUERY : WORK_COMMAND;
+
+    /* On failure, work_admit() ends the call and frees `m`. A waiting call is retried instead. */
     const bool is_waiting = m->is_waiting;
-    uint32_t work = (is_waiting ? work_try : work_admit)(call, kind, request.bytes.bytes);
+    uint32_t work =
+        is_waiting ? work_try(call, kind, request.bytes.bytes) : work_admit(call, kind, request.bytes.bytes);
     if (work == WORK_NONE) return is_waiting ? LOCKSTEP_EFULL : 0;
+
     const struct key_id key = method_call_key(call);
     const struct node_command command = {.kind = (uint16_t)request.kind,
                                          .session = key.session,
@@ -413,6 +480,10 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                          .client = quota_name(call->connection->quota),
                                          .payload = (const uint8_t *)request.bytes.text,
                                          .payload_bytes = (uint32_t)request.bytes.bytes};
+
+    /* Polls may read stale state, because a later change wakes the call again. Other queries are follower reads, so
+ * that their responses need not travel between nodes (SV3). */
+    const bool may_be_stale = is_waiting || request.kind != m->kind;
     const struct node_query query = {.kind = command.kind,
                                      .client = command.client,
                                      .consistency = may_be_stale ? NODE_BOUNDED_STALE : NODE_FOLLOWER,
@@ -424,12 +495,13 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                      .query = command.payload,
                                      .query_bytes = command.payload_bytes,
                                      .ret_place = &api->works[work].place};
+
     int rc = is_query ? node_query(api->node, &query, true, work) : node_propose(api->node, &command, true, work);
-    api->methods.asking += work_await(call, work, rc) && m->is_waiting;
+    if (work_await(call, work, rc) && m->is_waiting) api->methods.asking++;
     return rc;
 }
 
-/* SV18: the node routes before its own log. */
+/* Whether to forward the request. Routing first keeps other shards' commands out of this shard's log (SV18). */
 static bool method_call_is_for_others(const struct call *call)
 {
     const struct method_call *m = call->method_call;
@@ -437,6 +509,8 @@ static bool method_call_is_for_others(const struct call *call)
     if (!method_call_may_forward(call)) return false;
     if (m->is_redirected || m->forwarder != NULL) return true;
     if (node_shards(node) == 0) return false;
+
+    /* List and Take have no bucket, and involve all shards. */
     const uint32_t bucket = target_of_request(m->kind, m->request).bucket;
     return bucket != BUCKET_NONE ? node_bucket_served_epoch(node, bucket) == 0
                                  : m->kind == KIND_LIST || m->kind == KIND_TAKE;
@@ -448,16 +522,24 @@ void method_call_resume(struct call *call)
     struct method_request request = {.kind = m->kind, .bytes = m->request};
     const bool is_for_others = method_call_is_for_others(call);
     char look[LOCKSTEP_WORD_BYTES + 8];
+
+    /* Take skips the check if it is local and does not wait, or if the queue name would not fit into `look`. */
     if (m->kind == KIND_TAKE && (take_queue(m).bytes >= LOCKSTEP_WORD_BYTES || (!call->may_wait && !is_for_others)))
         m->take.sees_jobs = true;
     if (m->kind == KIND_TAKE && !m->take.sees_jobs)
         request = (struct method_request){
             .kind = KIND_GET_QUEUE,
             .bytes = word_between(look, pb_write(look, &(struct pb_queue_name){take_queue(m)}))};
-    int rc = m->is_waiting && call_api(call)->stopping    ? LOCKSTEP_EUNAVAILABLE
-             : !m->is_waiting && !retry_may_propose(call) ? LOCKSTEP_EUNKNOWN
-             : is_for_others                              ? method_call_forward(call, request)
-                                                          : method_call_ask_node(call, request);
+
+    int rc;
+    if (m->is_waiting && call_api(call)->stopping)
+        rc = LOCKSTEP_EUNAVAILABLE;
+    else if (!m->is_waiting && !retry_may_propose(call))
+        rc = LOCKSTEP_EUNKNOWN;
+    else if (is_for_others)
+        rc = method_call_forward(call, request);
+    else
+        rc = method_call_ask_node(call, request);
     if (rc != 0) method_call_failed(call, &(struct reply){.error = rc});
 }
 
@@ -475,6 +557,7 @@ void method_calls_serve(struct api *api)
     }
 }
 
+/* Local waits are woken by the shutdown, but a wait on another shard is not. A Take command in flight may finish. */
 void method_call_stop(struct call *call)
 {
     const struct method_call *m = call->method_call;
@@ -486,15 +569,17 @@ void method_call_stop(struct call *call)
 
 bool method_call_open(struct call *call, enum pb_kind kind, struct grpc_text key)
 {
-    struct method_call *m = call->method_call = pool_take(&call->connection->budget, sizeof *m);
+    struct method_call *m = pool_take(&call->connection->budget, sizeof *m);
+    call->method_call = m;
     if (m == NULL) return false;
+
     *m = (struct method_call){.kind = kind};
     if (key.at != NULL) memcpy(m->key, key.at, key.bytes);
     call_api(call)->methods.count++;
     return true;
 }
 
-/* Take also reads its queue. */
+/* Check the permissions. Take also queries the queue, and so needs that permission too. */
 static int method_call_check(struct call *call, struct word request)
 {
     const enum pb_kind kind = call->method_call->kind;
@@ -508,7 +593,9 @@ static void method_call_message(struct call *call, const uint8_t *bytes, size_t 
     const struct word request = word_of_bytes(bytes, n);
     struct pb_ask_request ask;
     int rc = method_call_check(call, request);
-    /* Only a stream's client can act on the refusal for an epoch; a node would follow it in a circle. */
+
+    /* Only a streaming client can handle the redirect that below_epoch causes. A forwarding node would follow it in
+     * a loop. */
     if (rc == 0 && pb_method_of(m->kind)->request == &pb_ask_request && pb_read(request, &ask) && ask.below_epoch != 0)
         rc = LOCKSTEP_EINVAL;
     if (rc == 0 && !method_call_keep_request(call, m->kind, request)) rc = LOCKSTEP_EFULL;
@@ -516,12 +603,16 @@ static void method_call_message(struct call *call, const uint8_t *bytes, size_t 
         call_fail(call, rc, "the request");
         return;
     }
+
+    /* Expire a Take early, so that an idle worker gets an empty response instead of DEADLINE_EXCEEDED. */
     if (m->kind == KIND_TAKE) {
-        const uint64_t left_ns = call_left_ns(call, 0), answer_ns = MIN(left_ns / 4, (uint64_t)TAKE_ANSWER_MS * API_MS);
+        const uint64_t left_ns = call_left_ns(call, 0);
+        const uint64_t answer_ns = MIN(left_ns / 4, (uint64_t)TAKE_ANSWER_MS * API_MS);
         m->take.deadline_ns = call->deadline_ns;
         m->take.is_late = answer_ns < 2 * API_TICK_NS;
         if (!m->take.is_late) call_move_deadline(call, call->deadline_ns - answer_ns);
     }
+
     method_call_resume(call);
 }
 
@@ -548,12 +639,16 @@ bool method_call_misses_shard(const struct call *call)
 bool method_call_expire(struct call *call)
 {
     struct method_call *m = call->method_call;
+
+    /* This is a Take's early deadline. A command in flight may lease jobs, and gets the remaining time to deliver
+     * them. */
     if (m != NULL && m->kind == KIND_TAKE && call->asked && !m->take.is_late) {
         m->take.is_late = true;
         call_move_deadline(call, m->take.deadline_ns);
         if (m->take.has_seen_queue && !m->take.sees_jobs) method_call_respond(call, (struct reply){0});
         return true;
     }
+
     if (m == NULL || m->kind != KIND_AWAIT_REPLY || !m->is_waiting) return false;
     method_call_give_up(call, GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
     return true;
@@ -570,14 +665,19 @@ void method_call_end(struct call *call)
 {
     struct method_call *m = call->method_call;
     if (m == NULL) return;
+
     struct method_calls *all = &call_api(call)->methods;
     watcher_end(call);
     forward_abandon(m->forward);
     forwarder_release(m->forwarder, false);
-    all->asking -= m->is_waiting && call->work != WORK_NONE;
-    all->waiting -= m->is_waiting;
+
     all->count--;
-    call->connection->quota->used[QUOTA_STREAMS] -= m->is_waiting;
+    if (m->is_waiting) {
+        if (call->work != WORK_NONE) all->asking--;
+        all->waiting--;
+        call->connection->quota->used[QUOTA_STREAMS]--;
+    }
+
     pool_give(&call->connection->budget, m->memory);
     pool_give(&call->connection->budget, m);
 }

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* reflection.c - grpc.reflection v1 and v1alpha, which use the same messages: lists the services of lockstep and of
- * the machine, and gives their descriptors. A stream in which every message gets an answer. Thread: loop.
+ * the state machine, and serves their descriptors. Each streamed request gets one response. Thread: loop.
  *
  *   request  {host = 1, file_by_filename = 3, file_containing_symbol = 4, file_containing_extension = 5,
  *             all_extension_numbers_of_type = 6, list_services = 7}
  *   response {valid_host = 1, original_request = 2, file_descriptor_response = 4, all_extension_numbers_response = 5,
  *             list_services_response = 6, error_response = 7}
  * Extensions are not searched.
- * Rule, worded in README.md: SV12 reflection. */
+ * See SV12 in ../README.md. */
 #include <stdio.h>
 #include <string.h>
 
@@ -19,12 +19,13 @@ extern const size_t proto_descriptors_bytes;
 
 enum { ASK_FILE = 3, ASK_SYMBOL = 4, ASK_EXTENSION = 5, ASK_EXTENSION_NUMBERS = 6, ASK_SERVICES = 7 };
 enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 5, TELL_SERVICES = 6, TELL_ERROR = 7 };
-/* An answer follows so many imports. A client asks for the remaining files by name. */
+
+/* A response follows at most this many imports. The client requests the remaining files by name. */
 enum { REFLECTION_IMPORTS_MAX = 512 };
 
 struct reflection {
     struct word own, machine;          /* the sets of descriptors */
-    const struct service_table *table; /* NULL: the machine has no service */
+    const struct service_table *table; /* NULL: the state machine has no services */
     struct word request, what;
     uint32_t ask;
     size_t file_count; /* of the answer */
@@ -33,7 +34,7 @@ struct reflection {
 
 /* --- searching --- */
 
-/* Clients keep files by name, so a file of the machine hides lockstep's file of that name. */
+/* Clients cache files by name, so a state machine's file shadows lockstep's file of the same name. */
 static bool reflection_is_hidden(const struct reflection *r, struct word own_file)
 {
     struct word hiding;
@@ -61,7 +62,7 @@ static bool reflection_find_symbol(const struct reflection *r, struct word symbo
     return found.kind != DESCRIBES_NOTHING;
 }
 
-/* Add the files that the answer's files import, each once. */
+/* Add the transitive imports of the response's files. The list of files doubles as the work queue. */
 static void reflection_add_imports(struct reflection *r)
 {
     size_t imports = 0;
@@ -71,8 +72,11 @@ static void reflection_add_imports(struct reflection *r)
              imports < REFLECTION_IMPORTS_MAX && descriptor_next(&wire, DESCRIPTOR_FILE_IMPORT, &name); imports++) {
             struct word *file = &r->files[r->file_count], *first = r->files;
             if (!reflection_find_file(r, name, file)) continue;
+
+            /* The candidate is just past the end of the list, and acts as the sentinel of the search for a
+             * duplicate. */
             while (first->text != file->text) first++;
-            r->file_count += first == file;
+            if (first == file) r->file_count++;
         }
     }
 }
@@ -108,6 +112,7 @@ static void write_nested(struct writer *w, uint32_t number, const struct word *s
 {
     size_t bytes = 0;
     for (size_t i = 0; i < count; i++) bytes += lockstep_wire_head_bytes(spans[i].bytes) + spans[i].bytes;
+
     reflection_write_head(w, number, bytes);
     for (size_t i = 0; i < count; i++) reflection_write_span(w, 1, spans[i]);
 }
@@ -119,13 +124,17 @@ static void write_services(struct writer *w, const struct reflection *r)
         struct lockstep_wire wire = lockstep_wire_of(file.text, file.bytes);
         while (descriptor_next(&wire, DESCRIPTOR_FILE_SERVICE, &service)) {
             char text[LOCKSTEP_METHOD_PATH_BYTES_MAX];
-            struct word package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE),
-                        name = descriptor_field(service, DESCRIPTOR_NAME);
+            struct word package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE);
+            struct word name = descriptor_field(service, DESCRIPTOR_NAME);
             snprintf(text, sizeof text, "%.*s.%.*s", WORD_WHOLE(package), WORD_WHOLE(name));
             name = word_of(text);
+
+            /* List a service from a shadowed file only if the client can still resolve the name. */
             if (!reflection_is_hidden(r, file) || reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
         }
     }
+
+    /* List each of the state machine's services once, at its first method. */
     for (size_t i = 0; r->table != NULL && i < r->table->method_count; i++) {
         const struct lockstep_bytes name = service_name_of(&r->table->methods[i]);
         if (service_table_find_service(r->table, name) == &r->table->methods[i])
@@ -138,6 +147,7 @@ static void write_error(struct writer *w, enum grpc_status status, const char *t
     struct word message = word_of(text);
     uint8_t code[LOCKSTEP_WIRE_VARINT_BYTES_MAX + 1];
     size_t code_bytes = (size_t)(lockstep_wire_put_uint(code, 1, status) - code);
+
     reflection_write_head(w, TELL_ERROR, code_bytes + lockstep_wire_head_bytes(message.bytes) + message.bytes);
     reflection_write_bytes(w, code, code_bytes);
     reflection_write_span(w, 2, message);
@@ -166,7 +176,7 @@ static void write_answer(struct writer *w, const struct reflection *r)
         write_services(w, r);
         return;
     case ASK_EXTENSION: write_error(w, GRPC_NOT_FOUND, "extensions are not served"); return;
-    default: write_error(w, GRPC_INVALID_ARGUMENT, "the request asks for nothing that is known here"); return;
+    default: write_error(w, GRPC_INVALID_ARGUMENT, "unknown kind of reflection request"); return;
     }
 }
 
@@ -187,6 +197,8 @@ static void reflection_message(struct call *call, const uint8_t *bytes, size_t n
                            .table = node_service(call->connection->api->node),
                            .request = word_of_bytes(bytes, n)};
     if (r.table != NULL) r.machine = (struct word){r.table->descriptors.at, r.table->descriptors.count};
+
+    /* The request is a oneof, so the last field wins. */
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct lockstep_wire_field field;
     struct writer w = {0};
@@ -200,16 +212,20 @@ static void reflection_message(struct call *call, const uint8_t *bytes, size_t n
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
+
     if (r.ask == ASK_FILE) r.file_count = reflection_find_file(&r, r.what, r.files);
     if (r.ask == ASK_SYMBOL || r.ask == ASK_EXTENSION_NUMBERS)
         r.file_count = reflection_find_symbol(&r, r.what, r.files);
     reflection_add_imports(&r);
+
+    /* The first pass only measures the response. */
     write_response(&w, &r);
     size_t size = w.bytes;
     w = (struct writer){.to = call_claim(call, size)};
     if (w.to == NULL) return;
     write_response(&w, &r);
     lk_assert(w.bytes == size);
+
     grpc_call_commit(call->grpc, size);
     grpc_call_consumed(call->grpc, n);
     connection_touch(call->connection);

@@ -1,14 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service_calls.c - calls of the machine's own service. Thread: loop. Owns: their waiting messages, and the cursors of streams.
- * A message is checked here, but not decoded. A call has one command or step in the node at a time, unless it is pipelined:
+/* service_calls.c - calls to the state machine's own gRPC services.
+ * Thread: loop. Owns: the calls' unanswered messages, and the cursors of streams.
  *
- *   a message, an event, space to send ──> service_call_advance() ──> in the node ──> answered ──> READY, or the call ends
+ * Messages are validated here, but not decoded. A query runs as one or more steps, each of which returns responses and
+ * a cursor for the next step. Unless pipelined, a call has one command or step in the node at a time:
+ *
+ *   message, event, or send space ──> service_call_advance() ──> in the node ──> answered ──> READY, or the end
  *                                             │  ^                     │
- *                       surely nothing done   v  │ next tick           │ surely nothing done
+ *                             safe to retry   v  │ next tick           │ safe to retry
  *                                            DELAYED <─────────────────┘
  *
- * The node's callbacks may not ask the node, so they only queue the call, and service_calls_serve() goes on.
- * Rules, worded in README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
+ * The node's callbacks must not submit new requests, so they only queue the call for service_calls_serve().
+ * Rules in ../README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
  * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -39,30 +42,30 @@ struct service_call_message {
 
 struct service_call {
     struct call *call;
-    enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
+    enum lockstep_method_kind kind; /* 0: unknown until the state machine has started */
     bool streams_requests, streams_responses, needs_operate, is_pipelined;
-    bool is_repeated; /* SV11: the answer is that of an earlier command with the call's key */
+    bool is_repeated; /* the answer is replayed for the call's idempotency key (SV11) */
     STAILQ_HEAD(, service_call_message) messages;
-    size_t message_count;   /* of all that have come */
+    size_t message_count;   /* received so far, including answered ones */
     bool has_asked_message; /* the command or step in the node has the first of `messages` */
     uint64_t began_ns;      /* when the node got the first step */
 
-    /* SV10: call.work is the first message's command. The next messages may be in the node as well, and are then "ahead". */
+    /* call.work belongs to the first message. Later messages that are also in the node are "ahead" (SV10). */
     unsigned ahead_count;
     struct service_call_message *last_ahead;
 
-    /* The chunks of the present step so far. A method with only one response keeps its newest here until the call ends. */
+    /* The chunks of the current step. A method with a single response keeps the latest one here until the call ends. */
     struct grpc_outbox responses;
 
     /* A query. */
     int chunk_error; /* ENOMEM, EPROTO: the chunks are dropped */
     bool is_step_due;
-    bool is_large; /* SV21: the step that is due was postponed */
-    uint64_t origin;
+    bool is_large;    /* the next step was postponed because of its size (SV21) */
+    uint64_t origin;  /* identifies the state that the cursor belongs to; 0 before the first step */
     raft_index index; /* of the previous step */
-    uint8_t *cursor;  /* the filter of the prefixes follows */
+    uint8_t *cursor;  /* followed by the event filter */
     size_t cursor_bytes;
-    uint32_t rest_bytes;      /* SV22: of a response that comes in parts */
+    uint32_t rest_bytes;      /* still to come of a response that arrives in parts (SV22) */
     struct grpc_outbox parts; /* of that response, if it becomes JSON */
 
     size_t path_bytes;
@@ -85,7 +88,7 @@ static void service_call_make_ready(struct service_call *service_call)
         call_enqueue(service_call->call, &service_call_api(service_call)->service_calls.ready);
 }
 
-/* SV7: the stream needs a step. */
+/* An event or a timeout has made the stream's next step due (SV7). */
 static void service_call_wake(struct call *call)
 {
     watcher_end(call);
@@ -99,6 +102,8 @@ static void service_call_wake(struct call *call)
 static void service_call_succeed(struct service_call *service_call)
 {
     struct call *call = service_call->call;
+
+    /* Without response streaming, gRPC requires exactly one response, even if the client sent no message. */
     if (!service_call->streams_responses && service_call->message_count > 0) {
         grpc_outbox_move(&service_call->parts, &service_call->responses);
         call_send(call, &service_call->parts);
@@ -106,15 +111,17 @@ static void service_call_succeed(struct service_call *service_call)
         call_fail_quota(call, QUOTA_MEMORY);
         return;
     }
-    call_finish_with(call, GRPC_OK, "", &call_repeated, service_call->is_repeated);
+    call_finish_with(call, GRPC_OK, "", &call_repeated, service_call->is_repeated ? 1 : 0);
 }
 
-/* SV5: end the call with the machine's refusal. */
+/* End the call with the state machine's own error code and message (SV5). */
 static void service_call_refuse(struct call *call, int32_t code, struct lockstep_bytes why)
 {
     const struct grpc_pair pairs[] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}, call_repeated};
     const bool is_repeated = call->service_call->is_repeated;
     char text[API_ERROR_TEXT_BYTES_MAX], number[24] = "";
+
+    /* Codes that are gRPC statuses pass through. Others without a mapping appear in the message. */
     enum grpc_status status = code > 0 && code <= GRPC_UNAUTHENTICATED ? (enum grpc_status)code : GRPC_UNKNOWN;
     if (code == LOCKSTEP_OVER_QUOTA || code == LOCKSTEP_BAD_SIZE)
         status = GRPC_RESOURCE_EXHAUSTED;
@@ -122,22 +129,26 @@ static void service_call_refuse(struct call *call, int32_t code, struct lockstep
         status = GRPC_INTERNAL;
     else if ((int32_t)status != code)
         snprintf(number, sizeof number, "code %" PRId32 ": ", code);
+
     snprintf(text, sizeof text, "%s%s%.*s", is_repeated ? CALL_REPEATED_REFUSAL : "", number,
              (int)MIN(why.count, sizeof text / 4 * 3), why.count > 0 ? (const char *)why.at : "");
-    call_finish_with(call, status, text, pairs, 1 + (size_t)is_repeated);
+    call_finish_with(call, status, text, pairs, is_repeated ? 2 : 1);
 }
 
-/* SV5: end the call with an error of the node. */
+/* End the call with an error from the node. */
 static void service_call_fail(struct service_call *service_call, const struct reply *reply)
 {
     struct call *call = service_call->call;
     struct reply told = *reply;
+
     if (told.error == LOCKSTEP_EUNKNOWN || (call->retry.may_be_applied && error_is_not_appended(told.error))) {
         call_finish(call, GRPC_UNAVAILABLE,
                     "the leader was lost, and the call may have been applied; repeat it only if it has an "
-                    "idempotency-key, or does no harm twice");
+                    "idempotency-key, or is safe to apply twice");
         return;
     }
+
+    /* Generated clients reconnect and resume only after UNAVAILABLE (SV5). */
     bool is_streams_end =
         service_call->streams_responses && (told.error == LOCKSTEP_EFULL || told.error == LOCKSTEP_ETIMEDOUT);
     if (is_streams_end || told.error == LOCKSTEP_ENOTLEADER || told.error == LOCKSTEP_ECLOSED)
@@ -145,14 +156,15 @@ static void service_call_fail(struct service_call *service_call, const struct re
     call_fail_reply(call, &told, "the request");
 }
 
-/* SV10: a repetition would come after the commands that are ahead. */
+/* End a pipelined call. The failed command cannot be retried, because the retry would follow later commands (SV10). */
 static void service_call_fail_pipeline(struct call *call)
 {
     call_finish(call, GRPC_UNAVAILABLE,
                 "the leader could not answer a command; call again. Any unanswered message may have been applied");
 }
 
-/* End a call whose newest message exceeds the client's memory. SV10: an earlier command may be in the node. */
+/* End a call because a new message exceeds the client's memory quota. If an earlier command may be in the log, the
+ * error must not claim that nothing was appended (SV10). */
 static void service_call_fail_memory(struct service_call *service_call)
 {
     struct call *call = service_call->call;
@@ -164,17 +176,17 @@ static void service_call_fail_memory(struct service_call *service_call)
         call_fail_quota(call, QUOTA_MEMORY);
 }
 
-/* SV25 */
+/* End the call, and name the malformed field (SV25). */
 static void service_call_fail_malformed(struct call *call, struct validator_mistake mistake)
 {
     char field[128], text[API_ERROR_TEXT_BYTES_MAX];
     text_printable(field, sizeof field, mistake.field.text, mistake.field.bytes);
-    snprintf(text, sizeof text, "the request%s%s %s; encode it by the service's .proto file",
+    snprintf(text, sizeof text, "the request%s%s %s; encode it according to the service's .proto file",
              field[0] != 0 ? "'s field " : "", field, mistake.text);
     call_finish_with(call, GRPC_INVALID_ARGUMENT, text, &call_not_appended, 1);
 }
 
-/* SV4: try again later if that can help, and can do no harm. */
+/* Retry later if that is safe and may help (SV4). Otherwise end the call. */
 static void service_call_delay(struct service_call *service_call, const struct reply *reply)
 {
     if (!retry_later(service_call->call, reply, &service_call_api(service_call)->service_calls.delayed))
@@ -190,11 +202,13 @@ static const struct service_method *service_call_method(const struct service_cal
                               (struct lockstep_bytes){service_call->path, service_call->path_bytes}, false);
 }
 
-/* SV25: false = the message is malformed, and *ret says why. */
+/* Validate a message before the state machine sees it (SV25). If the message is malformed, returns false and fills
+ * *ret. */
 static bool service_call_validate(const struct service_call *service_call, struct service_call_message *message,
                                   struct validator_mistake *ret)
 {
     if (message->is_well_formed) return true;
+
     const struct service_method *method = service_call_method(service_call);
     const struct word request = word_of_bytes(message->bytes + service_call->path_bytes + 1, message->request_bytes);
     message->is_well_formed =
@@ -206,6 +220,7 @@ static int service_call_propose(struct service_call *service_call, const struct 
 {
     struct call *call = service_call->call;
     if (!retry_may_propose(call)) return LOCKSTEP_EUNKNOWN;
+
     const struct node_command command = {.session = call->key.session,
                                          .seq = call->key.seq,
                                          .kind = COMMAND_CALL,
@@ -215,12 +230,16 @@ static int service_call_propose(struct service_call *service_call, const struct 
                                          .payload = message->bytes,
                                          .payload_bytes =
                                              (uint32_t)(service_call->path_bytes + 1 + message->request_bytes)};
+
+    /* A stream can outlive an upgrade that makes the method an operator's method, so look the method up again (F7). */
     const struct service_method *method = service_call->streams_requests ? service_call_method(service_call) : NULL;
-    if (method != NULL) service_call->needs_operate = method->needs_operate; /* F7 */
-    /* The line names only the method, because the request may be secret. */
+    if (method != NULL) service_call->needs_operate = method->needs_operate;
+
+    /* The audit line names only the method, because the request may contain secrets. */
     int rc = service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", NULL, 0) : 0;
     if (rc != 0) return rc;
-    call->asks_again = service_call->needs_operate;
+    call->asks_again = service_call->needs_operate; /* do not audit a retry of this command again */
+
     uint32_t work = work_try(call, WORK_COMMAND, command.payload_bytes);
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
     rc = node_propose(service_call_api(service_call)->node, &command, true, work);
@@ -228,20 +247,27 @@ static int service_call_propose(struct service_call *service_call, const struct 
     return rc;
 }
 
-/* SV10: propose the waiting messages after the first. Each answer brings another attempt. Returns the copied bytes. */
+/* Propose the messages after the first, without waiting for answers (SV10). On any error, just stop: the next answer
+ * triggers another attempt. Returns the bytes copied. */
 static size_t service_call_propose_ahead(struct service_call *service_call)
 {
     struct call *call = service_call->call;
     const uint32_t first_work = call->work;
     size_t bytes = 0;
     if (!service_call->is_pipelined || first_work == WORK_NONE || service_call_api(service_call)->stopping) return 0;
+
     if (service_call->ahead_count == 0) service_call->last_ahead = STAILQ_FIRST(&service_call->messages);
-    for (struct service_call_message *message; (message = STAILQ_NEXT(service_call->last_ahead, link)) != NULL;) {
+    for (;;) {
+        struct service_call_message *message = STAILQ_NEXT(service_call->last_ahead, link);
+        if (message == NULL) break;
         if (service_call->ahead_count == SERVICE_CALL_AHEAD_MAX || call_is_full(call)) break;
+
         /* A malformed message waits until it is the first, and then ends the call. */
         service_call->is_pipelined = service_call_validate(service_call, message, &(struct validator_mistake){0});
         if (!service_call->is_pipelined || service_call_propose(service_call, message) != 0) break;
         quota_note_request(call->connection);
+
+        /* service_call_propose() has overwritten call->work, which must keep referring to the first message. */
         message->work = call->work;
         call->work = first_work;
         service_call->last_ahead = message;
@@ -251,12 +277,13 @@ static size_t service_call_propose_ahead(struct service_call *service_call)
     return bytes;
 }
 
-/* message  NULL: the stream is resumed */
+/* Submit a query step. `message` is NULL for a step that continues from the cursor. */
 static int service_call_ask_step(struct service_call *service_call, const struct service_call_message *message)
 {
     struct call *call = service_call->call;
     struct api *api = service_call_api(service_call);
     struct buffer *bytes = &api->service_calls.query, *status = &api->service_calls.status;
+
     if (service_call->origin == 0) service_call->began_ns = api_now_ns(api);
     struct step step = {.path = {service_call->path, service_call->path_bytes},
                         .cursor = {service_call->cursor, service_call->cursor_bytes},
@@ -271,16 +298,19 @@ static int service_call_ask_step(struct service_call *service_call, const struct
         if (!api_locate_write(api, true, status)) return LOCKSTEP_EFULL;
         step.node = (struct lockstep_bytes){buffer_bytes(status), buffer_count(status)};
     }
+
     buffer_clear(bytes);
     uint32_t work = step_write(&step, bytes) ? work_try(call, WORK_QUERY, buffer_count(bytes)) : WORK_NONE;
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
-    const bool is_local = service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || service_call->rest_bytes > 0;
-    /* SV3, SV8. The runner compares the cluster's id, as a part of `origin`. */
+
+    /* A new request needs a linearizable read (SV3). A continued stream only has to move forward, which min_index
+ * ensures (SV8). No cluster id is passed, because the runner checks that as part of `origin`. */
+    enum node_consistency consistency = message != NULL ? NODE_FOLLOWER : NODE_BOUNDED_STALE;
+    if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || service_call->rest_bytes > 0) consistency = NODE_LOCAL;
+
     const struct node_query query = {.kind = COMMAND_CALL,
                                      .client = quota_name(call->connection->quota),
-                                     .consistency = is_local          ? NODE_LOCAL
-                                                    : message != NULL ? NODE_FOLLOWER
-                                                                      : NODE_BOUNDED_STALE,
+                                     .consistency = consistency,
                                      .min_index = service_call->index,
                                      .max_staleness_ns = (uint64_t)SERVICE_CALL_STALENESS_MS * API_MS,
                                      .timeout_ns = call->unary ? call_left_ns(call, API_TICK_MS) : 0,
@@ -302,7 +332,8 @@ static void service_call_set_method(struct service_call *service_call, const str
     service_call->call->permission = service_call_permission(method);
 }
 
-/* Find the method of a call that came before the machine had started. false = the call waits, or has ended. */
+/* Resolve the method of a call that arrived before the state machine had started. Returns false if the call waits or
+ * has ended. */
 static bool service_call_resolve(struct service_call *service_call)
 {
     struct call *call = service_call->call;
@@ -312,6 +343,7 @@ static bool service_call_resolve(struct service_call *service_call)
         call_finish_with(call, GRPC_UNIMPLEMENTED, call_unserved_text(call_api(call), path), &call_not_appended, 1);
         return false;
     }
+
     if (method != NULL) service_call_set_method(service_call, method);
     call->counts = method_counts_begin_call(call_api(call), method);
     int rc = method != NULL ? admission_check_method(call) : LOCKSTEP_EUNAVAILABLE;
@@ -319,17 +351,20 @@ static bool service_call_resolve(struct service_call *service_call)
     return rc == 0;
 }
 
-/* Give the node the call's next command or step, if one is due. Returns about how many bytes were copied. */
+/* Submit the call's next command or step, if one is due. May end the call. Returns the approximate bytes copied. */
 static size_t service_call_advance(struct service_call *service_call)
 {
     struct call *call = service_call->call;
     if (call->queue != NULL) return 0;
     if (call->work != WORK_NONE) return service_call_propose_ahead(service_call);
     if (service_call->kind == 0 && !service_call_resolve(service_call)) return 0;
+
+    /* One idempotency key cannot cover several commands. */
     if (call->key.seq != 0 && service_call->kind == LOCKSTEP_METHOD_COMMAND && service_call->streams_requests) {
         call_fail_key(call);
         return 0;
     }
+
     const bool is_in_parts = service_call->rest_bytes > 0;
     struct service_call_message *message = is_in_parts ? NULL : STAILQ_FIRST(&service_call->messages);
     if (!service_call->streams_requests &&
@@ -337,26 +372,39 @@ static size_t service_call_advance(struct service_call *service_call)
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message; a first one may have been applied");
         return 0;
     }
+
+    /* Nothing is due. The call is complete unless more requests or events can arrive. */
     if (message == NULL && !service_call->is_step_due) {
         bool has_all_requests =
             call->half_closed || (!service_call->streams_requests && service_call->message_count > 0);
         if (has_all_requests && call->watcher == NULL) service_call_succeed(service_call);
         return 0;
     }
-    if ((service_call->streams_responses || (is_in_parts && call->grpc != NULL)) && call_is_full(call)) return 0;
+
+    /* Back-pressure: produce no more output until the client has read. */
+    const bool sends_output = service_call->streams_responses || (is_in_parts && call->grpc != NULL);
+    if (sends_output && call_is_full(call)) return 0;
+
     size_t bytes = service_call->cursor_bytes + (message != NULL ? message->request_bytes : 0);
     struct validator_mistake mistake;
     if (message != NULL && !service_call_validate(service_call, message, &mistake)) {
         service_call_fail_malformed(call, mistake);
         return bytes;
     }
+
     watcher_end(call);
     service_call->has_asked_message = message != NULL;
     if (message != NULL) quota_note_request(call->connection);
-    const bool is_too_late = service_call_api(service_call)->stopping && !is_in_parts;
-    int rc = is_too_late                                     ? LOCKSTEP_EUNAVAILABLE
-             : service_call->kind == LOCKSTEP_METHOD_COMMAND ? service_call_propose(service_call, message)
-                                                             : service_call_ask_step(service_call, message);
+
+    /* A stopping node accepts no new work, but completes a response that is partly sent. */
+    int rc;
+    if (service_call_api(service_call)->stopping && !is_in_parts)
+        rc = LOCKSTEP_EUNAVAILABLE;
+    else if (service_call->kind == LOCKSTEP_METHOD_COMMAND)
+        rc = service_call_propose(service_call, message);
+    else
+        rc = service_call_ask_step(service_call, message);
+
     if (rc == 0) return bytes + service_call_propose_ahead(service_call);
     service_call_delay(service_call, &(struct reply){.error = rc});
     return bytes;
@@ -364,9 +412,10 @@ static size_t service_call_advance(struct service_call *service_call)
 
 void service_calls_serve(struct api *api)
 {
-    struct call *call;
-    for (size_t bytes = 0;
-         bytes < SERVICE_CALLS_ITERATION_BYTES && (call = TAILQ_FIRST(&api->service_calls.ready)) != NULL;) {
+    size_t bytes = 0;
+
+    while (bytes < SERVICE_CALLS_ITERATION_BYTES && !TAILQ_EMPTY(&api->service_calls.ready)) {
+        struct call *call = TAILQ_FIRST(&api->service_calls.ready);
         call_enqueue(call, NULL);
         bytes += SERVICE_CALL_BYTES_MIN + service_call_advance(call->service_call);
     }
@@ -379,29 +428,34 @@ static void service_call_drop_message(struct service_call *service_call)
     struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
     struct method_counts *counts = service_call->call->counts;
     if (counts != NULL) histogram_add(&counts->durations, uv_hrtime() - message->came_ns, 1);
+
     STAILQ_REMOVE_HEAD(&service_call->messages, link);
     if (message->work != WORK_NONE) work_abandon(service_call_api(service_call), message->work);
     pool_give(&service_call->call->connection->budget, message);
 }
 
-/* The command or step is done. */
-static void service_call_go_on(struct service_call *service_call)
+/* Finish the current command or step, and queue the call for the next. */
+static void service_call_continue(struct service_call *service_call)
 {
     if (service_call_is_unary(service_call)) {
         service_call_succeed(service_call);
         return;
     }
+
     if (service_call->has_asked_message) {
         call_consumed(service_call->call, STAILQ_FIRST(&service_call->messages)->request_bytes);
         connection_touch(service_call->call->connection); /* the credit must go out, also without a response */
         service_call_drop_message(service_call);
     }
+
+    /* The next pipelined command becomes the current one. */
     if (service_call->ahead_count > 0) {
         struct service_call_message *first = STAILQ_FIRST(&service_call->messages);
         service_call->call->work = first->work;
         first->work = WORK_NONE;
         service_call->ahead_count--;
     }
+
     service_call->call->retry.until_ns = 0;
     service_call_make_ready(service_call);
 }
@@ -417,15 +471,17 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     uint8_t *to;
     grpc_outbox_close(&service_call->responses);
     service_call->is_repeated = outcome->is_repeated || outcome->error == LOCKSTEP_EREPLIED;
+
     if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
         service_call_refuse(call, outcome->code,
-                            lockstep_text("the first copy was refused; its text is no longer kept"));
+                            lockstep_text("the first copy was rejected; its text is no longer kept"));
     } else if (outcome->error != 0 && service_call->ahead_count > 0) {
         service_call_fail_pipeline(call);
     } else if (outcome->error != 0) {
         service_call_delay(service_call, outcome);
-    } else if (outcome->code == GRPC_UNIMPLEMENTED && outcome->body_bytes == 0) { /* U12: the runner gives no text */
-        service_call_refuse(call, outcome->code, lockstep_text("the machine's version has no such command"));
+    } else if (outcome->code == GRPC_UNIMPLEMENTED && outcome->body_bytes == 0) { /* the runner sends no text (U12) */
+        service_call_refuse(call, outcome->code,
+                            lockstep_text("this version of the state machine has no such command"));
     } else if (outcome->code != 0) {
         service_call_refuse(call, outcome->code, (struct lockstep_bytes){outcome->body, outcome->body_bytes});
     } else if (grpc_outbox_claim(&service_call->responses, &call->connection->budget, outcome->body_bytes, &to) != 0) {
@@ -437,17 +493,20 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
             call_send(call, &service_call->responses);
         else
             call->may_be_applied = true; /* no response tells the client of this command yet */
-        service_call_go_on(service_call);
+        service_call_continue(service_call);
     }
 }
 
-/* SV9: collect a chunk. Nothing is sent before the last chunk, because the machine may start again. */
+/* Collect a chunk of a step's output. Nothing is sent before the last chunk, because the state machine may restart
+ * (SV9). */
 static void service_call_take_chunk(struct service_call *service_call, const struct reply *answer,
                                     struct step_chunk *ret)
 {
     struct connection *connection = service_call->call->connection;
     bool is_valid = step_chunk_read(answer->body, answer->body_bytes, ret) &&
                     (ret->rest_bytes == 0 || (ret->next == STEP_NEXT_AT_ONCE && service_call_is_unary(service_call)));
+
+    /* Offset 0 starts the step, possibly again. Check the memory up front; HTTP must buffer the remaining parts too. */
     if (is_valid && ret->offset == 0) {
         grpc_outbox_close(&service_call->responses);
         const size_t bytes = (size_t)ret->total_bytes + (service_call->call->grpc == NULL ? ret->rest_bytes : 0);
@@ -455,8 +514,10 @@ static void service_call_take_chunk(struct service_call *service_call, const str
             bytes <= LOCKSTEP_STEP_BYTES_MAX && connection_has_memory(connection, bytes) ? 0 : LOCKSTEP_ENOMEM;
     }
     if (service_call->chunk_error != 0) return;
-    if (!is_valid || ret->offset != service_call->responses.bytes ||
-        answer->is_partial == (ret->offset + ret->responses.count == ret->total_bytes))
+
+    /* The state machine process is not trusted: chunks must be contiguous, and exactly the last one must be final. */
+    const bool reaches_end = ret->offset + ret->responses.count == ret->total_bytes;
+    if (!is_valid || ret->offset != service_call->responses.bytes || answer->is_partial == reaches_end)
         service_call->chunk_error = LOCKSTEP_EPROTO;
     else
         service_call->chunk_error =
@@ -468,25 +529,29 @@ void service_call_chunk_came(struct call *call, const struct reply *answer)
     service_call_take_chunk(call->service_call, answer, &(struct step_chunk){0});
 }
 
-/* Keep what the next step needs. false = there is no memory. */
+/* Save the cursor and the event filter for the next step. Returns false if out of memory. */
 static bool service_call_await_step(struct service_call *service_call, const struct step_chunk *last)
 {
     struct pool_budget *budget = &service_call->call->connection->budget;
     pool_give(budget, service_call->cursor);
     service_call->cursor = pool_take(budget, last->cursor.count + last->filter.count + 1);
     if (service_call->cursor == NULL) return false;
+
     memcpy(service_call->cursor, last->cursor.at, last->cursor.count);
-    const struct lockstep_bytes filter = {
-        memcpy(service_call->cursor + last->cursor.count, last->filter.at, last->filter.count), last->filter.count};
+    uint8_t *filter_copy = service_call->cursor + last->cursor.count;
+    memcpy(filter_copy, last->filter.at, last->filter.count);
     service_call->cursor_bytes = last->cursor.count;
     service_call->origin = last->origin;
     service_call->is_step_due = last->next == STEP_NEXT_AT_ONCE;
+    if (last->next != STEP_NEXT_AFTER_EVENT) return true;
+
+    /* Watch from the position after the step, so that no wake-up is lost (SV7). */
     const struct history_cursor events = {.prefix = {last->text.at, last->text.count}, .position = last->position + 1};
-    return last->next != STEP_NEXT_AFTER_EVENT ||
-           watcher_sleep(service_call->call, events, filter, 0, service_call_wake); /* SV7 */
+    const struct lockstep_bytes filter = {filter_copy, last->filter.count};
+    return watcher_sleep(service_call->call, events, filter, 0, service_call_wake);
 }
 
-/* SV22: pass on a part of the response, which is not the last. JSON can only be made of a whole message. */
+/* Handle a non-final part of a response (SV22). gRPC sends each part immediately, but JSON needs the whole message. */
 static void service_call_pass_part(struct service_call *service_call)
 {
     struct call *call = service_call->call;
@@ -506,8 +571,12 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
         service_call_delay(service_call, answer);
         return;
     }
+
     service_call_take_chunk(service_call, answer, &last);
-    if (last.total_bytes > STEP_LARGE_BYTES) calls_retry(call_api(call)); /* SV21: the postponed steps may go on */
+
+    /* A large step has finished, so postponed steps may now run (SV21). */
+    if (last.total_bytes > STEP_LARGE_BYTES) calls_retry(call_api(call));
+
     if (service_call->chunk_error == LOCKSTEP_ENOMEM) {
         call_finish(call, service_call->streams_responses ? GRPC_UNAVAILABLE : GRPC_RESOURCE_EXHAUSTED,
                     "the response exceeds the memory that is left for this client; read earlier responses, or ask for "
@@ -515,17 +584,20 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
         return;
     }
     if (service_call->chunk_error != 0) {
-        call_finish(call, GRPC_INTERNAL, "the machine's process gave a corrupt answer");
+        call_finish(call, GRPC_INTERNAL, "the state machine process gave a corrupt answer");
         return;
     }
+
     service_call->is_large = last.next == STEP_NEXT_POSTPONED;
     if (service_call->is_large) {
         call_enqueue(call, &call_api(call)->service_calls.delayed);
         return;
     }
+
     if (service_call->streams_responses) call_send(call, &service_call->responses);
     service_call->index = answer->index;
     service_call->rest_bytes = last.rest_bytes;
+
     if (last.status != 0 && last.is_refusal) {
         service_call_refuse(call, last.status, last.text);
     } else if (last.status != 0) {
@@ -539,7 +611,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
     } else if (last.rest_bytes > 0) {
         service_call_pass_part(service_call);
     } else {
-        service_call_go_on(service_call);
+        service_call_continue(service_call);
     }
 }
 
@@ -551,6 +623,8 @@ bool service_call_find(const struct api *api, struct grpc_text path, const struc
     *ret = service_table_find(node_service(api->node), bytes, false);
     if (*ret != NULL) return true;
     if (path.bytes > LOCKSTEP_METHOD_PATH_BYTES_MAX || service_path_is_reserved(bytes)) return false;
+
+    /* The method may belong to a version that this node has not reached yet, so UNIMPLEMENTED would be premature. */
     return node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED || !node_machine_has_caught_up(api->node);
 }
 
@@ -567,6 +641,7 @@ void service_call_open(struct call *call, struct grpc_text path, const struct se
         call_fail_quota(call, QUOTA_MEMORY);
         return;
     }
+
     *service_call = (struct service_call){.call = call};
     STAILQ_INIT(&service_call->messages);
     text_printable(service_call->path, sizeof service_call->path, path.at, path.bytes);
@@ -574,6 +649,7 @@ void service_call_open(struct call *call, struct grpc_text path, const struct se
     call->service_call = service_call;
     call->path = service_call->path;
     if (method != NULL) service_call_set_method(service_call, method);
+
     int rc = admission_check_method(call);
     if (rc != 0)
         call_fail(call, rc, "the request");
@@ -585,25 +661,28 @@ static void service_call_message_came(struct call *call, const uint8_t *bytes, s
 {
     struct service_call *service_call = call->service_call;
     size_t message_bytes = sizeof(struct service_call_message) + service_call->path_bytes + 1 + n;
-    struct service_call_message *message = connection_has_memory(call->connection, message_bytes)
-                                               ? pool_take(&call->connection->budget, message_bytes)
-                                               : NULL;
+    struct service_call_message *message = NULL;
+    if (connection_has_memory(call->connection, message_bytes))
+        message = pool_take(&call->connection->budget, message_bytes);
     if (message == NULL) {
         service_call_fail_memory(service_call);
         return;
     }
+
+    /* Store the message in the format of a command payload, ready to propose. */
     message->request_bytes = n;
     message->came_ns = uv_hrtime();
     message->work = WORK_NONE;
     message->is_well_formed = false;
     memcpy(message->bytes, service_call->path, service_call->path_bytes + 1);
     if (n > 0) memcpy(message->bytes + service_call->path_bytes + 1, bytes, n);
+
     STAILQ_INSERT_TAIL(&service_call->messages, message, link);
     service_call->message_count++;
     (void)service_call_advance(service_call);
 }
 
-static void service_call_may_go_on(struct call *call)
+static void service_call_unblock(struct call *call)
 {
     if (call->work == WORK_NONE) service_call_make_ready(call->service_call);
 }
@@ -618,6 +697,7 @@ static void service_call_end(struct call *call)
 {
     struct service_call *service_call = call->service_call;
     if (service_call == NULL) return;
+
     watcher_end(call);
     while (!STAILQ_EMPTY(&service_call->messages)) service_call_drop_message(service_call);
     grpc_outbox_close(&service_call->responses);
@@ -627,9 +707,9 @@ static void service_call_end(struct call *call)
 }
 
 const struct method method_service_call = {.message = service_call_message_came,
-                                           .half_close = service_call_may_go_on,
+                                           .half_close = service_call_unblock,
                                            .applied = service_call_applied,
                                            .queried = service_call_stepped,
-                                           .writable = service_call_may_go_on,
+                                           .writable = service_call_unblock,
                                            .end = service_call_end,
                                            .review = service_call_review};

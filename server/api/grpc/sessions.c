@@ -10,15 +10,20 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
     struct api *api = call->connection->api;
     uint32_t work = work_admit(call, WORK_COMMAND, 0);
     if (work == WORK_NONE) return;
+
     struct node_command command = {
         .kind = (uint16_t)kind, .session = session, .client = quota_name(call->connection->quota)};
+
+    /* Quotas are local settings, so the limit travels in the command, and all replicas reach the same decision (E9).
+     * A client without a name is identified by its address. */
     uint64_t limit = quota_limit(api, QUOTA_SESSIONS);
-    if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) { /* E9 */
+    if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) {
         const char *address = command.client == NULL ? call->connection->quota->client : "";
         command.seq = limit;
         command.payload = (const uint8_t *)address;
         command.payload_bytes = (uint32_t)strlen(address);
     }
+
     int rc = node_propose(api->node, &command, call->may_forward, work);
     if (work_await(call, work, rc) || retry_handles(call, &(struct reply){.error = rc})) return;
     call_fail(call, rc, "the request");
@@ -48,7 +53,7 @@ static void session_answered(struct call *call, const struct reply *outcome)
         return;
     }
     if (outcome->error == LOCKSTEP_EFULL) {
-        call_fail_full(call, "as many sessions are open as the group allows; unused ones end after a while");
+        call_fail_full(call, "the cluster's session limit is reached; unused sessions expire after a while");
         return;
     }
 
@@ -58,14 +63,19 @@ static void session_answered(struct call *call, const struct reply *outcome)
         if (!retry_handles(call, outcome)) call_fail(call, outcome->error, "the request");
         return;
     }
+
     const struct session_limits *limits = node_sessions(api->node);
     struct pb_open_session_response response = {.expiry_ms = limits->expiry_ns / API_MS, .window = limits->window};
     uint8_t bytes[64];
-    /* checked, because a forwarded command's answer came over the network */
+
+    /* Check the size, because the answer to a forwarded command came over the network. */
     if (outcome->body_bytes == sizeof response.session)
         memcpy(&response.session, outcome->body, sizeof response.session);
-    call_answer(call, bytes,
-                call->method == &method_open_session ? (size_t)(pb_write(bytes, &response) - (char *)bytes) : 0);
+
+    /* KeepAlive and CloseSession have empty responses. */
+    size_t count = 0;
+    if (call->method == &method_open_session) count = (size_t)(pb_write(bytes, &response) - (char *)bytes);
+    call_answer(call, bytes, count);
 }
 
 const struct method method_open_session = {

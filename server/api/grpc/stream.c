@@ -1,30 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stream.c - ProposeStream: a stream of messages with many commands each. Each message gets an answer, in
- * the order sent.
- * Thread: loop. Owns: the batches; a batch is a message that is not answered yet.
+/* stream.c - ProposeStream. Each message carries many commands, and gets one response, in order.
+ * Thread: loop. Owns: the batches. A batch is a message that has not been answered yet.
  *
- *   message -> propose as many commands as the node has space for -> all outcomes known -> answer, oldest message first
- *                 |  no space (EFULL), or leadership is being handed over: the other commands wait, their credit is
- *                 |  withheld, and every iteration tries again
- *                 |  any other error: the other commands are NOT_APPENDED; the call ends when the node has answered
+ * Ordering. Commands are proposed in order, and the node answers them in order. Once a command is not appended, no
+ * later one is proposed, so the commands applied in a term have no gaps. The remaining commands are reported as
+ * NOT_APPENDED, and the call ends when the earlier ones are answered. A skipped or quarantined command fails alone
+ * (X7), and so does one that the session table rejects.
  *
- *   - The commands of a stream are proposed in order. After a command that was not appended, no later command is
- *     proposed: the commands applied in a term are those that were sent, without gaps.
- *   - X7 is the exception: a skipped or quarantined command fails alone, like a command that the machine refuses.
- *   - With the metadata `lockstep-forward: yes` a follower forwards the commands, one after the other.
- *   - An answer of the session table (session ended, seq below its window, reply dropped) is a result like any
- *     other: the stream continues.
- *   - The node answers the commands of an origin in the order proposed, so a batch's results are written as they come.
- *   - The credit for a message is returned when all its commands are proposed. So the client holds back further
- *     messages, and this process need not store them.
- *   - A stream may have STREAM_BATCHES_MAX unanswered messages. A client that does not read gets no more credit.
- *   - A stream may have STREAM_COMMANDS_MAX commands and STREAM_BYTES_MAX bytes of messages in the node; a single
- *     message always fits. That is a part of the node's capacity, so that a busy stream waits before others have to.
- *   - All streams and calls of a connection together may use a part of the node's capacity (has_reached_limit()).
- *   - A message may have MESSAGE_COMMANDS_MAX commands. Its answer has at most ANSWER_BYTES_MAX bytes, the default
- *     limit of gRPC's clients: every outcome is sent, but a reply that does not fit is left out, with an error that
- *     says so.
- *   - A batch stays allocated after its call has ended until the node has answered its commands. */
+ * Flow control. If the node is full or is transferring leadership, the remaining commands wait, and are retried in
+ * every iteration. A message's credit is returned only when all its commands are proposed, so further messages stay
+ * with the client. A stream may use only part of the node's capacity, so a busy stream waits before others have to.
+ *
+ * With the metadata `lockstep-forward: yes`, a follower forwards the commands one at a time. */
 #include <string.h>
 #include <sys/param.h>
 
@@ -32,13 +19,13 @@
 #include "server/api/grpc/handlers.h"
 
 enum {
-    STREAM_BATCHES_MAX = 64,
-    STREAM_COMMANDS_MAX = 8192,
-    STREAM_BYTES_MAX = 2 << 20,
-    RESULTS_BYTES_MIN = 448,
-    REFUSED_TEXT_BYTES = 128,
+    STREAM_BATCHES_MAX = 64,    /* unanswered messages per stream */
+    STREAM_COMMANDS_MAX = 8192, /* commands in the node per stream */
+    STREAM_BYTES_MAX = 2 << 20, /* bytes in the node per stream; a single message always fits */
+    RESULTS_BYTES_MIN = 448,    /* initial capacity of a response */
+    REFUSED_TEXT_BYTES = 128,   /* error messages are truncated to this */
     MESSAGE_COMMANDS_MAX = 16384,
-    ANSWER_BYTES_MAX = 4 << 20,
+    ANSWER_BYTES_MAX = 4 << 20,  /* the default receive limit of gRPC clients */
     BARE_RESULT_BYTES_MAX = 192, /* size of a result without a reply */
 };
 static_assert(REFUSED_TEXT_BYTES + 64 <= BARE_RESULT_BYTES_MAX, "a text, five numbers, a code and three heads");
@@ -63,7 +50,7 @@ struct batch {
     uint32_t work;          /* the tag of all its commands; WORK_NONE: no command was proposed yet */
     uint32_t outstanding;   /* commands that are in the node */
     uint32_t results_left;  /* commands of the message that have no result yet */
-    bool complete;          /* every command was proposed or refused */
+    bool complete;          /* every command was proposed or rejected */
     bool waits_for_answers; /* see stream_waits_for_answers() */
     uint32_t refused_count; /* commands at the message's end that were not appended */
     int refused_error;
@@ -78,22 +65,27 @@ static void batch_free(struct api *api, struct batch *batch)
 {
     lk_assert(batch->outstanding == 0);
     struct connection *connection = batch->call != NULL ? batch->call->connection : api->works[batch->work].connection;
+
     if (batch->work != WORK_NONE) work_free(api, batch->work);
     pool_give(&connection->held, batch->rest);
     pool_give(&connection->answers, batch->results);
     pool_give(&connection->budget, batch);
 }
 
-/* Add a result to the batch's answer, and shorten the result if need be. ret  false: no memory */
+/* Append a result to the batch's response. Returns false if out of memory. */
 static bool result_add(struct batch *batch, struct pb_propose_result *result)
 {
-    static const char left_out[] = "applied; its reply is left out, for the answer would be over 4 MiB: send fewer "
-                                   "commands in a message";
+    static const char left_out[] =
+        "applied, but the reply is left out because the response would exceed 4 MiB: send fewer commands per message";
     const struct pb_propose_stream_response item = {PB_ITEMS(result, 1)};
+
     result->error.bytes = MIN(result->error.bytes, REFUSED_TEXT_BYTES);
     size_t needed = batch->results_bytes + pb_bytes(&item);
     lk_assert(batch->results_left > 0);
     batch->results_left--;
+
+    /* Every command must get an outcome, so reserve space for the remaining results, and drop this reply if
+     * necessary. */
     if (needed + (size_t)batch->results_left * BARE_RESULT_BYTES_MAX > ANSWER_BYTES_MAX) {
         static_assert(sizeof left_out - 1 <= REFUSED_TEXT_BYTES, "as any other text");
         result->response.reply.bytes = 0;
@@ -101,6 +93,7 @@ static bool result_add(struct batch *batch, struct pb_propose_result *result)
         result->status = GRPC_RESOURCE_EXHAUSTED;
         needed = batch->results_bytes + pb_bytes(&item);
     }
+
     if (needed > batch->results_capacity) {
         size_t capacity = 2 * needed < RESULTS_BYTES_MIN ? RESULTS_BYTES_MIN : 2 * needed;
         uint8_t *results = pool_resize(&batch->call->connection->answers, batch->results, capacity);
@@ -108,12 +101,13 @@ static bool result_add(struct batch *batch, struct pb_propose_result *result)
         batch->results = results;
         batch->results_capacity = capacity;
     }
+
     (void)pb_write(batch->results + batch->results_bytes, &item);
     batch->results_bytes = needed;
     return true;
 }
 
-/* Add the result for a command's outcome. ret  false: no memory */
+/* Add the result for a command's outcome. Returns false if out of memory. */
 static bool outcome_add(struct batch *batch, const struct reply *outcome)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
@@ -121,7 +115,7 @@ static bool outcome_add(struct batch *batch, const struct reply *outcome)
     return result_add(batch, &result);
 }
 
-/* Refuse the stream's commands from here on. Their results follow after those of the appended commands. */
+/* Reject the stream's commands from here on. Their results follow after those of the appended commands. */
 static void refuse_rest(struct batch *batch, struct pb_list commands, int error)
 {
     struct pb_propose_request request;
@@ -130,22 +124,24 @@ static void refuse_rest(struct batch *batch, struct pb_list commands, int error)
     while (pb_next(&commands, &request)) batch->refused_count++;
 }
 
-/* Add the results of the refused commands. ret  false: no memory */
+/* Add the results of the rejected commands. Returns false if out of memory. */
 static bool refused_add(struct api *api, struct batch *batch)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
     if (batch->refused_count == 0) return true;
+
     struct pb_propose_result result = outcome_result(api, &(struct reply){.error = batch->refused_error}, scratch);
     result.outcome = OUTCOME_NOT_APPENDED;
     if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL)
         result.error = word_of(batch->call->denial->text);
+
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!result_add(batch, &result)) return false;
     return true;
 }
 
 /* Whether the stream may have another message of n bytes in the node. */
-static bool has_quota(const struct call *call, size_t n)
+static bool stream_has_space(const struct call *call, size_t n)
 {
     if (call->stream->proposed_count == 0) return true;
     return call->stream->proposed_count < STREAM_BATCHES_MAX && call->stream->proposed_bytes + n <= STREAM_BYTES_MAX;
@@ -153,7 +149,7 @@ static bool has_quota(const struct call *call, size_t n)
 
 /* Whether the stream has as many commands in the node as allowed. A forwarded command may get lost while a later
  * command arrives, so a stream that is forwarded has a single command in the node. */
-static bool has_its_window(const struct call *call)
+static bool stream_window_is_full(const struct call *call)
 {
     const struct node *node = call->connection->api->node;
     bool forwards = call->may_forward && node_leader(node) != node_options_of(node)->self;
@@ -165,13 +161,18 @@ static int propose_one(struct batch *batch, const struct pb_propose_request *req
     struct api *api = call_api(batch->call);
     int rc = admission_check_command(batch->call, request);
     if (rc != 0) return rc;
+
+    /* If the command has to wait, the retry must not be audited again. */
     batch->call->asks_again = true;
-    if (has_its_window(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
+    if (stream_window_is_full(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
+
+    /* All commands of a batch share one work, and so one tag. */
     if (batch->work == WORK_NONE) {
         batch->work = work_take(api, WORK_BATCH, batch->call);
         if (batch->work == WORK_NONE) return LOCKSTEP_EFULL;
         api->works[batch->work].batch = batch;
     }
+
     struct node_command command = {.session = request->session,
                                    .seq = request->seq,
                                    .kind = (uint16_t)request->kind,
@@ -180,6 +181,7 @@ static int propose_one(struct batch *batch, const struct pb_propose_request *req
                                    .payload_bytes = (uint32_t)request->command.bytes,
                                    .waits = true};
     rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
+
     if (rc == 0) {
         batch->outstanding++;
         batch->call->stream->outstanding++;
@@ -191,25 +193,29 @@ static int propose_one(struct batch *batch, const struct pb_propose_request *req
     return rc;
 }
 
-/* All commands of the message were proposed or refused. */
-static void completed(struct batch *batch)
+/* All commands of the message were proposed or rejected. */
+static void batch_complete(struct batch *batch)
 {
     struct call *call = batch->call;
     batch->complete = true;
     call->stream->proposed_count++;
     call->stream->proposed_bytes += batch->message_bytes;
     call->stream->unproposed = batch->next;
+
     grpc_call_consumed(call->grpc, batch->message_bytes);
     pool_give(&call->connection->held, batch->rest);
     batch->rest = NULL;
 }
 
-/* Whether a command that the node has refused is tried again when earlier commands have their answers. The refusal
- * could not be sent before those answers anyway, and by then a halted machine has resumed. */
+/* Whether to retry a rejected command once the earlier commands are answered. */
 static bool stream_waits_for_answers(const struct batch *batch, int error)
 {
     const struct call *call = batch->call;
+
+    /* Results are appended in order, so this one must wait for those before it. */
     if (error == LOCKSTEP_EQUARANTINED) return batch->outstanding > 0;
+
+    /* The rejection could not be sent any sooner, and by then the halted state machine has resumed. */
     return error == LOCKSTEP_EUNAVAILABLE && call->stream->ending == 0 && call->stream->outstanding > 0 &&
            node_machine_refuses(call_api(call)->node);
 }
@@ -221,6 +227,7 @@ static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
     batch->rest_bytes = (size_t)(rest.end - rest.at);
     if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
     if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
+
     if (batch->rest_bytes > 0)
         memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
     if (batch->call->queue == NULL) call_enqueue(batch->call, &call_api(batch->call)->waiting);
@@ -233,13 +240,16 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
 {
     struct call *call = batch->call;
     struct pb_propose_request request;
-    /* Only the end of the message ends the reading: stream_message() has checked the format. */
+
+    /* stream_message() has validated the encoding, so pb_next() fails only at the end. `rest` includes the current
+     * command. */
     for (struct pb_list rest = commands; pb_next(&commands, &request); rest = commands) {
         int rc = call->stream->ending != 0 ? call->stream->ending : propose_one(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(call_api(call)->node))
             return batch_postpone(batch, rest.rest);
+
         call->asks_again = false;
         if (rc == LOCKSTEP_EQUARANTINED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
@@ -248,50 +258,55 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
             break;
         }
     }
-    completed(batch);
+
+    batch_complete(batch);
     return 0;
 }
 
-static void no_memory(struct call *call)
+static void stream_fail_memory(struct call *call)
 {
-    call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too much waits on this connection; send less at a time");
+    call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too much data is pending on this connection; send less at a time");
 }
 
 /* The error that ends the call. A new leader may be known by now, so that the answer can name it. */
-static int ending_now(const struct call *call)
+static int stream_final_error(const struct call *call)
 {
     const struct node *node = call->connection->api->node;
     if (call->stream->ending != LOCKSTEP_ENOTLEADER && call->stream->ending != LOCKSTEP_EUNAVAILABLE)
         return call->stream->ending;
+
     unsigned leader = node_leader(node);
     return leader < RAFT_MEMBERS_MAX && leader != node_options_of(node)->self ? LOCKSTEP_ENOTLEADER
                                                                               : LOCKSTEP_EUNAVAILABLE;
 }
 
-/* Send the answers that are due, oldest first. End the call when all is answered; then its pointer is invalid. */
+/* Send the completed responses, oldest first. May end the call, which invalidates the pointer. */
 static void stream_answer_due(struct call *call)
 {
     struct api *api = call_api(call);
     while (call->stream->first != NULL) {
         struct batch *batch = call->stream->first;
         if (!batch->complete || batch->outstanding > 0) break;
+
         int rc = refused_add(api, batch) ? 0 : LOCKSTEP_ENOMEM;
         if (rc == 0) rc = grpc_call_reply(call->grpc, batch->results, batch->results_bytes);
         if (rc == LOCKSTEP_EFULL) return; /* this runs again when the call is writable */
         if (rc != 0) {
-            no_memory(call);
+            stream_fail_memory(call);
             return;
         }
         connection_touch(call->connection);
+
         call->stream->first = batch->next;
         if (call->stream->first == NULL) call->stream->last = NULL;
         call->stream->proposed_count--;
         call->stream->proposed_bytes -= batch->message_bytes;
         batch_free(api, batch);
     }
+
     if (call->stream->first != NULL) return;
     if (call->stream->ending != 0)
-        call_fail(call, ending_now(call),
+        call_fail(call, stream_final_error(call),
                   call->stream->too_many ? "a message of more than 16384 commands" : "the command");
     else if (call->half_closed)
         call_finish(call, GRPC_OK, "");
@@ -300,6 +315,7 @@ static void stream_answer_due(struct call *call)
 static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     if (call->stream->ending != 0) return; /* the error that ends the call also covers this message */
+
     struct pb_propose_stream_request request;
     const bool read = pb_read(word_of_bytes(bytes, n), &request);
     const uint32_t count = (uint32_t)request.commands.count;
@@ -309,25 +325,29 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         stream_answer_due(call);
         return;
     }
+
     struct batch *batch = pool_take(&call->connection->budget, sizeof *batch);
     if (batch == NULL) {
-        no_memory(call);
+        stream_fail_memory(call);
         return;
     }
     *batch = (struct batch){.call = call, .work = WORK_NONE, .results_left = count, .message_bytes = n};
-    bool others_first = call->stream->unproposed != NULL || !has_quota(call, n);
+
+    /* A new message must not overtake commands that are still waiting. */
+    bool others_first = call->stream->unproposed != NULL || !stream_has_space(call, n);
     if (call->stream->last != NULL)
         call->stream->last->next = batch;
     else
         call->stream->first = batch;
     call->stream->last = batch;
     if (call->stream->unproposed == NULL) call->stream->unproposed = batch;
+
     int rc =
         others_first ? batch_postpone(batch, request.commands.rest) : stream_propose_batch(batch, request.commands);
     if (rc != 0)
-        no_memory(call);
+        stream_fail_memory(call);
     else
-        stream_answer_due(call); /* an empty or wholly refused message is answered at once */
+        stream_answer_due(call); /* an empty or fully rejected message is answered immediately */
 }
 
 static void stream_end(struct call *call)
@@ -340,6 +360,8 @@ static void stream_end(struct call *call)
             batch_free(api, batch);
             continue;
         }
+
+        /* The node still holds this batch's tag, so stream_answered() frees the batch after the last answer. */
         pool_give(&call->connection->held, batch->rest);
         pool_give(&call->connection->answers, batch->results);
         batch->rest = batch->results = NULL;
@@ -354,9 +376,12 @@ static void batch_count_answer(struct work *work)
 {
     uint64_t *used = work->connection->quota->used;
     lk_assert(work->batch->outstanding > 0);
+
     work->connection->asked--;
     used[QUOTA_COMMANDS]--;
-    if (--work->batch->outstanding > 0) return;
+    work->batch->outstanding--;
+    if (work->batch->outstanding > 0) return;
+
     used[QUOTA_COMMAND_BYTES] -= work->bytes;
     work->bytes = 0;
 }
@@ -366,36 +391,44 @@ void stream_answered(struct api *api, uint32_t work, const struct reply *outcome
     struct batch *batch = api->works[work].batch;
     struct call *call = batch->call;
     batch_count_answer(&api->works[work]);
+
     if (call == NULL) {
         struct connection *connection = api->works[work].connection;
         if (batch->outstanding == 0) batch_free(api, batch);
         connection_answered(connection);
         return;
     }
+
     call->stream->outstanding--;
+
+    /* After a lost command, any further command would leave a gap. */
     bool is_lost = error_is_not_appended(outcome->error) || outcome->error == LOCKSTEP_EUNKNOWN;
     if (is_lost && outcome->error != LOCKSTEP_EQUARANTINED && call->stream->ending == 0)
         call->stream->ending = LOCKSTEP_EUNAVAILABLE;
+
     if (!outcome_add(batch, outcome)) {
-        no_memory(call);
+        stream_fail_memory(call);
         return;
     }
     if (batch->complete && batch->outstanding == 0 && batch == call->stream->first) stream_answer_due(call);
 }
 
-/* Propose a stream's waiting messages. ret  false: the node is full */
+/* Propose a stream's waiting messages. Returns false if the node is full, so that later streams need not try. */
 static bool propose_waiting_of(struct call *call)
 {
     while (call->stream->unproposed != NULL) {
         struct batch *batch = call->stream->unproposed;
-        if (call->stream->ending == 0 && !has_quota(call, batch->message_bytes)) return true;
+        if (call->stream->ending == 0 && !stream_has_space(call, batch->message_bytes)) return true;
         if (stream_propose_batch(batch, PB_ITEMS_IN(batch->rest, batch->rest_bytes)) != 0) {
-            no_memory(call);
+            stream_fail_memory(call);
             return true;
         }
+
+        /* Only a limit of this stream or client leaves capacity for other streams. */
         if (!batch->complete)
-            return batch->waits_for_answers || has_its_window(call) || has_reached_limit(call->connection);
+            return batch->waits_for_answers || stream_window_is_full(call) || has_reached_limit(call->connection);
     }
+
     call_enqueue(call, NULL);
     stream_answer_due(call);
     return true;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - Watch. Thread: loop. Owns: the watchers.
- * A watcher is a subscriber of the node's topics. It is visited when its topic has news, and when its bookmark is due.
- * A visit sends at most one response, and an iteration has a budget for all visits.
- * Rules, worded in server/watch/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
+/* watch.c - the Watch RPC, and calls that sleep until an event. Thread: loop. Owns: the watchers.
+ * A watcher subscribes to one of the node's topics, and is visited when the topic has new events or a bookmark is
+ * due. A visit sends at most one response, and all visits of an iteration share a budget.
+ * Rules in server/watch/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -20,7 +20,7 @@ enum {
     WATCH_VISIT_BYTES_MIN = 256,
     WATCH_RESPONSE_BYTES = 2048,
     WATCH_PROGRESS_MS = 900,
-    WATCH_PROGRESS_MS_COMMANDS = 100, /* the log of names has no commands, so these bookmarks are gone sooner */
+    WATCH_PROGRESS_MS_COMMANDS = 100, /* the name log does not cover commands, so these bookmarks expire sooner */
     WATCH_CATCH_UP_MS = 2000,         /* longer than an election, and shorter than the timeout of clients */
 };
 
@@ -33,10 +33,10 @@ struct watcher {
     struct lockstep_bytes filter; /* of watcher_sleep() */
     TAILQ_ENTRY(watcher) link;
     uint64_t cluster_id;
-    uint64_t behind_ms;     /* the pauses between the timed visits in a row at which the node was not current */
+    uint64_t behind_ms;     /* how long the node has been lagging, summed over timed visits */
     uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
     uint64_t wake_ns;       /* of watcher_sleep(): earlier timed visits do not wake the call */
-    bool greeted;           /* a response was queued */
+    bool greeted;           /* the first response was queued */
     bool blocked;           /* the connection has no space */
     uint8_t prefix[];
 };
@@ -75,9 +75,12 @@ static struct pb_command watch_batch_command(struct watch_batch *batch, const st
                                  .effect = watch_effect(record->error),
                                  .code = record->code,
                                  .client = word_of(client)};
+
     command.reply_left_out = item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
     if (command.reply_left_out) return command;
     command.reply = word_of_bytes(item->content.bytes, item->content.count);
+
+    /* A skipped command has a fault instead of a reply. Send the fault as text. */
     if (record->error == LOCKSTEP_ESKIPPED && item->content.count == sizeof(struct machine_fault)) {
         struct machine_fault fault;
         memcpy(&fault, item->content.bytes, sizeof fault);
@@ -93,10 +96,12 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
 {
     const struct history_cursor *cursor = &subscriber->cursor;
     batch->why.text[0] = 0;
+
     for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
         struct history_item item;
         int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
         if (rc != 1) return rc;
+
         const struct word name = word_of_bytes(item.name.bytes, item.name.count);
         struct pb_event *event = &batch->events[batch->count];
         *event = (struct pb_event){.position = item.record.head.position, .number = item.record.head.number};
@@ -114,7 +119,8 @@ static uint64_t watcher_pause_ms(const struct watcher *watcher)
     return watcher->subscriber.cursor.commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
 }
 
-/* Set the time of the next timed visit. */
+/* Schedule the next timed visit. All watchers of a queue have the same interval, so appending keeps the queue
+ * sorted. */
 static void watcher_schedule(struct api *api, struct watcher *watcher)
 {
     bool commands = watcher->subscriber.cursor.commands;
@@ -139,6 +145,7 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
                                                .shards = node_shards(api->node)};
     int rc = watcher->send(watcher->call, &response);
     if (rc != 0) return rc;
+
     connection_touch(watcher->call->connection);
     watcher->behind_ms = 0;
     watcher_schedule(api, watcher);
@@ -158,9 +165,13 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     if (api->stopping || cluster_id == 0) return LOCKSTEP_EUNAVAILABLE;
     if (watcher->cluster_id != 0 && watcher->cluster_id != cluster_id) return LOCKSTEP_EFOREIGN;
     if (watcher->blocked) return 0;
+
+    /* A lagging node sends no bookmarks, and cannot tell where "now" is (W6). If the lag persists, end the watch so
+     * that the client tries another node. */
     if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
-        /* Visits are counted instead of the clock, so that a stall of this process ends no watch. */
+
+        /* Count visits instead of time, so that a stall of this process does not end the watch. */
         if (is_timed) watcher->behind_ms += watcher_pause_ms(watcher);
         return watcher->behind_ms < WATCH_CATCH_UP_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
     }
@@ -170,19 +181,22 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     const struct history_cursor before = *cursor;
     int64_t left = WATCH_VISIT_BYTES;
     int rc = watch_batch_fill(&batch, view, subscriber, &left);
-    if (rc != 0 && batch.count == 0) return rc;
+    if (rc != 0 && batch.count == 0) return rc; /* deliver the events before a gap first */
     *budget -= WATCH_VISIT_BYTES - left;
-    /* A client takes a response to mean that this member can serve its bookmark. */
+
+    /* The first response tells the client that this member can serve the bookmark, so wait until that is certain. */
     bool tells_bookmark = watcher->greeted ? is_timed : !topics_may_have_lost(view->topics, subscriber);
     if (batch.count > 0 || tells_bookmark) {
         *budget -= WATCH_RESPONSE_BYTES;
         rc = watcher_send(api, watcher, &batch);
         if (rc != 0) {
+            /* Rewind, so that the next visit delivers the same events (W1). */
             *cursor = before;
             watcher->blocked = rc == LOCKSTEP_EFULL;
             return watcher->blocked ? 0 : rc;
         }
     }
+
     topics_wait(view->topics, subscriber, view->last);
     return 0;
 }
@@ -198,7 +212,7 @@ static void watcher_fail(struct api *api, struct watcher *watcher, int error, lo
                          &(struct grpc_pair){grpc_text("lockstep-position"), grpc_text(number)}, 1);
     } else if (error == LOCKSTEP_EFOREIGN) {
         snprintf(text, sizeof text,
-                 "the position is of cluster %016" PRIx64 ", and this is cluster %016" PRIx64
+                 "the position belongs to cluster %016" PRIx64 ", and this is cluster %016" PRIx64
                  ", which has other commands",
                  watcher->cluster_id, node_cluster_id(api->node));
         call_finish(watcher->call, GRPC_NOT_FOUND, text);
@@ -221,20 +235,26 @@ static struct watcher *watchers_first_due(const struct watchers *all)
 static bool watcher_has_news(struct watcher *watcher, const struct node_watch_view *view, int64_t *budget)
 {
     struct history_item item;
-    int rc;
-    while ((rc = topics_next(view->topics, &watcher->subscriber, view->last, budget, &item)) == 1)
-        if (prefix_filter_passes(watcher->filter, (struct lockstep_bytes){item.name.bytes, item.name.count})) break;
-    return rc != 0;
+
+    for (;;) {
+        int rc = topics_next(view->topics, &watcher->subscriber, view->last, budget, &item);
+        if (rc != 1) return rc != 0;
+        if (prefix_filter_passes(watcher->filter, (struct lockstep_bytes){item.name.bytes, item.name.count}))
+            return true;
+    }
 }
 
-/* SV7: a sleeping call is woken by an event, by a gap in the history, and by the node's stop. A timed visit wakes it after
- * its pause, or if the node may have missed events. */
+/* Wake a sleeping call on an event, a gap in the history, or shutdown (SV7). A timed visit wakes the call after the
+ * requested pause, or if the node may have missed events. */
 static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, const struct node_watch_view *view,
                                   bool is_timed, int64_t *budget)
 {
-    bool is_due =
-        is_timed ? api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch
-                 : watcher_has_news(watcher, view, budget);
+    bool is_due;
+    if (is_timed)
+        is_due = api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch;
+    else
+        is_due = watcher_has_news(watcher, view, budget);
+
     if (is_due || api->stopping)
         watcher->wake(watcher->call);
     else if (is_timed)
@@ -251,6 +271,7 @@ static void watcher_serve(struct api *api, struct watcher *watcher, const struct
         watcher_visit_sleeper(api, watcher, view, is_timed, budget);
         return;
     }
+
     if (is_timed) watcher_schedule(api, watcher);
     int error = watcher_visit(api, watcher, view, is_timed, budget);
     if (error == 0) return;
@@ -263,16 +284,25 @@ void watchers_serve(struct api *api)
 {
     struct watchers *all = &api->watchers;
     if (all->count == 0) return;
+
+    /* When the node has caught up, visit all watchers, because they were held back. */
     const struct node_watch_view view = node_watch_view(api->node);
     if (view.is_current && !all->is_current) all->epoch++;
     all->is_current = view.is_current;
+
     topics_work(view.topics, view.last, &(int64_t){WATCH_ITERATION_BYTES});
-    struct subscriber *ready;
-    for (int64_t budget = WATCH_ITERATION_BYTES; budget > 0 && (ready = topics_take_ready(view.topics)) != NULL;)
+
+    for (int64_t budget = WATCH_ITERATION_BYTES; budget > 0;) {
+        struct subscriber *ready = topics_take_ready(view.topics);
+        if (ready == NULL) break;
         watcher_serve(api, (struct watcher *)(void *)ready, &view, false, &budget);
-    struct watcher *due;
-    for (int64_t budget = WATCH_ITERATION_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
+    }
+
+    for (int64_t budget = WATCH_ITERATION_BYTES / 2; budget > 0;) {
+        struct watcher *due = watchers_first_due(all);
+        if (due == NULL) break;
         watcher_serve(api, due, &view, true, &budget);
+    }
 }
 
 bool watchers_are_due(struct api *api)
@@ -292,10 +322,10 @@ static void watcher_review(struct call *call)
 static bool watcher_open(struct call *call, struct history_cursor cursor)
 {
     struct api *api = call->connection->api;
-    struct watcher *watcher = api->watchers.count < API_WATCHERS_MAX
-                                  ? pool_take(&call->connection->budget, sizeof *watcher + cursor.prefix.count)
-                                  : NULL;
+    if (api->watchers.count >= API_WATCHERS_MAX) return false;
+    struct watcher *watcher = pool_take(&call->connection->budget, sizeof *watcher + cursor.prefix.count);
     if (watcher == NULL) return false;
+
     *watcher = (struct watcher){.subscriber.cursor = cursor, .topics = node_watch_view(api->node).topics, .call = call};
     if (cursor.prefix.count > 0) memcpy(watcher->prefix, cursor.prefix.bytes, cursor.prefix.count);
     watcher->subscriber.cursor.prefix.bytes = watcher->prefix;
@@ -303,6 +333,7 @@ static bool watcher_open(struct call *call, struct history_cursor cursor)
         pool_give(&call->connection->budget, watcher);
         return false;
     }
+
     call->watcher = watcher;
     TAILQ_INSERT_TAIL(&api->watchers.queues[cursor.commands], watcher, link);
     watcher_schedule(api, watcher);
@@ -340,11 +371,13 @@ static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
+
     const struct history_cursor cursor = {.commands = request.commands,
                                           .exact = request.exact,
                                           .prefix = {(const uint8_t *)request.prefix.text, request.prefix.bytes},
                                           .position = request.start.position,
                                           .number = request.start.number};
+
     if (call->watcher != NULL)
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
     else if (request.prefix.bytes > LOCKSTEP_EVENT_NAME_BYTES_MAX)
@@ -367,6 +400,7 @@ void watcher_end(struct call *call)
 {
     struct api *api = call->connection->api;
     if (call->watcher == NULL) return;
+
     topics_unsubscribe(call->watcher->topics, &call->watcher->subscriber);
     TAILQ_REMOVE(&api->watchers.queues[call->watcher->subscriber.cursor.commands], call->watcher, link);
     pool_give(&call->connection->budget, call->watcher);

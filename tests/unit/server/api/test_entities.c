@@ -399,7 +399,7 @@ TEST(stream_of_a_type_resumes_after_its_id)
 TEST_LOOP(id_that_no_event_had_is_refused, 0, 2)
 {
     put(_i == 0 ? REQUEST("GET /v1/events/order?after=" ID("0-0"), "") : RESUME("1-4294967296"));
-    EXPECT("is not that of a response");
+    EXPECT("the bookmark is invalid");
     ck_assert(has_come("HTTP/1.1 400") && rig.node.asked_count == 0);
 }
 

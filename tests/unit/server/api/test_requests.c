@@ -395,7 +395,7 @@ TEST(a_query_about_another_clusters_index_is_told_both_ids)
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
     ck_assert_ptr_nonnull(
-        strstr(seen(0)->message, "of cluster 00000000000000c1, and this is cluster 00000000000000c2"));
+        strstr(seen(0)->message, "to cluster 00000000000000c1, but this is cluster 00000000000000c2"));
     rig_close(&rig);
 }
 

@@ -194,12 +194,12 @@ TEST(call_that_names_another_cluster_is_refused) /* SH14 */
                                  rpc_path(RPC_OPEN_SESSION)};
     for (unsigned i = 0; i < sizeof paths / sizeof *paths; i++) {
         expect_failure(start(paths[i], word_of(""), 0, METADATA("lockstep-cluster-id", OWNER_ID)), GRPC_UNAVAILABLE,
-                       "not-appended", "no member");
+                       "not-appended", "not a member");
         ck_assert_str_eq(call->cause, "cluster");
     }
     near->node.status.runner.shards = 0; /* the cluster was made anew, or its machine has not started */
     expect_failure(start(ASK_PATH, PLACE, 0, METADATA("lockstep-cluster-id", NEAR_ID)), GRPC_UNAVAILABLE,
-                   "not-appended", "no member");
+                   "not-appended", "not a member");
 }
 
 TEST(node_forwards_nothing_to_another_cluster_at_the_owners_address) /* SH14 */
