@@ -35,7 +35,7 @@ struct history {
     uint8_t *bytes;
     uint64_t capacity, tail;
     const struct history_record *last_added;
-    uint64_t edition; /* rises when offsets change their meaning */
+    uint64_t edition; /* incremented by a rewind, to invalidate the cursors' offsets */
     log_position newest;
     log_position outcomes_first, outcomes_last; /* only commands in this range need the log; 0, 0 = none */
     struct history_log log;
@@ -90,6 +90,8 @@ log_position history_oldest(const struct history *history, bool commands)
 {
     log_position oldest = history_mark(history, history->marks_first).position;
     if (!commands || history->outcomes_last < oldest) return oldest;
+
+    /* Commands that are stored only as outcomes are also lost when the log is compacted (W9). */
     log_position in_log = history->log.first_position(history->log.context);
     if (in_log <= history->outcomes_first) return oldest;
     return MAX(oldest, MIN(in_log, history->outcomes_last + 1));
@@ -106,13 +108,15 @@ void history_rewind(struct history *history, log_position position)
     if (position < history_oldest(history, false) || position > history->newest + 1) {
         history->marks_end = history->marks_first;
     } else if (position <= history->newest) {
+        /* Scan from the nearest mark to the first record to discard. */
         uint64_t mark = history_find_mark(history, position);
         const struct history_mark found = history_mark(history, mark);
-        history->marks_end = mark + (found.position < position);
+        history->marks_end = found.position < position ? mark + 1 : mark;
         history->tail = found.offset;
         while (history_at(history, history->tail)->head.position < position)
             history->tail += history_record_bytes(history_at(history, history->tail)->count);
     }
+
     history->newest = position - 1;
     history->outcomes_last = MIN(history->outcomes_last, history->newest);
     if (history->outcomes_first >= position) history->outcomes_first = history->outcomes_last = 0;
@@ -126,11 +130,14 @@ static void history_move_marks(struct history *history, log_position position, u
     while (history->marks_first < history->marks_end &&
            history->tail + bytes - history_mark(history, history->marks_first).offset > history->capacity)
         history->marks_first++;
+
+    /* Marks point only to a command's first record, so that commands are dropped as a whole. */
     if (position == history->newest || bytes > history->capacity) return;
     if (history->marks_first == history->marks_end ||
         history->tail - history_mark(history, history->marks_end - 1).offset >= history->capacity / HISTORY_MARKS)
         history->marks[history->marks_end++ % HISTORY_MARKS] = (struct history_mark){position, history->tail};
     lk_assert(history->marks_end - history->marks_first <= HISTORY_MARKS);
+
     history->marks_due = MIN(history_mark(history, history->marks_first).offset + history->capacity,
                              history_mark(history, history->marks_end - 1).offset + history->capacity / HISTORY_MARKS);
 }
@@ -140,14 +147,18 @@ bool history_add(struct history *history, const struct mailbox_record *record)
     struct event_record head;
     size_t head_bytes = history_head_bytes(history, record->type);
     if (record->count < head_bytes || record->count > EVENT_RECORD_BYTES_MAX) return false;
-    memcpy(&head, record->bytes, sizeof head); /* read once, because the machine can change the record */
-    if (head.name_bytes > record->count - head_bytes || head.position - history->newest > 1) return false;
+
+    /* Copy the head before validating, because the state machine can still modify the shared memory. */
+    memcpy(&head, record->bytes, sizeof head);
+    if (head.name_bytes > record->count - head_bytes) return false;
+    if (head.position - history->newest > 1) return false; /* must be the same or the next command */
 
     const uint64_t bytes = history_record_bytes(record->count);
     if (history->tail + bytes >= history->marks_due) history_move_marks(history, head.position, bytes);
     struct history_record *copy = history_at(history, history->tail);
     prefetch_to_write(copy);
     *copy = (struct history_record){record->type, record->count, head};
+
     history->tail += bytes;
     history->newest = head.position;
     if (record->type == RECORD_OUTCOME) history->outcomes_last = head.position;
@@ -157,7 +168,7 @@ bool history_add(struct history *history, const struct mailbox_record *record)
     return true;
 }
 
-/* Fill in everything of a command but its reply. X1: the machine has written index and offset, so both are checked. */
+/* Read a command from the log, and fill in everything except the reply. */
 static bool history_decode_outcome(const struct history *history, const uint8_t *bytes, int64_t *budget,
                                    struct history_item *ret)
 {
@@ -167,11 +178,14 @@ static bool history_decode_outcome(const struct history *history, const uint8_t 
     memcpy(&outcome, bytes, sizeof outcome);
     const uint8_t *entry = history->log.entry(history->log.context, outcome.index, budget);
     if (entry == NULL) return false;
+
+    /* The index and offset come from the state machine process, and are not trusted (X1). */
     memcpy(&header, entry, sizeof header);
     if (outcome.head.position - header.first_position >= header.count) return false;
     if (outcome.offset > header.bytes - sizeof command) return false;
     memcpy(&command, entry + outcome.offset, sizeof command);
     if ((size_t)command.bytes + command.client_bytes > header.bytes - sizeof command - outcome.offset) return false;
+
     ret->record = (struct command_record){
         .head = {.position = outcome.head.position, .name_bytes = command.bytes},
         .index = header.index,
@@ -193,13 +207,18 @@ static bool history_decode_outcome(const struct history *history, const uint8_t 
 static bool history_decode(const struct history *history, const struct history_record *record, int64_t *budget,
                            struct history_item *ret)
 {
-    size_t head_bytes = history_head_bytes(history, record->type), name_bytes = record->head.name_bytes;
-    const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
+    const size_t head_bytes = history_head_bytes(history, record->type);
+    const size_t name_bytes = record->head.name_bytes;
+    const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head);
+    const uint8_t *name = bytes + head_bytes;
+
     ret->record.head = record->head;
     if (record->type == RECORD_OUTCOME) {
         ret->content = (struct lockstep_payload){bytes + head_bytes, record->count - head_bytes};
         return history_decode_outcome(history, bytes, budget, ret);
     }
+
+    /* The head is followed by the name, the client (only for commands), and the content. */
     if (record->type == RECORD_COMMAND) memcpy(&ret->record, bytes, sizeof ret->record);
     ret->name = (struct lockstep_payload){name, name_bytes};
     size_t rest = record->count - head_bytes - name_bytes;
@@ -222,6 +241,7 @@ static int history_select(const struct history *history, const struct history_cu
     if (cursor->commands != (record->type != RECORD_EVENT)) return 0;
     if (head->position < cursor->position || head->number < cursor->number) return 0;
     if (!history_decode(history, record, budget, ret)) return LOCKSTEP_EGONE;
+
     if (cursor->exact ? ret->name.count != cursor->prefix.count : ret->name.count < cursor->prefix.count) return 0;
     return cursor->prefix.count == 0 || memcmp(ret->name.bytes, cursor->prefix.bytes, cursor->prefix.count) == 0;
 }
@@ -232,11 +252,14 @@ int history_next(const struct history *history, struct history_cursor *cursor, l
     lk_assert(last <= history->newest);
     if (cursor->position > last) return 0;
     if (cursor->position < history_oldest(history, cursor->commands)) return LOCKSTEP_EGONE;
+
+    /* Seek if the cached offset is from before a rewind, or has been overwritten. */
     if (cursor->edition != history->edition || cursor->offset < history_mark(history, history->marks_first).offset) {
         cursor->edition = history->edition;
         cursor->offset = history_mark(history, history_find_mark(history, cursor->position)).offset;
     }
     for (;;) {
+        /* Advance the position past records that do not match, too, so that the bookmark stays fresh. */
         const struct history_record *record = history_at(history, cursor->offset);
         log_position position = cursor->offset < history->tail ? record->head.position : last + 1;
         if (position > cursor->position) {
@@ -244,11 +267,13 @@ int history_next(const struct history *history, struct history_cursor *cursor, l
             cursor->number = 0;
         }
         if (position > last || *budget <= 0) return 0;
+
         int rc = history_select(history, cursor, record, budget, ret);
         if (rc < 0) return rc;
         cursor->offset += history_record_bytes(record->count);
         *budget -= HISTORY_LOOK_BYTES + (int64_t)cursor->prefix.count;
         if (rc == 0) continue;
+
         *budget -= record->count + (record->type == RECORD_OUTCOME ? (int64_t)ret->name.count : 0);
         cursor->number = record->head.number + 1;
         return 1;
@@ -272,15 +297,20 @@ bool history_grow(struct history *history, uint64_t capacity)
     lk_assert(capacity >= history->capacity);
     uint8_t *bytes = history_memory_map(capacity);
     if (bytes == NULL) return false;
-    for (uint64_t offset = history_mark(history, history->marks_first).offset, count; offset < history->tail;
-         offset += count) {
-        count = history_record_bytes(history_at(history, offset)->count);
+
+    /* Offsets stay the same, which keeps the cursors valid, but each record wraps to a new location. */
+    uint64_t offset = history_mark(history, history->marks_first).offset;
+    while (offset < history->tail) {
+        const uint64_t count = history_record_bytes(history_at(history, offset)->count);
         memcpy(bytes + (offset & (capacity - 1)), history_at(history, offset), count);
+        offset += count;
     }
+
     munmap(history->bytes, history_memory_bytes(history->capacity));
     history->bytes = bytes;
     history->capacity = capacity;
-    /* The marks now lie too close together. */
+
+    /* Thin out the marks, so that HISTORY_MARKS of them cover the larger buffer. */
     uint64_t end = MIN(history->marks_first + 1, history->marks_end);
     for (uint64_t mark = end; mark < history->marks_end; mark++)
         if (history_mark(history, mark).offset - history_mark(history, end - 1).offset >= capacity / HISTORY_MARKS)
@@ -293,6 +323,7 @@ struct history *history_open(uint64_t capacity, const struct history_log *log)
 {
     struct history *history = malloc(sizeof *history);
     if (history == NULL) return NULL;
+
     *history = (struct history){.bytes = history_memory_map(capacity), .capacity = capacity, .edition = 1};
     if (log != NULL) history->log = *log;
     if (history->bytes != NULL) return history;

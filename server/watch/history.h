@@ -34,10 +34,10 @@ struct history_cursor {
     struct lockstep_payload prefix; /* of the name or the payload */
     log_position position;          /* all items before this command's event `number` have been read */
     uint32_t number;
-    uint64_t edition, offset; /* where the search goes on */
+    uint64_t edition, offset; /* cached location in the buffer; valid while the edition matches */
 };
 
-/* W9: the log, from which the history takes the bytes of commands. */
+/* Access to the Raft log, from which the history reads commands instead of storing copies (W9). */
 struct history_log {
     /* A checked entry; NULL = it is not in the log. Takes the cost of a read from a budget, as of history_next(). */
     const uint8_t *(*entry)(const void *context, raft_index index, int64_t *budget);
@@ -50,19 +50,23 @@ struct history_log {
  * Returns NULL if memory has run out. */
 struct history *history_open(uint64_t capacity, const struct history_log *log);
 void history_close(struct history *history); /* takes NULL */
+
 /* Raise the capacity to this power of two. The records and the cursors stay. false = out of memory; nothing has changed. */
 bool history_grow(struct history *history, uint64_t capacity);
 
-/* The next record will be the first of this command. Forget the command and all later commands; or everything, if there
- * would be a gap. */
+/* Prepare to receive the records of this command, discarding any from this position on. If that would leave a gap,
+ * discard everything. */
 void history_rewind(struct history *history, log_position position);
+
 /* Copy a record. false = the record is malformed or out of order (X1), and was not added. */
 bool history_add(struct history *history, const struct mailbox_record *record);
+
 /* The record that history_add() has just added. false = it is a command that has left the log; only ret->record.head is set. */
 bool history_last_added(const struct history *history, int64_t *budget, struct history_item *ret);
 
 /* The first position from which no event is lost; or no command, if `commands` is set. */
 log_position history_oldest(const struct history *history, bool commands);
+
 /* The position of the newest record. */
 log_position history_newest(const struct history *history);
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* name_log.c - see name_log.h.
- * The log is a ring of pages, each of which can be read alone. A record has four numbers of 7 bits a byte: the step of
- * the position, the event's number, how many bytes the name shares with the previous name, and how many bytes follow. */
+ * The log is a ring of pages, each of which can be decoded independently. A record is four varints and a suffix: the
+ * position delta, the event number, the length of the prefix shared with the previous name, and the length of the
+ * suffix. */
 #include "server/watch/name_log.h"
 
 #include <stdlib.h>
@@ -60,18 +61,25 @@ static uint64_t name_number_read(const uint8_t **at)
 void name_log_add(struct name_log *log, struct event_place place, struct lockstep_payload name)
 {
     struct name_cursor *end = &log->end;
-    if (place.position < end->place.position)
-        return; /* the log has begun within this command, and covers only later ones */
-    size_t bytes = name.count < sizeof end->name ? name.count : sizeof end->name, shared = 0;
+
+    /* If the log was started in the middle of a command, only later commands are covered. */
+    if (place.position < end->place.position) return;
+
+    const size_t bytes = name.count < sizeof end->name ? name.count : sizeof end->name;
     if (end->offset + NAME_HEAD_BYTES_MAX + bytes > sizeof log->last_page->bytes)
         name_page_begin(log, end->page + 1, (struct event_place){end->place.position, end->place.number + 1});
+
+    /* A new page resets the previous name, so compare only after choosing the page. */
+    size_t shared = 0;
     while (shared < bytes && shared < end->name_bytes && name.bytes[shared] == end->name[shared]) shared++;
+
     uint8_t *to = log->last_page->bytes + end->offset;
     to = lockstep_wire_put_varint(to, place.position - end->place.position);
     to = lockstep_wire_put_varint(to, place.number);
     to = lockstep_wire_put_varint(to, shared);
     to = lockstep_wire_put_varint(to, bytes - shared);
     for (size_t i = shared; i < bytes; i++) *to++ = end->name[i] = name.bytes[i];
+
     end->place = place;
     end->name_bytes = (uint32_t)bytes;
     log->last_page->used_bytes = end->offset = (uint32_t)(to - log->last_page->bytes);
@@ -84,11 +92,14 @@ void name_log_rewind(struct name_log *log, log_position position, bool after_gap
         name_page_begin(log, log->first_page, place);
         return;
     }
+
+    /* Records are delta-encoded, so find the new end by decoding forward from the start of a page. */
     struct name_cursor kept, cursor;
     name_log_seek(log, place, &cursor);
     do {
         kept = cursor;
     } while (name_log_next(log, &cursor) == 1 && cursor.place.position < position);
+
     log->end = kept;
     log->last_page = name_page_at(log, kept.page);
     log->last_page->used_bytes = kept.offset;
@@ -115,15 +126,20 @@ void name_log_seek(const struct name_log *log, struct event_place place, struct 
 int name_log_next(const struct name_log *log, struct name_cursor *cursor)
 {
     if (cursor->page < log->first_page) return LOCKSTEP_EGONE;
-    const struct name_page *page;
-    while (cursor->offset == (page = name_page_at(log, cursor->page))->used_bytes) {
+
+    const struct name_page *page = name_page_at(log, cursor->page);
+    while (cursor->offset == page->used_bytes) {
         if (cursor->page == log->end.page) return 0;
         name_cursor_enter(log, cursor->page + 1, cursor);
+        page = name_page_at(log, cursor->page);
     }
+
     const uint8_t *at = page->bytes + cursor->offset;
     cursor->place.position += name_number_read(&at);
     cursor->place.number = (uint32_t)name_number_read(&at);
-    uint64_t shared = name_number_read(&at), rest = name_number_read(&at);
+    const uint64_t shared = name_number_read(&at);
+    const uint64_t rest = name_number_read(&at);
+
     memcpy(cursor->name + shared, at, rest);
     cursor->name_bytes = (uint32_t)(shared + rest);
     cursor->offset = (uint32_t)(at + rest - page->bytes);
@@ -134,6 +150,7 @@ struct name_log *name_log_open(uint64_t capacity)
 {
     struct name_log *log = calloc(1, sizeof *log);
     if (log == NULL) return NULL;
+
     log->page_count = capacity / sizeof *log->pages;
     log->pages =
         mmap(NULL, log->page_count * sizeof *log->pages, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -141,6 +158,7 @@ struct name_log *name_log_open(uint64_t capacity)
         free(log);
         return NULL;
     }
+
     name_page_begin(log, 0, (struct event_place){1, 0});
     return log;
 }

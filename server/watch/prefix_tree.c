@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* prefix_tree.c - see prefix_tree.h. A radix tree whose digits are half bytes. A node has a value or at least two children. */
+/* prefix_tree.c - see prefix_tree.h. A radix tree with 4-bit digits. Every node has a value or at least two
+ * children. */
 #include "server/watch/prefix_tree.h"
 
 #include <stdlib.h>
@@ -10,7 +11,7 @@
 enum { PREFIX_CHILDREN = 16 };
 
 struct prefix_node {
-    size_t digits; /* so many digits of `key` are common to all keys of this subtree */
+    size_t digits; /* length of the prefix of `key` that all keys in this subtree share */
     struct prefix_node *children[PREFIX_CHILDREN];
     void *value;
     uint8_t key[];
@@ -30,16 +31,18 @@ static struct prefix_node *prefix_node_make(const uint8_t *key, size_t digits)
     return node;
 }
 
-/* Replace a node that has become needless with its only child. */
+/* Remove a node that has no value and at most one child. */
 static void prefix_node_prune(struct prefix_node **link)
 {
     struct prefix_node *node = *link, *only = NULL;
     if (node->value != NULL) return;
+
     for (unsigned i = 0; i < PREFIX_CHILDREN; i++) {
         if (node->children[i] == NULL) continue;
         if (only != NULL) return;
         only = node->children[i];
     }
+
     *link = only;
     free(node);
 }
@@ -47,25 +50,33 @@ static void prefix_node_prune(struct prefix_node **link)
 bool prefix_tree_insert(struct prefix_node **tree, struct lockstep_payload key, void *value)
 {
     struct prefix_node **link = tree, **above = NULL;
+
     for (size_t digits = 2 * key.count, equal = 0; *link != NULL;) {
         struct prefix_node *node = *link;
         while (equal < digits && equal < node->digits &&
                prefix_digit(key.bytes, equal) == prefix_digit(node->key, equal))
             equal++;
+
+        /* The key diverges or ends inside this node's prefix, so split the edge there. */
         if (equal < node->digits) {
             struct prefix_node *fork = prefix_node_make(key.bytes, equal);
             if (fork == NULL) return false;
             fork->children[prefix_digit(node->key, equal)] = node;
             *link = fork;
         }
+
         if (equal == digits) break;
         above = link;
         link = &(*link)->children[prefix_digit(key.bytes, equal)];
     }
-    if (*link == NULL && (*link = prefix_node_make(key.bytes, 2 * key.count)) == NULL) {
+
+    if (*link == NULL) *link = prefix_node_make(key.bytes, 2 * key.count);
+    if (*link == NULL) {
+        /* Undo the split, if there was one. */
         if (above != NULL) prefix_node_prune(above);
         return false;
     }
+
     lk_assert((*link)->value == NULL);
     (*link)->value = value;
     return true;
@@ -78,6 +89,8 @@ void prefix_tree_remove(struct prefix_node **tree, struct lockstep_payload key)
         above = link;
         link = &(*link)->children[prefix_digit(key.bytes, (*link)->digits)];
     }
+
+    /* Removing a leaf can leave the parent with a single child. */
     (*link)->value = NULL;
     prefix_node_prune(link);
     if (above != NULL) prefix_node_prune(above);
@@ -94,9 +107,13 @@ void *prefix_tree_find(const struct prefix_node *tree, struct lockstep_payload k
 
 void *prefix_tree_next(struct prefix_search *search, struct lockstep_payload text)
 {
-    for (const struct prefix_node *node; (node = search->node) != NULL && node->digits <= 2 * text.count;) {
+    while (search->node != NULL && search->node->digits <= 2 * text.count) {
+        const struct prefix_node *node = search->node;
+
+        /* Compare whole bytes only. A node with an odd length has no value, and a descendant checks the last digit. */
         for (; search->equal_bytes < node->digits / 2; search->equal_bytes++)
             if (node->key[search->equal_bytes] != text.bytes[search->equal_bytes]) return NULL;
+
         search->node = node->digits < 2 * text.count ? node->children[prefix_digit(text.bytes, node->digits)] : NULL;
         if (node->value != NULL) return node->value;
     }

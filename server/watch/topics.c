@@ -41,16 +41,18 @@ TAILQ_HEAD(topic_queue, topic);
 struct topic {
     struct prefix_node **tree;
     struct lockstep_payload key;
-    struct event_place first;
+    struct event_place first;   /* the copies are complete from this place on */
     struct topic_copy **copies; /* those from `begin` to `end`, the oldest first */
     uint32_t begin, end, capacity;
     uint32_t bytes, subscriber_count;
+
     struct subscriber_list asleep, searched;
     struct event_place searched_from; /* no subscriber in `searched` wants an earlier event */
-    log_position wake_position; /* when this command is shown, the sleeping subscribers have work; 0 = not pending */
-    uint64_t aged_ns;           /* when topics_expire() last came by, */
-    log_position aged_position; /* the newest command at that time, */
-    bool was_used;              /* and whether the topic has had a subscriber since then */
+    log_position wake_position;       /* wake the sleepers when this command becomes visible; 0 = not pending */
+    uint64_t aged_ns;                 /* time of the last visit by topics_expire() */
+    log_position aged_position;       /* the newest command at that time */
+    bool was_used;                    /* the topic has had a subscriber since then */
+
     LIST_ENTRY(topic) size_link, pending_link;
     TAILQ_ENTRY(topic) age_link, unused_link;
     uint8_t key_bytes[];
@@ -59,11 +61,12 @@ struct topic {
 struct topics {
     struct history *history;
     uint64_t history_bytes, copies_bytes_max;
-    bool expects_subscribers; /* W10: until then the history is small, and there are neither topics nor names */
+    bool expects_subscribers; /* until set, the history is small, without topics or names (W10) */
     struct name_log *names;
     struct prefix_node *prefixes[2], *whole_names[2]; /* the index, by history_cursor.commands */
     struct topic_queue by_age, unused;
-    LIST_HEAD(, topic) by_size[TOPIC_SIZE_CLASSES], pending;
+    LIST_HEAD(, topic) by_size[TOPIC_SIZE_CLASSES]; /* by the leading zeros of topic.bytes, so the largest come first */
+    LIST_HEAD(, topic) pending;                     /* topics with a wake_position */
     uint64_t bytes, unused_count, now_ns;
     log_position last; /* of the previous topics_work() */
     struct subscriber_queue ready, queued, searched;
@@ -81,7 +84,7 @@ static struct event_place item_place(const struct history_item *item)
     return (struct event_place){item->record.head.position, item->record.head.number};
 }
 
-/* The next topic that wants a record with this name. Begin with topics_match_begin(). */
+/* An iterator over the topics that match a name. Start with topics_match_begin(). */
 struct topic_match {
     struct prefix_search prefixes;
     struct topic *whole;
@@ -101,18 +104,22 @@ static struct topic *topics_match_next(struct topic_match *match, struct lockste
 
 /* --- the states of a subscriber --- */
 
+/* Change the subscriber's state, and move the subscriber to the lists for that state. */
 static void subscriber_enter(struct topics *topics, struct subscriber *subscriber, enum subscriber_state state)
 {
     struct subscriber_queue *const queues[] = {[SUBSCRIBER_READY] = &topics->ready,
                                                [SUBSCRIBER_QUEUED] = &topics->queued,
                                                [SUBSCRIBER_SEARCHED] = &topics->searched};
+
     if (queues[subscriber->state] != NULL) TAILQ_REMOVE(queues[subscriber->state], subscriber, link);
     if (subscriber->state == SUBSCRIBER_ASLEEP || subscriber->state == SUBSCRIBER_SEARCHED)
         LIST_REMOVE(subscriber, topic_link);
+
     subscriber->state = state;
     if (queues[state] != NULL) TAILQ_INSERT_TAIL(queues[state], subscriber, link);
     if (state == SUBSCRIBER_ASLEEP) LIST_INSERT_HEAD(&subscriber->topic->asleep, subscriber, topic_link);
     if (state != SUBSCRIBER_SEARCHED) return;
+
     LIST_INSERT_HEAD(&subscriber->topic->searched, subscriber, topic_link);
     subscriber->topic->searched_from = (struct event_place){0, 0};
 }
@@ -122,13 +129,13 @@ static bool subscriber_is_in_search(const struct subscriber *subscriber)
     return subscriber->state == SUBSCRIBER_QUEUED || subscriber->state == SUBSCRIBER_SEARCHED;
 }
 
-/* The subscriber has everything that it wants before this place. */
+/* Move the cursor forward to this place. The caller guarantees that no matching event is skipped. */
 static void subscriber_advance(struct subscriber *subscriber, struct event_place place)
 {
     if (!event_place_is_before(subscriber_place(subscriber), place)) return;
     subscriber->cursor.position = place.position;
     subscriber->cursor.number = place.number;
-    subscriber->cursor.edition = 0;
+    subscriber->cursor.edition = 0; /* invalidates the cached offset in the history */
 }
 
 static void topic_wake_at(struct topics *topics, struct topic *topic, log_position position)
@@ -154,12 +161,13 @@ static void topic_set_bytes(struct topics *topics, struct topic *topic, uint32_t
     topic->bytes = bytes;
 }
 
-/* Move the copies to an array that they fill by half. */
+/* Move the copies to a new array that is half full. */
 static bool topic_reallocate(struct topic *topic)
 {
     uint32_t count = topic->end - topic->begin, capacity = 2 * count + 2;
     struct topic_copy **copies = malloc(capacity * sizeof *copies);
     if (copies == NULL) return false;
+
     if (count > 0) memcpy(copies, topic->copies + topic->begin, count * sizeof *copies);
     free(topic->copies);
     topic->copies = copies;
@@ -169,7 +177,7 @@ static bool topic_reallocate(struct topic *topic)
     return true;
 }
 
-/* The copy has left the array. */
+/* Drop the reference to a copy that has been removed from the array, and shrink a mostly empty array. */
 static void topic_release(struct topics *topics, struct topic *topic, struct topic_copy *copy)
 {
     topic_set_bytes(topics, topic, topic->bytes - copy->bytes);
@@ -198,6 +206,7 @@ static struct topic_copy *topic_copy_make(const struct history_item *item)
     size_t bytes = sizeof(struct topic_copy) + item->name.count + item->client.count + item->content.count;
     struct topic_copy *copy = bytes <= TOPIC_BYTES_MAX ? malloc(bytes) : NULL;
     if (copy == NULL) return NULL;
+
     *copy = (struct topic_copy){.references = 1, .bytes = (uint32_t)bytes, .item.record = item->record};
     uint8_t *to = copy->data;
     copy->item.name = topic_copy_field(&to, item->name);
@@ -206,21 +215,27 @@ static struct topic_copy *topic_copy_make(const struct history_item *item)
     return copy;
 }
 
-/* copy  NULL = the record at this place could not be copied */
+/* Add a record to a topic. `copy` is NULL if the record could not be copied. */
 static void topic_append(struct topics *topics, struct topic *topic, struct event_place place, struct topic_copy *copy)
 {
     if (!LIST_EMPTY(&topic->asleep)) topic_wake_at(topics, topic, place.position);
     if (event_place_is_before(place, topic->first)) return;
+
+    /* The copies must have no gaps. If this one is missing, drop the older ones too, so that subscribers fall back
+     * to the history. */
     if (copy == NULL || (topic->end == topic->capacity && !topic_reallocate(topic))) {
         while (topic->bytes > 0) topic_drop_oldest(topics, topic);
         topic->first = (struct event_place){place.position, place.number + 1};
         return;
     }
+
     topic->copies[topic->end++] = copy;
     copy->references++;
     topic_set_bytes(topics, topic, topic->bytes + copy->bytes);
     while (topic->bytes > TOPIC_BYTES_MAX) topic_drop_oldest(topics, topic);
-    for (unsigned size_class = 0; topics->bytes > topics->copies_bytes_max;) { /* W7: the largest topics pay */
+
+    /* Evict from the largest topics, so that a busy topic cannot push out a quiet one (W7). */
+    for (unsigned size_class = 0; topics->bytes > topics->copies_bytes_max;) {
         struct topic *largest = LIST_FIRST(&topics->by_size[size_class]);
         if (largest != NULL)
             topic_drop_oldest(topics, largest);
@@ -272,6 +287,7 @@ static struct topic *topic_open(struct topics *topics, struct prefix_node **tree
         free(topic);
         return NULL;
     }
+
     *topic = (struct topic){
         .tree = tree, .key = {topic->key_bytes, key.count}, .first = {history_newest(topics->history) + 1, 0}};
     if (key.count > 0) memcpy(topic->key_bytes, key.bytes, key.count);
@@ -295,17 +311,23 @@ bool topics_expect_subscribers(struct topics *topics)
 {
     if (topics->expects_subscribers) return true;
     name_log_rewind(topics->names, history_newest(topics->history) + 1, true);
-    return topics->expects_subscribers = history_grow(topics->history, topics->history_bytes);
+    topics->expects_subscribers = history_grow(topics->history, topics->history_bytes);
+    return topics->expects_subscribers;
 }
 
 bool topics_subscribe(struct topics *topics, struct subscriber *subscriber)
 {
     if (!topics_expect_subscribers(topics)) return false;
+
     const struct history_cursor *cursor = &subscriber->cursor;
-    struct prefix_node **tree = &(cursor->exact ? topics->whole_names : topics->prefixes)[cursor->commands];
+    struct prefix_node **trees = cursor->exact ? topics->whole_names : topics->prefixes;
+    struct prefix_node **tree = &trees[cursor->commands];
     struct topic *topic = prefix_tree_find(*tree, cursor->prefix);
-    if (topic == NULL && (topic = topic_open(topics, tree, cursor->prefix)) == NULL) return false;
-    if (topic->subscriber_count++ == 0) topic_unlist_unused(topics, topic);
+    if (topic == NULL) topic = topic_open(topics, tree, cursor->prefix);
+    if (topic == NULL) return false;
+
+    if (topic->subscriber_count == 0) topic_unlist_unused(topics, topic);
+    topic->subscriber_count++;
     topic->was_used = true;
     subscriber->topic = topic;
     subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
@@ -315,6 +337,8 @@ bool topics_subscribe(struct topics *topics, struct subscriber *subscriber)
 void topics_unsubscribe(struct topics *topics, struct subscriber *subscriber)
 {
     subscriber_enter(topics, subscriber, SUBSCRIBER_TAKEN);
+
+    /* An unused topic keeps collecting events for a while, in case the subscriber reconnects (W7). */
     if (--subscriber->topic->subscriber_count == 0) topic_list_unused(topics, subscriber->topic);
     if (topics->unused_count > TOPICS_UNUSED_MAX) topic_close(topics, TAILQ_FIRST(&topics->unused));
     subscriber->topic = NULL;
@@ -326,6 +350,9 @@ void topics_expire(struct topics *topics, uint64_t now_ns)
     for (unsigned step = 0; step < TOPICS_EXPIRED_MAX; step++) {
         struct topic *topic = TAILQ_FIRST(&topics->by_age);
         if (topic == NULL || now_ns - topic->aged_ns < TOPIC_KEEP_NS) return;
+
+        /* First drop the copies that already existed at the previous visit. Then start a new period, or close the
+         * topic. */
         if (topic->bytes > 0 && item_place(&topic->copies[topic->begin]->item).position <= topic->aged_position) {
             topic_drop_oldest(topics, topic);
         } else if (topic->was_used) {
@@ -339,7 +366,7 @@ void topics_expire(struct topics *topics, uint64_t now_ns)
 
 /* --- the search in the log of names --- */
 
-/* Take the queued subscribers into a search, or go on with a search that the newest names have overtaken. */
+/* Start a search with the queued subscribers, or restart a search after its page of names was overwritten. */
 static void search_begin(struct topics *topics)
 {
     struct event_place oldest = name_log_oldest(topics->names), from = {UINT64_MAX, 0};
@@ -348,6 +375,8 @@ static void search_begin(struct topics *topics)
         while (!TAILQ_EMPTY(&topics->queued))
             subscriber_enter(topics, TAILQ_FIRST(&topics->queued), SUBSCRIBER_SEARCHED);
     }
+
+    /* Start at the earliest bookmark. The search cannot help subscribers that are older than the name log. */
     for (struct subscriber *next, *s = TAILQ_FIRST(&topics->searched); s != NULL; s = next) {
         next = TAILQ_NEXT(s, link);
         if (event_place_is_before(subscriber_place(s), oldest))
@@ -358,10 +387,12 @@ static void search_begin(struct topics *topics)
     name_log_seek(topics->names, from, &topics->search);
 }
 
-/* The remaining subscribers want nothing before this place. */
+/* End the search. None of the remaining subscribers has a matching event before `place`; {0, 0} leaves their cursors
+ * alone. */
 static void search_end(struct topics *topics, struct event_place place)
 {
-    for (struct subscriber *subscriber; (subscriber = TAILQ_FIRST(&topics->searched)) != NULL;) {
+    while (!TAILQ_EMPTY(&topics->searched)) {
+        struct subscriber *subscriber = TAILQ_FIRST(&topics->searched);
         subscriber_advance(subscriber, place);
         subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
     }
@@ -371,6 +402,7 @@ static void search_end(struct topics *topics, struct event_place place)
 static void search_offer_event(struct topics *topics, struct topic *topic, int64_t *budget)
 {
     if (event_place_is_before(topics->search.place, topic->searched_from)) return;
+
     topic->searched_from = (struct event_place){UINT64_MAX, 0};
     for (struct subscriber *next, *s = LIST_FIRST(&topic->searched); s != NULL; s = next) {
         next = LIST_NEXT(s, topic_link);
@@ -390,13 +422,15 @@ static void search_offer_name(struct topics *topics, int64_t *budget)
     const struct lockstep_payload name = {topics->search.name, topics->search.name_bytes};
     struct topic_match match = topics_match_begin(topics, false, name);
     *budget -= TOPIC_LOOK_BYTES + (int64_t)name.count;
-    for (struct topic *topic; (topic = topics_match_next(&match, name)) != NULL;)
+    for (struct topic *topic = topics_match_next(&match, name); topic != NULL; topic = topics_match_next(&match, name))
         search_offer_event(topics, topic, budget);
 }
 
 static void search_continue(struct topics *topics, int64_t *budget)
 {
-    if (topics->last < topics->search_last) search_end(topics, (struct event_place){0, 0}); /* W3 */
+    /* The last visible position has moved back (W3), so the search may have read too far. Abandon it. */
+    if (topics->last < topics->search_last) search_end(topics, (struct event_place){0, 0});
+
     if (TAILQ_EMPTY(&topics->searched) && !TAILQ_EMPTY(&topics->queued)) search_begin(topics);
     while (*budget > 0 && !TAILQ_EMPTY(&topics->searched)) {
         int rc = name_log_next(topics->names, &topics->search);
@@ -426,6 +460,7 @@ void topics_work(struct topics *topics, log_position last, int64_t *budget)
             if (topic->wake_position <= last) topic_wake_now(topics, topic);
         }
     }
+
     topics->last = last;
     search_continue(topics, budget);
 }
@@ -451,9 +486,10 @@ static int subscriber_read_history(struct topics *topics, struct subscriber *sub
                                    int64_t *budget, struct history_item *ret)
 {
     const struct event_place first = subscriber->topic->first;
-    log_position last_uncopied = first.position - (first.number == 0);
-    int rc =
-        history_next(topics->history, &subscriber->cursor, last < last_uncopied ? last : last_uncopied, budget, ret);
+    const log_position last_uncopied = first.number == 0 ? first.position - 1 : first.position;
+    int rc = history_next(topics->history, &subscriber->cursor, MIN(last, last_uncopied), budget, ret);
+
+    /* Falling out of the history is not a gap yet: the name log may show that nothing matched (W7). */
     return rc == LOCKSTEP_EGONE && search_can_help(topics, subscriber) ? 0 : rc;
 }
 
@@ -465,6 +501,7 @@ static int subscriber_read_topic(struct subscriber *subscriber, log_position las
         subscriber_advance(subscriber, (struct event_place){last + 1, 0});
         return 0;
     }
+
     if (*budget <= 0) return 0;
     *budget -= copy->bytes;
     *ret = copy->item;
@@ -477,9 +514,11 @@ int topics_next(struct topics *topics, struct subscriber *subscriber, log_positi
 {
     int rc = 0;
     if (subscriber_is_in_search(subscriber)) return 0;
+
     if (subscriber_is_before_topic(subscriber)) rc = subscriber_read_history(topics, subscriber, last, budget, ret);
     if (rc == 0 && !subscriber_is_before_topic(subscriber)) rc = subscriber_read_topic(subscriber, last, budget, ret);
     if (rc != 1) return rc;
+
     subscriber->is_at_match = false;
     subscriber->has_read = true;
     return 1;
@@ -496,12 +535,16 @@ void topics_wait(struct topics *topics, struct subscriber *subscriber, log_posit
     bool has_read = subscriber->has_read;
     subscriber->has_read = false;
     if (subscriber_is_in_search(subscriber)) return;
+
     if (subscriber->cursor.position <= last) {
-        /* A subscriber of frequent events is faster on its own. */
+        /* A subscriber that has just found an event will probably find more, and is faster without the shared
+         * search. */
         bool searches = !has_read && subscriber_is_before_topic(subscriber) && search_can_help(topics, subscriber);
         subscriber_enter(topics, subscriber, searches ? SUBSCRIBER_QUEUED : SUBSCRIBER_READY);
         return;
     }
+
+    /* topic_append() schedules wake-ups only for future records. Cover those that are stored but not yet visible. */
     subscriber_enter(topics, subscriber, SUBSCRIBER_ASLEEP);
     const struct topic_copy *copy = topic_find_copy(subscriber->topic, subscriber_place(subscriber));
     if (subscriber_is_before_topic(subscriber))
@@ -522,7 +565,7 @@ static bool topics_want_commands(const struct topics *topics)
     return topics->prefixes[true] != NULL || topics->whole_names[true] != NULL;
 }
 
-/* W9: a command has left the log before its outcome came. Any topic of commands may have wanted that command. */
+/* A command left the log before its outcome arrived (W9). Without the payload, any command topic may have matched. */
 static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
 {
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
@@ -532,7 +575,7 @@ static void topics_lose_command(struct topics *topics, struct event_place place,
     }
 }
 
-/* Hand the history's newest record to its topics. Inlined, this would slow down the records that nobody can want. */
+/* Route the history's newest record to the matching topics. Not inlined, to keep the path without watchers fast. */
 __attribute__((noinline)) static void topics_distribute(struct topics *topics, bool is_command, size_t *spent_bytes)
 {
     struct history_item item;
@@ -548,6 +591,8 @@ __attribute__((noinline)) static void topics_distribute(struct topics *topics, b
     struct topic_match match = topics_match_begin(topics, is_command, item.name);
     struct topic *topic = topics_match_next(&match, item.name);
     if (topic == NULL) return;
+
+    /* Hold a reference during the loop, because topic_append() may evict the copy immediately. */
     struct topic_copy *copy = topic_copy_make(&item);
     for (; topic != NULL; topic = topics_match_next(&match, item.name)) {
         topic_append(topics, topic, item_place(&item), copy);
@@ -560,6 +605,7 @@ bool topics_add(struct topics *topics, const struct mailbox_record *record, size
 {
     if (!topics->expects_subscribers) return history_add(topics->history, record);
     if (!history_add(topics->history, record)) return false;
+
     const bool is_command = record->type != RECORD_EVENT;
     if (!is_command || topics_want_commands(topics)) topics_distribute(topics, is_command, spent_bytes);
     return true;
@@ -569,9 +615,13 @@ void topics_rewind(struct topics *topics, log_position position)
 {
     const struct event_place place = {position, 0};
     bool after_gap = position > history_newest(topics->history) + 1;
+
     history_rewind(topics->history, position);
     name_log_rewind(topics->names, position, after_gap);
     search_end(topics, (struct event_place){0, 0});
+
+    /* Drop the copies that will be written again (W4), or all copies after a gap. Wake everyone to recheck their
+     * cursors. */
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
         while (topic->bytes > 0 && (after_gap || topic->copies[topic->end - 1]->item.record.head.position >= position))
             topic_release(topics, topic, topic->copies[--topic->end]);
@@ -589,16 +639,19 @@ struct topics *topics_open(uint64_t history_bytes, const struct history_log *log
 {
     struct topics *topics = calloc(1, sizeof *topics);
     if (topics == NULL) return NULL;
+
     TAILQ_INIT(&topics->by_age);
     TAILQ_INIT(&topics->unused);
     TAILQ_INIT(&topics->ready);
     TAILQ_INIT(&topics->queued);
     TAILQ_INIT(&topics->searched);
+
     topics->history = history_open(MIN(history_bytes, TOPICS_UNWATCHED_BYTES), log);
     topics->history_bytes = history_bytes;
     topics->copies_bytes_max = TOPICS_BYTES_MAX;
     topics->names = name_log_open(history_bytes / 4);
     if (topics->history != NULL && topics->names != NULL) return topics;
+
     topics_close(topics);
     return NULL;
 }
@@ -613,6 +666,7 @@ void topics_close(struct topics *topics)
     if (topics == NULL) return;
     while (!TAILQ_EMPTY(&topics->by_age)) topic_close(topics, TAILQ_FIRST(&topics->by_age));
     lk_assert(topics->bytes == 0);
+
     name_log_close(topics->names);
     history_close(topics->history);
     free(topics);

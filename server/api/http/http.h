@@ -7,18 +7,21 @@
 #include "server/api/http/json_thread.h"
 
 /* routes.c */
-/* O5: no other site may load an answer. */
+/* Prevent other web sites from loading a response (O5). */
 #define HTTP_PRIVATE_HEADERS                                                                                           \
     "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
 #define HTTP_REBOUND_TEXT                                                                                              \
-    "this port is for this computer alone; ask for localhost or an address, not for a public name (a proxy must send " \
+    "this port serves only the local host; use localhost or an IP address, not a public name (a proxy must send "      \
     "Host: localhost)"
-/* O5: a web site can point its own name at 127.0.0.1 (DNS rebinding); a browser then lets that site read our answers. With
- * TLS the browser would refuse our certificate. */
+
+/* Detect DNS rebinding: a web site points its own name at 127.0.0.1, and the browser then lets that site read our
+ * responses (O5). With TLS, the browser would reject our certificate. */
 bool http_is_rebound(const struct connection *connection, const struct http1_request *request);
-/* Go on with the HTTP call, or read on in the present request. Once that is complete, make its answer or its HTTP call, unless the
- * request waits for the machine. Returns the number of bytes used. */
+
+/* Continue the current HTTP call, or parse more of the next request. A complete request is answered or becomes a
+ * call, unless it has to wait for the state machine to start. Returns the number of bytes consumed. */
 size_t http_advance(struct connection *connection, const uint8_t *bytes, size_t n, bool has_request);
+
 /* Take the next bytes of the waiting answer. Returns their count; 0: no answer waits. */
 size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
@@ -30,20 +33,25 @@ struct http_call_target {
         HTTP_CALL_PROPOSE,
         HTTP_CALL_QUERY,
         HTTP_CALL_ENTITIES,
-        HTTP_CALL_UNSERVED, /* the machine has an advice for the path */
+        HTTP_CALL_UNSERVED, /* not served, but the state machine has advice for this path */
         HTTP_CALL_UNKNOWN,
-        HTTP_CALL_TOO_EARLY
+        HTTP_CALL_TOO_EARLY /* unknown until the state machine is ready */
     } kind;
     const struct service_method *method;
 };
+
 struct http_call_target http_call_target_of(const struct api *api, const struct http1_request *request);
-/* Begin the call, or its refusal. Returns false without memory. */
+
+/* Begin the call, or prepare an error response. Returns false if out of memory. */
 bool http_call_open(struct connection *connection, const struct http1_request *request,
                     const struct http_call_target *target);
-/* Go on with the answer. Call this whenever the connection has no output. */
+
+/* Produce more of the response. Call this whenever the connection has no output. */
 void http_call_advance(struct connection *connection);
+
 /* Whether the HTTP call has work left that does not depend on the node. */
 bool http_call_has_output(const struct connection *connection);
+
 /* End the call of a closing connection. The HTTP call stays while the JSON thread has its job. */
 void http_call_close(struct connection *connection);
 

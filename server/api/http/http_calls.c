@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http_calls.c - HTTP/1.1 requests that are calls: the methods of the machine's service as JSON, /v1/propose and /v1/query.
- * http_entities.c adds the paths of entities. Thread: loop. Owns: a connection's HTTP call, from the request to the end of its answer.
+/* http_calls.c - calls over HTTP/1.1: the state machine's methods as JSON, /v1/propose and /v1/query.
+ * http_entities.c adds the paths for entities. Thread: loop. Owns: a connection's HTTP call, until the response ends.
  *
  *   request ─> struct call ─> JSON thread ─> the method ─> responses ─> JSON thread ─> connection.http ─> socket
  *
- *   - The HTTP call stands in for gRPC's codec, so permissions, quotas, deadlines and errors are those of all calls.
+ *   - The HTTP call replaces only the gRPC codec, so permissions, quotas, deadlines and errors work the same.
  *   - Responses are transcoded only when the earlier output is written, and a stream gets a step only when no response
  *     waits. So a client that does not read holds the responses of a single step, and a single job's output.
  *   - A response may have over 100 MiB, and consensus shares the thread. So the loop copies a response only in slices.
- * Rules, worded in README.md: SV13 json; SV20 served-or-refused. */
+ * Rules in ../README.md: SV13 json; SV20 served-or-refused. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -45,7 +45,10 @@ static void http_call_finish(struct connection *connection, enum grpc_status sta
     http_call->status = status;
     http_call->http_status = grpc_status_to_http(status);
     snprintf(http_call->message, sizeof http_call->message, "%s", message);
-    for (const struct grpc_pair *pair = pairs; pair_count-- > 0; pair++) {
+
+    /* gRPC's trailers become HTTP headers. Sanitizing the values prevents header injection. */
+    for (size_t i = 0; i < pair_count; i++) {
+        const struct grpc_pair *pair = &pairs[i];
         char value[96];
         text_printable(value, sizeof value, pair->value.at, pair->value.bytes);
         if (grpc_text_equals(pair->name, "lockstep-error-bin")) continue;
@@ -56,7 +59,10 @@ static void http_call_finish(struct connection *connection, enum grpc_status sta
         text_append(http_call->headers, sizeof http_call->headers, "%.*s: %s\r\n", (int)pair->name.bytes, pair->name.at,
                     value);
     }
+
     if (http_call->is_for_entities) entity_call_finish(http_call);
+
+    /* A stream delivers the responses that preceded the error. A unary call sends only the error. */
     if (status != GRPC_OK && !http_call_streams(http_call)) grpc_outbox_close(&http_call->responses);
     connection_touch(connection);
 }
@@ -68,7 +74,7 @@ static void http_call_fail(struct http_call *http_call, enum grpc_status status,
     struct connection *connection = http_call->connection;
     grpc_outbox_close(&http_call->responses);
     if (connection->running_call != NULL) call_finish(connection->running_call, status, message);
-    http_call_finish(connection, status, message, &call_not_appended, is_untouched);
+    http_call_finish(connection, status, message, &call_not_appended, is_untouched ? 1 : 0);
 }
 
 void http_call_refuse(struct http_call *http_call, int http_status, enum grpc_status status, const char *message)
@@ -98,27 +104,31 @@ bool http_call_write(struct http_call *http_call, int status, const char *conten
     char headers[sizeof http_call->headers + sizeof HTTP_PRIVATE_HEADERS];
     uint8_t *to = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + n);
     if (to == NULL) return false;
+
     size_t end = 0;
     if (!http_call->has_head) {
-        size_t body_bytes = !http_call_streams(http_call) || status != 200 ? n
-                            : http_call->form == JSON_CHUNKS               ? HTTP1_CHUNKED
-                                                                           : HTTP1_UNTIL_CLOSE;
+        size_t body_bytes = n;
+        if (http_call_streams(http_call) && status == 200)
+            body_bytes = http_call->form == JSON_CHUNKS ? HTTP1_CHUNKED : HTTP1_UNTIL_CLOSE;
+
         http_call->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->stopping;
         snprintf(headers, sizeof headers, HTTP_PRIVATE_HEADERS "%s", http_call->headers);
         end = http1_response_head((char *)to, status, content_type, headers, body_bytes, http_call->keep_alive,
                                   time(NULL));
         http_call->has_head = true;
     }
+
     if (bytes != NULL && n > 0 && !http_call->omits_body) {
         memcpy(to + end, bytes, n);
         end += n;
     }
+
     lk_assert(connection->http.bytes == NULL);
     connection->http = (struct http_output){.bytes = to, .end = end};
     return true;
 }
 
-/* An error has another form within a stream, as in grpc-gateway. */
+/* Format an error like grpc-gateway, which uses a different form once a stream has started. */
 static void http_call_error_print(const struct http_call *http_call, struct buffer *to)
 {
     struct json json = json_to_buffer(to);
@@ -143,22 +153,33 @@ static void http_call_conclude(struct http_call *http_call)
 {
     struct buffer error, rest;
     if (!http_call->has_head && !http_call_streams(http_call) && http_call->status == GRPC_OK)
-        http_call_fail_response(http_call, LOCKSTEP_EINVAL, "the machine gave none");
+        http_call_fail_response(http_call, LOCKSTEP_EINVAL, "the state machine returned none");
+
+    /* A stream that fails before its head is sent gets an ordinary error response, without chunks. */
     bool is_chunked = http_call->form == JSON_CHUNKS && (http_call->has_head || http_call->status == GRPC_OK);
     buffer_open(&error, HTTP_CALL_ERROR_BYTES_MAX);
     buffer_open(&rest, HTTP_CALL_ERROR_BYTES_MAX);
-    if (http_call->status != GRPC_OK)
-        (http_call->is_for_entities ? entity_call_error_print : http_call_error_print)(http_call, &error);
+
+    if (http_call->status != GRPC_OK) {
+        if (http_call->is_for_entities)
+            entity_call_error_print(http_call, &error);
+        else
+            http_call_error_print(http_call, &error);
+    }
+
     const int n = (int)buffer_count(&error);
     if (n > 0 && is_chunked) buffer_print(&rest, "%x\r\n", (unsigned)n);
     if (n > 0) buffer_print(&rest, "%.*s%s", n, (const char *)buffer_bytes(&error), is_chunked ? "\r\n" : "");
     if (is_chunked) buffer_print(&rest, "0\r\n\r\n");
+
     bool is_complete = !error.incomplete && !rest.incomplete;
     if (is_complete && (buffer_count(&rest) > 0 || !http_call->has_head))
         is_complete = http_call_write(http_call, http_call->http_status, HTTP_CALL_JSON, buffer_bytes(&rest),
                                       buffer_count(&rest));
     buffer_close(&error);
     buffer_close(&rest);
+
+    /* If the end of the response could not be written, only closing the connection can tell the client. */
     http_call->connection->last_answer |= !is_complete || !http_call->keep_alive;
     http_call_free(http_call);
 }
@@ -170,11 +191,11 @@ static void http_call_request_transcoded(struct http_call *http_call, const stru
     const struct json_job *job = &http_call->job;
     struct call *call = http_call->connection->running_call;
     char text[API_ERROR_TEXT_BYTES_MAX];
-    if (call == NULL) return;
+    if (call == NULL) return; /* the call ended during transcoding */
     if (job->error == 0) {
         call_take_request(call, buffer_bytes(output), buffer_count(output));
     } else if (job->error == LOCKSTEP_EINVAL) {
-        snprintf(text, sizeof text, "the body is no valid %.*s: %s", (int)job->method.request_type.count,
+        snprintf(text, sizeof text, "the body is not a valid %.*s: %s", (int)job->method.request_type.count,
                  (const char *)job->method.request_type.at, job->why);
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, text, true);
     } else {
@@ -188,10 +209,13 @@ static void http_call_responses_transcoded(struct http_call *http_call, struct b
     const struct json_job *job = &http_call->job;
     size_t n = job->error == 0 || http_call_streams(http_call) ? buffer_count(output) : 0;
     const bool is_written = n > 0 && http_call_write(http_call, 200, HTTP_CALL_JSON, NULL, n);
+
+    /* Take over the job's buffer, to avoid a large copy on the loop thread. */
     if (is_written && !http_call->omits_body) {
         http_call->connection->http.rest = *output;
         *output = (struct buffer){0};
     }
+
     if (n > 0 && !is_written)
         http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "this client has used up its memory");
     else if (job->error != 0)
@@ -202,11 +226,14 @@ static void http_call_job_done(struct json_job *job, struct buffer *output)
 {
     struct http_call *http_call = (struct http_call *)((char *)job - offsetof(struct http_call, job));
     struct connection *connection = http_call->connection;
+
+    /* http_call_close() could not cancel this job, and left the cleanup to this callback. */
     if (connection->closing) {
         http_call_free(http_call);
         connection_answered(connection);
         return;
     }
+
     pool_give(&connection->budget, job->input);
     job->input = NULL;
     if (job->form == JSON_REQUEST)
@@ -216,7 +243,7 @@ static void http_call_job_done(struct json_job *job, struct buffer *output)
     connection_touch(connection);
 }
 
-/* SV14: large jobs have a thread of their own, because a single one may take seconds. NULL: there is no memory. */
+/* Large jobs have their own thread, because one of them may take seconds (SV14). Returns NULL if out of memory. */
 static struct json_thread *http_call_thread(struct api *api, size_t input_bytes)
 {
     struct json_thread **thread = &api->json[input_bytes > JSON_SMALL_JOB_BYTES];
@@ -224,7 +251,7 @@ static struct json_thread *http_call_thread(struct api *api, size_t input_bytes)
     return *thread;
 }
 
-/* Submit the job, or give up its input. */
+/* Submit the job if the input is complete. Otherwise, or on failure, free the input and return false. */
 static bool http_call_submit(struct http_call *http_call, bool is_complete)
 {
     struct connection *connection = http_call->connection;
@@ -232,11 +259,13 @@ static bool http_call_submit(struct http_call *http_call, bool is_complete)
     struct json_thread *thread = is_complete ? http_call_thread(connection->api, job->input_bytes) : NULL;
     http_call->missing_bytes = 0;
     if (thread != NULL) {
+        /* The input is freed before the output is charged to the client, so that memory is available too. */
         job->json_bytes_max =
             MIN(connection_memory_left(connection) + job->input_bytes + JSON_SMALL_JOB_BYTES, JSON_BYTES_MAX);
         json_job_submit(thread, job);
         return true;
     }
+
     pool_give(&connection->budget, job->input);
     job->input = NULL;
     connection_touch(connection);
@@ -252,19 +281,22 @@ static void http_call_copy_slice(struct http_call *http_call)
     http_call->missing_bytes -= n;
 }
 
-/* Begin to move the next response to the end of the job's input. The machine's process has written the prefix.
- * Errors  EINVAL and ENOMEM, with `why` */
+/* Start moving the next response into the job's input. Returns 0, or EINVAL or ENOMEM with `why`. */
 static int http_call_take_response(struct http_call *http_call, const char **why)
 {
     struct json_job *job = &http_call->job;
     uint8_t prefix[GRPC_PREFIX_BYTES] = {0};
-    size_t prefix_bytes = grpc_outbox_read(&http_call->responses, prefix, sizeof prefix),
-           n = grpc_prefix_length(prefix);
-    *why = "the machine's process gave a corrupt answer";
+
+    /* The prefix comes from the state machine process, so check the length. */
+    size_t prefix_bytes = grpc_outbox_read(&http_call->responses, prefix, sizeof prefix);
+    size_t n = grpc_prefix_length(prefix);
+    *why = "the state machine process gave a corrupt answer";
     if (prefix_bytes < sizeof prefix || n > http_call->responses.bytes) return LOCKSTEP_EINVAL;
+
     uint8_t *input = pool_resize(&http_call->connection->budget, job->input, job->input_bytes + sizeof prefix + n);
     *why = "this client has used up its memory";
     if (input == NULL) return LOCKSTEP_ENOMEM;
+
     job->input = input;
     memcpy(input + job->input_bytes, prefix, sizeof prefix);
     job->input_bytes += sizeof prefix;
@@ -273,17 +305,17 @@ static int http_call_take_response(struct http_call *http_call, const char **why
     return 0;
 }
 
-/* Submit the responses in the job's input once the last one is whole. An error of the call may have dropped its other bytes. */
+/* Submit the job once the last response is copied completely. */
 static void http_call_complete_job(struct http_call *http_call)
 {
     if (http_call->missing_bytes > http_call->responses.bytes) {
+        /* The call has failed meanwhile, and the rest of the response was dropped. */
         (void)http_call_submit(http_call, false);
     } else if (http_call->missing_bytes > 0) {
-        connection_touch(http_call->connection);
+        connection_touch(http_call->connection); /* copy the next slice on the next flush */
     } else {
         if (!http_call_streams(http_call)) grpc_outbox_close(&http_call->responses);
-        if (!http_call_submit(http_call, true))
-            http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "there is no memory");
+        if (!http_call_submit(http_call, true)) http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "out of memory");
     }
 }
 
@@ -292,15 +324,20 @@ static void http_call_submit_responses(struct http_call *http_call)
     struct json_job *job = &http_call->job;
     const char *why;
     int rc = 0;
+
     if (http_call->missing_bytes > 0) {
         http_call_copy_slice(http_call);
     } else {
         job->form = http_call->form;
         job->input_bytes = 0;
-        do rc = http_call_take_response(http_call, &why);
-        while (rc == 0 && http_call_streams(http_call) && http_call->responses.bytes > 0 &&
-               job->input_bytes < JSON_SMALL_JOB_BYTES / 2);
+
+        /* Batch a stream's small responses into one job. */
+        do {
+            rc = http_call_take_response(http_call, &why);
+        } while (rc == 0 && http_call_streams(http_call) && http_call->responses.bytes > 0 &&
+                 job->input_bytes < JSON_SMALL_JOB_BYTES / 2);
     }
+
     if (rc != 0) http_call_fail_response(http_call, rc, why);
     if (job->input != NULL) http_call_complete_job(http_call);
 }
@@ -336,14 +373,23 @@ void http_call_advance(struct connection *connection)
 {
     struct http_call *http_call = connection->http_call;
     if (http_call->is_for_entities) entity_call_advance(http_call);
-    if ((http_call->job.input != NULL && http_call->missing_bytes == 0) || connection->http.bytes != NULL) return;
+
+    const bool is_transcoding = http_call->job.input != NULL && http_call->missing_bytes == 0;
+    if (is_transcoding || connection->http.bytes != NULL) return;
+
     if (http_call->responses.bytes > 0 || http_call->missing_bytes > 0) {
-        (http_call->is_for_entities ? entity_call_write_responses : http_call_submit_responses)(http_call);
+        if (http_call->is_for_entities)
+            entity_call_write_responses(http_call);
+        else
+            http_call_submit_responses(http_call);
+
+        /* Once all responses are taken, a stream may produce more. */
         struct call *call = connection->running_call;
         if (call != NULL && http_call->responses.bytes == 0) call->method->writable(call);
     } else if (connection->running_call == NULL) {
         http_call_conclude(http_call);
     } else if (method_call_waits(connection->running_call) && connection->half_closed) {
+        /* A half-close cannot be told from a disconnect, so do not keep long-lived calls open for such a client. */
         method_call_give_up(connection->running_call, GRPC_CANCELLED, "the client has closed the connection");
     } else if (http_call_streams(http_call) && connection->half_closed) {
         http_call_fail(http_call, GRPC_CANCELLED, "the client has closed the connection", false);
@@ -365,6 +411,8 @@ void http_call_close(struct connection *connection)
     struct http_call *http_call = connection->http_call;
     if (http_call == NULL) return;
     http_call_fail(http_call, GRPC_CANCELLED, "", false);
+
+    /* A job that the JSON thread already has cannot be cancelled. http_call_job_done() frees the call then. */
     if (http_call->job.input == NULL || http_call->missing_bytes > 0 || json_job_cancel(&http_call->job))
         http_call_free(http_call);
 }
@@ -380,7 +428,8 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
     struct grpc_request request = {.path = grpc_text(path),
                                    .idempotency_key = http->idempotency_key,
                                    .pairs = &cluster,
-                                   .pair_count = http->cluster_id.at != NULL};
+                                   .pair_count = http->cluster_id.at != NULL ? 1 : 0};
+
     if (http->grpc_timeout.at != NULL && grpc_timeout_parse(http->grpc_timeout, &request.timeout_ns) != 0) {
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, "Grpc-Timeout is malformed; write it like 30S or 500m", true);
     } else if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
@@ -390,6 +439,7 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
     } else {
         call_open(connection, NULL, &http_carrier, &request);
     }
+
     if (connection->running_call != NULL) {
         connection->running_call->may_wait = !http->refuses_to_wait;
         connection->running_call->key_is_brief = http->key_is_brief;
@@ -398,14 +448,20 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
     return connection->running_call;
 }
 
+/* /v1/propose and /v1/query: wrap the raw body in a request message. */
 static void http_call_begin_plain(struct http_call *http_call, const struct http1_request *request, enum rpc rpc)
 {
     const struct pb_query_request query = {.query = word_of_bytes(request->body, request->body_bytes)};
     const size_t bytes = pb_bytes(&query); /* a ProposeRequest has its command in the same field */
     struct call *call = http_call_call_open(http_call, request, rpc_path(rpc));
-    uint8_t *message = call != NULL ? pool_take(&http_call->connection->budget, bytes) : NULL;
-    if (call != NULL && message == NULL) call_fail_quota(call, QUOTA_MEMORY);
-    if (message == NULL) return;
+    if (call == NULL) return;
+
+    uint8_t *message = pool_take(&http_call->connection->budget, bytes);
+    if (message == NULL) {
+        call_fail_quota(call, QUOTA_MEMORY);
+        return;
+    }
+
     (void)pb_write(message, &query);
     call_take_request(call, message, bytes);
     pool_give(&http_call->connection->budget, message);
@@ -417,14 +473,18 @@ static void http_call_begin_json(struct http_call *http_call, const struct http1
     struct api *api = http_call->connection->api;
     struct json_job *job = &http_call->job;
     if (method->streams_responses) http_call->form = request->takes_chunks ? JSON_CHUNKS : JSON_LINES;
+
+    /* Open the call first, so that only permitted requests reach the transcoder. */
     struct call *call = http_call_call_open(http_call, request, method->path);
     if (call == NULL) return;
+
     struct json_thread *thread = http_call_thread(api, 0);
     if (thread != NULL && json_method_take(thread, node_service(api->node), method, &job->method))
         job->input = pool_take(&http_call->connection->budget, request->body_bytes);
     if (job->input != NULL) memcpy(job->input, request->body, request->body_bytes);
     job->input_bytes = request->body_bytes;
     job->client = &http_call->connection->quota->json;
+
     if (!http_call_submit(http_call, job->input != NULL)) call_fail(call, LOCKSTEP_EFULL, "the request");
 }
 
@@ -434,22 +494,25 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
     const struct service_method *method = target->method;
     const enum service_verb verb =
         service_rule_verb(method, (struct lockstep_bytes){request->path, request->path_bytes});
+
+    /* Commands never accept GET, which any web page can trigger without an Origin header (O5). */
     const bool takes_get =
         method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && (verb == VERB_ANY || verb == VERB_GET);
     const bool takes[] = {[HTTP1_GET] = takes_get,
                           [HTTP1_HEAD] = takes_get && !method->streams_responses,
                           [HTTP1_POST] = verb == VERB_ANY || verb == VERB_POST,
                           [HTTP1_OTHER] = false};
+
     if (request->has_origin) {
         http_call_fail(http_call, GRPC_PERMISSION_DENIED, "a web page may not call this node; send no Origin header",
                        true);
     } else if (http_is_rebound(http_call->connection, request)) {
         http_call_fail(http_call, GRPC_PERMISSION_DENIED, HTTP_REBOUND_TEXT, true);
     } else if (target->kind == HTTP_CALL_TOO_EARLY) {
-        /* HE3: a resumed stream gets this error as an event. */
+        /* Parse the request anyway, because a resumed stream must get this error as an event (HE3). */
         if (http_call->is_for_entities) (void)entity_call_read(http_call, request, (char[WHY_BYTES]){0});
         http_call_fail(http_call, GRPC_UNAVAILABLE,
-                       "this node's machine is not ready, so its paths are not known yet; try again", true);
+                       "this node's state machine is not ready, so its paths are not known yet; try again", true);
     } else if (target->kind == HTTP_CALL_ENTITIES) {
         entity_call_begin(http_call, request);
     } else if (target->kind == HTTP_CALL_UNSERVED) {
@@ -482,14 +545,18 @@ struct http_call_target http_call_target_of(const struct api *api, const struct 
     const struct grpc_text path = {request->path, request->path_bytes};
     if (grpc_text_equals(path, "/v1/propose")) return (struct http_call_target){HTTP_CALL_PROPOSE, NULL};
     if (grpc_text_equals(path, "/v1/query")) return (struct http_call_target){HTTP_CALL_QUERY, NULL};
+
     const struct service_method *method =
         service_table_find(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}, true);
     if (method != NULL) return (struct http_call_target){HTTP_CALL_METHOD, method};
     if (entity_call_is_served(api, request)) return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
-    /* SV5: a node that lags may run an older version. A mistyped GET still gets the list of paths. */
+
+    /* A lagging node may still run an older version that lacks the path (SV5). A mistyped GET still gets the list of
+     * paths. */
     bool is_early = request->method == HTTP1_POST ? service_call_find(api, path, &method)
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
     if (is_early) return (struct http_call_target){HTTP_CALL_TOO_EARLY, NULL};
+
     if (service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}) != NULL)
         return (struct http_call_target){HTTP_CALL_UNSERVED, NULL};
     return (struct http_call_target){resource_has_path(request) ? HTTP_CALL_ENTITIES : HTTP_CALL_UNKNOWN, NULL};
@@ -500,6 +567,7 @@ bool http_call_open(struct connection *connection, const struct http1_request *r
 {
     struct http_call *http_call = pool_take(&connection->budget, sizeof *http_call);
     if (http_call == NULL) return false;
+
     *http_call = (struct http_call){.connection = connection,
                                     .job = {.form = JSON_REQUEST, .done = http_call_job_done},
                                     .form = JSON_RESPONSE,

@@ -8,21 +8,20 @@
 
 #define HTTP_CALL_JSON "application/json"
 
-enum { ENTITY_CALL_RESPONSES_BYTES = 64 << 10 }; /* that wait, or are translated at a time */
+enum { ENTITY_CALL_RESPONSES_BYTES = 64 << 10 }; /* limit on responses that are buffered, or translated in one step */
 
 /* The part of an HTTP call that is for entities. */
 struct entity_call {
     struct resource resource;
-    int32_t code; /* of the machine's refusal; 0 = there is none */
+    int32_t code; /* the state machine's error code; 0 = none */
     bool refuses_to_wait;
 };
 
 struct http_call {
     struct connection *connection;
-    struct json_job job; /* `input` is NULL unless the job is submitted, or is being filled */
-    size_t
-        missing_bytes; /* of the input's last response, which are still in `responses`; > 0: the job is not submitted */
-    enum json_form form; /* of the responses */
+    struct json_job job;  /* `input` is NULL unless the job is submitted, or is being filled */
+    size_t missing_bytes; /* still to copy from `responses` before the job can be submitted */
+    enum json_form form;  /* of the responses */
     struct grpc_outbox responses;
     bool keep_alive, omits_body;
     bool has_begun; /* the stream has had a step, so its head is due */
@@ -39,22 +38,27 @@ struct http_call {
 };
 
 /* http_calls.c */
-/* Open the call. Returns NULL if the call was refused. */
+/* Open the call. Returns NULL if the call was rejected. */
 struct call *http_call_call_open(struct http_call *http_call, const struct http1_request *http, const char *path);
+
 /* Make these bytes the connection's output, after the head if that is still due. Returns false without memory.
  * bytes  NULL: the caller moves a buffer with n bytes to connection.http.rest */
 bool http_call_write(struct http_call *http_call, int status, const char *content_type, const void *bytes, size_t n);
-/* Refuse a request with an HTTP status that gRPC's status does not imply. */
+
+/* Reject a request with an HTTP status that gRPC's status does not imply. */
 void http_call_refuse(struct http_call *http_call, int http_status, enum grpc_status status, const char *message);
+
 /* End a call that has run, but whose response cannot be sent. */
 void http_call_fail_response(struct http_call *http_call, int error, const char *why);
 
 /* http_entities.c */
 /* resource_read() for an HTTP call. The request is in api.http_call_text. */
 int entity_call_read(struct http_call *http_call, const struct http1_request *request, char *why);
-/* These do for entities what the functions of the same names in http_calls.c do. */
-/* Whether the machine's runtime serves the request's path. */
+
+/* Whether the state machine's runtime serves the request's path. */
 bool entity_call_is_served(const struct api *api, const struct http1_request *request);
+
+/* The counterparts of the http_call_ functions in http_calls.c. */
 void entity_call_begin(struct http_call *http_call, const struct http1_request *request);
 void entity_call_write_responses(struct http_call *http_call);
 void entity_call_finish(struct http_call *http_call);

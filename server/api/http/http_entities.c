@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http_entities.c - HTTP calls for /v1/entities, /v1/events, /v1/jobs and /v1/openapi.json. resource.c translates their messages.
- * Thread: loop. Owns: the part `entities` of an HTTP call.
+/* http_entities.c - HTTP calls for /v1/entities, /v1/events, /v1/jobs and /v1/openapi.json. resource.c translates
+ * the messages. Thread: loop. Owns: http_call.entities.
  *
- * These are the same calls as by gRPC, so permissions, quotas, idempotency keys, deferred replies and shards need no code here.
- * Rules, worded in README.md: HE2 outcome-is-told; HE3 resumed-stream-stays. */
+ * These become the same calls as over gRPC, so permissions, quotas, idempotency keys, deferred replies and shards
+ * need no code here. Rules in ../README.md: HE2 outcome-is-told; HE3 resumed-stream-stays. */
 #include <stdio.h>
 
 #include "base/json.h"
@@ -35,15 +35,15 @@ int entity_call_read(struct http_call *http_call, const struct http1_request *re
 bool entity_call_is_served(const struct api *api, const struct http1_request *request)
 {
     const enum node_machine_kind kind = node_machine_kind_of(api->node);
-    return kind == NODE_MACHINE_MANAGED ? resource_is_for_jobs(request)
-                                        : kind == NODE_MACHINE_ENTITIES && resource_has_path(request);
+    if (kind == NODE_MACHINE_MANAGED) return resource_is_for_jobs(request);
+    return kind == NODE_MACHINE_ENTITIES && resource_has_path(request);
 }
 
 void entity_call_begin(struct http_call *http_call, const struct http1_request *request)
 {
     const struct resource *resource = &http_call->entities.resource;
     const struct buffer *bytes = &http_call->connection->api->http_call_text;
-    char why[WHY_BYTES] = "this machine has no entities; use its service, or /v1/propose and /v1/query";
+    char why[WHY_BYTES] = "this state machine has no entities; use its service, or /v1/propose and /v1/query";
     int status =
         entity_call_is_served(http_call->connection->api, request) ? entity_call_read(http_call, request, why) : 404;
     if (status != 0) {
@@ -52,13 +52,15 @@ void entity_call_begin(struct http_call *http_call, const struct http1_request *
             text_append(http_call->headers, sizeof http_call->headers, "Allow: %s\r\n", resource->methods);
         return;
     }
+
     http_call->entities.refuses_to_wait = request->refuses_to_wait;
-    struct call *call = http_call_call_open(http_call, request,
-                                            resource->kind != KIND_PLAIN ? pb_method_of(resource->kind)->path
-                                                                         : rpc_path(RPC_ENTITY_WATCH));
-    if (call != NULL && bytes->incomplete)
+    const char *path = resource->kind != KIND_PLAIN ? pb_method_of(resource->kind)->path : rpc_path(RPC_ENTITY_WATCH);
+    struct call *call = http_call_call_open(http_call, request, path);
+    if (call == NULL) return;
+
+    if (bytes->incomplete)
         call_fail(call, LOCKSTEP_EFULL, "the request");
-    else if (call != NULL)
+    else
         call_take_request(call, buffer_bytes(bytes), buffer_count(bytes));
 }
 
@@ -68,12 +70,14 @@ static bool entity_call_translate(struct http_call *http_call, struct buffer *te
     struct buffer *response = &http_call->connection->api->methods.scratch;
     uint8_t prefix[GRPC_PREFIX_BYTES];
     (void)grpc_outbox_read(&http_call->responses, prefix, sizeof prefix);
+
+    /* The outbox is not contiguous, so copy the message before decoding. */
     buffer_clear(response);
     uint8_t *to = buffer_claim(response, grpc_prefix_length(prefix) + 1);
-    return to != NULL &&
-           resource_write(&http_call->entities.resource,
-                          word_of_bytes(to, grpc_outbox_read(&http_call->responses, to, grpc_prefix_length(prefix))),
-                          text);
+    if (to == NULL) return false;
+
+    const size_t bytes = grpc_outbox_read(&http_call->responses, to, grpc_prefix_length(prefix));
+    return resource_write(&http_call->entities.resource, word_of_bytes(to, bytes), text);
 }
 
 void entity_call_write_responses(struct http_call *http_call)
@@ -82,6 +86,8 @@ void entity_call_write_responses(struct http_call *http_call)
     const bool is_chunk = http_call->form == JSON_CHUNKS;
     char head[CHUNK_HEAD_BYTES + 1];
     bool is_translated = true;
+
+    /* Write a placeholder for the chunk size, and fill it in after translating. */
     if (is_chunk) buffer_print(text, CHUNK_HEAD, 0u);
     while (is_translated && http_call->responses.bytes > 0 && buffer_count(text) < ENTITY_CALL_RESPONSES_BYTES)
         is_translated = entity_call_translate(http_call, text);
@@ -90,8 +96,9 @@ void entity_call_write_responses(struct http_call *http_call)
         memcpy(text->memory, head, CHUNK_HEAD_BYTES);
         buffer_print(text, "\r\n");
     }
+
     if (!is_translated)
-        http_call_fail_response(http_call, LOCKSTEP_EPROTO, "the machine's reply is no valid message");
+        http_call_fail_response(http_call, LOCKSTEP_EPROTO, "the state machine's reply is not a valid message");
     else if (text->incomplete ||
              !http_call_write(http_call, 200,
                               http_call->entities.resource.kind == KIND_PLAIN ? EVENT_STREAM : HTTP_CALL_JSON,
@@ -99,11 +106,12 @@ void entity_call_write_responses(struct http_call *http_call)
         http_call_fail_response(http_call, LOCKSTEP_ENOMEM, NO_MEMORY);
 }
 
-/* HE3: after any other status an EventSource would never try again, and would forget its bookmark. */
+/* Give a resumed stream status 200 even on a transient error, which then follows as an event. After any other
+ * status, an EventSource would stop reconnecting and lose its bookmark (HE3). */
 void entity_call_advance(struct http_call *http_call)
 {
-    bool is_passing = http_call->http_status == 503 || http_call->http_status == 429;
-    if (is_passing && http_call->entities.resource.is_resumed && !http_call->has_head)
+    bool is_transient = http_call->http_status == 503 || http_call->http_status == 429;
+    if (is_transient && http_call->entities.resource.is_resumed && !http_call->has_head)
         (void)http_call_write(http_call, 200, EVENT_STREAM, NULL, 0);
 }
 
@@ -116,10 +124,11 @@ static bool entity_call_is_uncertain(const struct http_call *http_call)
            (http_call->outcome[0] == 0 || strcmp(http_call->outcome, "pending") == 0);
 }
 
-/* HE2: choose the status for an error of the node. */
+/* Choose the HTTP status for an error. A command that may have been applied gets 504, never 503 (HE2). */
 void entity_call_finish(struct http_call *http_call)
 {
     if (http_call->status == GRPC_OK) return;
+
     if (http_call->entities.code == LOCKSTEP_PENDING && http_call->entities.refuses_to_wait)
         http_call->http_status = 202;
     else if (http_call->entities.code != 0)
@@ -138,9 +147,10 @@ void entity_call_error_print(const struct http_call *http_call, struct buffer *t
 {
     const struct entity_call *entities = &http_call->entities;
     struct json json = json_to_buffer(to);
-    const char *outcome = http_call->outcome[0] != 0            ? http_call->outcome
-                          : entity_call_is_uncertain(http_call) ? "unknown"
-                                                                : "not-appended";
+    const char *outcome = http_call->outcome;
+    if (outcome[0] == 0) outcome = entity_call_is_uncertain(http_call) ? "unknown" : "not-appended";
+
+    /* Once the head is sent, the status can only be reported in an event. */
     if (http_call->has_head) buffer_print(to, "event: error\ndata: ");
     json_object(&json, NULL);
     json_text(&json, "message", http_call->message);

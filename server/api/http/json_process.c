@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* json_process.c - see json_process.h. Owns: the child process, and the socket to it.
- * The parent sends an order and reads the result, one at a time. Input may have taken over the child, so the parent checks
- * all that it reads, and keeps the time itself. */
+ * The parent sends one order at a time, and reads the result. Malicious input may have compromised the child, so the
+ * parent validates everything that it reads, and enforces the time limit. */
 #include "server/api/http/json_process.h"
 
 #include <errno.h>
@@ -27,13 +27,13 @@
 #define JSON_PROCESS_FLAG "--json-process"
 
 enum {
-    JSON_MEMORY_BYTES = 192 << 20, /* beyond what the process has at its start */
+    JSON_MEMORY_BYTES = 192 << 20, /* on top of the memory used at startup */
     JSON_MEMORY_PER_BYTE = 10,     /* of a large input, in addition */
-    /* An order may take this much processor time, and more for large input. A busy host does not shorten that time. */
+    /* The limit is CPU time, so that a busy host does not cause timeouts. Large inputs get more. */
     JSON_TIME_MS = 500,
     JSON_BYTES_PER_MS = 1024,
     JSON_LOOK_MS = 20,
-    JSON_LOOKS_MAX = 60000 / JSON_LOOK_MS, /* for a child that sleeps */
+    JSON_LOOKS_MAX = 60000 / JSON_LOOK_MS, /* wall-clock limit, for a child that blocks */
 };
 
 /* The type's name and the input follow. */
@@ -53,7 +53,7 @@ struct json_process {
     pid_t pid; /* 0 = none runs */
     int socket;
     size_t memory_bytes;
-    uint64_t limit_ms, began_ms; /* of the present order, in the child's processor time; it is read at the first look */
+    uint64_t limit_ms, began_ms; /* of the current order, in the child's CPU time */
     unsigned looks;
     uint8_t *output;
     size_t descriptors_bytes;
@@ -64,11 +64,14 @@ struct json_process {
 
 static void json_child_read(void *to, size_t bytes)
 {
-    for (ssize_t n; bytes > 0; to = (uint8_t *)to + n, bytes -= (size_t)n)
-        if ((n = read(STDIN_FILENO, to, bytes)) <= 0) _exit(0);
+    while (bytes > 0) {
+        ssize_t n = read(STDIN_FILENO, to, bytes);
+        if (n <= 0) _exit(0); /* the parent is gone */
+        to = (uint8_t *)to + n;
+        bytes -= (size_t)n;
+    }
 }
 
-/* A blocking socket takes all bytes, unless the process is stopped meanwhile. */
 static void json_child_answer(int error, struct transcode_bytes output, const char *why)
 {
     if (error != 0) output = (struct transcode_bytes){(const uint8_t *)why, strlen(why)};
@@ -76,8 +79,12 @@ static void json_child_answer(int error, struct transcode_bytes output, const ch
     const struct iovec parts[] = {{&result, sizeof result}, {(void *)(uintptr_t)output.at, output.count}};
     ssize_t n = writev(STDIN_FILENO, parts, 2);
     if (n < (ssize_t)sizeof result) _exit(0);
-    for (size_t sent = (size_t)n - sizeof result; sent < output.count; sent += (size_t)n)
-        if ((n = write(STDIN_FILENO, output.at + sent, output.count - sent)) <= 0) _exit(0);
+
+    /* Even a blocking write can be short, if the process is stopped and continued meanwhile. */
+    for (size_t sent = (size_t)n - sizeof result; sent < output.count; sent += (size_t)n) {
+        n = write(STDIN_FILENO, output.at + sent, output.count - sent);
+        if (n <= 0) _exit(0);
+    }
 }
 
 static void json_child_confine(size_t memory_bytes)
@@ -86,6 +93,7 @@ static void json_child_confine(size_t memory_bytes)
     unsigned long pages = 0;
     FILE *sizes = fopen("/proc/self/statm", "re");
     if (sizes != NULL) (void)!fscanf(sizes, "%*u %*u %*u %*u %*u %lu", &pages);
+
     const rlim_t bytes = pages * (rlim_t)sysconf(_SC_PAGESIZE) + memory_bytes;
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
@@ -97,7 +105,7 @@ static void json_child_confine(size_t memory_bytes)
         (void)fclose(score);
     }
 
-    /* On a host that refuses this, no machine starts either, unless the operator has turned confinement off. */
+    /* If this fails, no state machine starts on this host either, unless the operator has disabled confinement. */
     (void)confinement_enter(why, sizeof why);
 }
 
@@ -106,24 +114,34 @@ void json_process_main(int argc, char **argv)
     char why[TRANSCODE_WHY_BYTES];
     struct transcoder *transcoder = NULL;
     if (argc != 4 || strcmp(argv[1], JSON_PROCESS_FLAG) != 0) return;
+
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)prctl(PR_SET_NAME, "ls-json");
-    if (getppid() != (pid_t)strtol(argv[2], NULL, 10)) _exit(1);
+    if (getppid() != (pid_t)strtol(argv[2], NULL, 10)) _exit(1); /* the parent died before PR_SET_PDEATHSIG */
+
+    /* Load the library first, because the sandbox forbids opening files. */
     const struct transcode_module *module = transcode_module_load(why);
     json_child_confine(strtoul(argv[3], NULL, 10));
+
     for (;;) {
         struct json_order order;
         json_child_read(&order, sizeof order);
         uint8_t *bytes = malloc(order.type_bytes + order.input_bytes + 1);
         if (bytes == NULL) _exit(1);
         json_child_read(bytes, order.type_bytes + order.input_bytes);
+
         struct transcode_bytes type = {bytes, order.type_bytes}, input = {bytes + type.count, order.input_bytes};
         struct transcode_bytes output = {NULL, 0};
-        int rc = module == NULL             ? LOCKSTEP_EINVAL
-                 : order.kind == ORDER_OPEN ? module->open(input, &transcoder, why)
-                 : order.kind == ORDER_TO_JSON
-                     ? module->to_json(transcoder, type, input, order.json_bytes_max, &output, why)
-                     : module->to_protobuf(transcoder, type, input, &output, why);
+        int rc;
+        if (module == NULL)
+            rc = LOCKSTEP_EINVAL;
+        else if (order.kind == ORDER_OPEN)
+            rc = module->open(input, &transcoder, why);
+        else if (order.kind == ORDER_TO_JSON)
+            rc = module->to_json(transcoder, type, input, order.json_bytes_max, &output, why);
+        else
+            rc = module->to_protobuf(transcoder, type, input, &output, why);
+
         if (rc == LOCKSTEP_ENOMEM) _exit(1); /* the library does not clean up after an exception */
         json_child_answer(rc, output, why);
         free(bytes);
@@ -148,8 +166,7 @@ static void json_process_end(struct json_process *process)
     process->pid = 0;
 }
 
-/* /proc/self/exe is this very build. All signals are blocked, because a node that stops still needs its transcoder. Returns 0
- * or an errno. */
+/* Spawn from /proc/self/exe, which is this build even if the binary was replaced. Returns 0 or an errno. */
 static int json_process_spawn(struct json_process *process)
 {
     char name[] = "lockstep", flag[] = JSON_PROCESS_FLAG, parent[16], memory[24];
@@ -158,19 +175,26 @@ static int json_process_spawn(struct json_process *process)
     sigset_t all;
     posix_spawnattr_t attributes;
     posix_spawn_file_actions_t actions;
+
     snprintf(parent, sizeof parent, "%d", (int)getpid());
     snprintf(memory, sizeof memory, "%zu", process->memory_bytes);
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) return errno;
+
+    /* Block all signals: a SIGTERM may go to all of the node's processes, but a draining node still needs the
+     * transcoder. */
     (void)sigfillset(&all);
     (void)posix_spawnattr_init(&attributes);
     (void)posix_spawnattr_setsigmask(&attributes, &all);
     (void)posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK);
+
+    /* The child inherits only the socket, as stdin. */
     (void)posix_spawn_file_actions_init(&actions);
     int error = posix_spawn_file_actions_adddup2(&actions, ends[1], STDIN_FILENO);
     for (int fd = STDOUT_FILENO; fd <= STDERR_FILENO && error == 0; fd++)
         error = posix_spawn_file_actions_addopen(&actions, fd, "/dev/null", O_WRONLY, 0);
     if (error == 0) error = posix_spawn_file_actions_addclosefrom_np(&actions, STDERR_FILENO + 1);
     if (error == 0) error = posix_spawn(&process->pid, "/proc/self/exe", &actions, &attributes, arguments, environ);
+
     (void)posix_spawn_file_actions_destroy(&actions);
     (void)close(ends[1]);
     if (error != 0) (void)close(ends[0]);
@@ -186,23 +210,33 @@ static bool json_process_wait(struct json_process *process, short event)
         struct timespec used;
         if (clock_getcpuclockid(process->pid, &clock) != 0 || clock_gettime(clock, &used) != 0) return false;
         const uint64_t used_ms = (uint64_t)used.tv_sec * 1000 + (uint64_t)used.tv_nsec / 1000000;
+
+        /* Start the clock at the first timeout, so that fast orders need no extra system calls. */
         if (process->looks++ == 0) process->began_ms = used_ms;
         if (used_ms - process->began_ms > process->limit_ms || process->looks > JSON_LOOKS_MAX) return false;
     }
     return true;
 }
 
-/* Send or receive all bytes of the parts, which are used up. Returns false if the child has ended or is out of time. */
+/* Send (POLLOUT) or receive (POLLIN) all bytes of `parts`, which is modified. Returns false if the child has exited
+ * or timed out. */
 static bool json_process_move(struct json_process *process, short event, struct iovec *parts, size_t count)
 {
     for (size_t moved = 0;;) {
-        for (; count > 0 && moved >= parts->iov_len; count--) moved -= parts++->iov_len;
+        /* Skip the bytes that the previous round has transferred. */
+        while (count > 0 && moved >= parts->iov_len) {
+            moved -= parts->iov_len;
+            parts++;
+            count--;
+        }
         if (count == 0) return true;
         *parts = (struct iovec){(uint8_t *)parts->iov_base + moved, parts->iov_len - moved};
+
         struct msghdr message = {.msg_iov = parts, .msg_iovlen = count};
         ssize_t n = event == POLLIN ? recvmsg(process->socket, &message, MSG_DONTWAIT)
                                     : sendmsg(process->socket, &message, MSG_DONTWAIT | MSG_NOSIGNAL);
-        if (n <= 0 && (n == 0 || errno != EAGAIN || !json_process_wait(process, event))) return false;
+        if (n == 0) return false;
+        if (n < 0 && (errno != EAGAIN || !json_process_wait(process, event))) return false;
         moved = n > 0 ? (size_t)n : 0;
     }
 }
@@ -217,9 +251,11 @@ static int json_process_ask(struct json_process *process, struct json_order orde
         {&order, sizeof order}, {(void *)(uintptr_t)type.at, type.count}, {(void *)(uintptr_t)input.at, input.count}};
     process->looks = 0;
     process->limit_ms = JSON_TIME_MS + input.count / JSON_BYTES_PER_MS;
+
     bool has_answered = json_process_move(process, POLLOUT, parts, 3) &&
                         json_process_move(process, POLLIN, &(struct iovec){&result, sizeof result}, 1) &&
                         result.bytes <= JSON_BYTES_MAX;
+
     uint8_t *output = has_answered ? malloc(result.bytes + 1) : NULL;
     free(process->output);
     process->output = output;
@@ -227,29 +263,37 @@ static int json_process_ask(struct json_process *process, struct json_order orde
         json_process_end(process);
         return text_fail(LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES, "converting it takes too much time or memory");
     }
+
     *ret = (struct transcode_bytes){output, result.bytes};
     if (result.error == 0) return 0;
+
+    /* The child is not trusted, so pass on only the two expected error codes. */
     return text_fail(result.error == LOCKSTEP_ETOOBIG ? LOCKSTEP_ETOOBIG : LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES,
                      "%.*s", (int)result.bytes, (const char *)output);
 }
 
-/* Have a process that knows the descriptors. A process that was killed while it had no order costs no error. */
+/* Ensure that a child is running, with the descriptors and the right memory limit for this input. */
 static int json_process_prepare(struct json_process *process, size_t input_bytes, char why[TRANSCODE_WHY_BYTES])
 {
     size_t memory_bytes =
         JSON_MEMORY_BYTES + (input_bytes > JSON_LARGE_INPUT_BYTES ? JSON_MEMORY_PER_BYTE * input_bytes : 0);
     if (memory_bytes > json_memory_bytes_max) memory_bytes = json_memory_bytes_max;
+
+    /* An idle child's socket is readable only if the child has died. Replace such a child without failing the call. */
     if (process->pid != 0 && process->memory_bytes == memory_bytes &&
         poll(&(struct pollfd){.fd = process->socket, .events = POLLIN}, 1, 0) == 0)
         return 0;
+
     json_process_end(process);
     process->memory_bytes = memory_bytes;
     int error = json_process_spawn(process);
     if (error != 0)
         return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "no process can be started: %s", strerror(error));
+
     struct transcode_bytes none = {NULL, 0}, descriptors = {process->descriptors, process->descriptors_bytes};
     int rc = json_process_ask(process, (struct json_order){.kind = ORDER_OPEN}, none, descriptors, &none, why);
-    if (rc != 0 && process->pid == 0) return LOCKSTEP_ENOMEM; /* no answer says nothing about the descriptors */
+    if (rc != 0 && process->pid == 0)
+        return LOCKSTEP_ENOMEM; /* a child that did not answer proves nothing about the descriptors */
     if (rc != 0) json_process_end(process);
     return rc;
 }
@@ -266,8 +310,10 @@ static void json_process_close(struct transcoder *transcoder)
 static int json_process_open(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
 {
     struct json_process *process = calloc(1, sizeof *process + descriptors.count);
-    if (process == NULL) return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "there is no memory");
-    memcpy(process->descriptors, descriptors.at, process->descriptors_bytes = descriptors.count);
+    if (process == NULL) return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "out of memory");
+    process->descriptors_bytes = descriptors.count;
+    memcpy(process->descriptors, descriptors.at, descriptors.count);
+
     int rc = json_process_prepare(process, 0, why);
     if (rc == 0)
         *ret = (struct transcoder *)process;
@@ -281,9 +327,8 @@ static int json_process_convert(struct transcoder *transcoder, struct json_order
                                 char why[TRANSCODE_WHY_BYTES])
 {
     struct json_process *process = (struct json_process *)transcoder;
-    return json_process_prepare(process, input.count, why) != 0
-               ? LOCKSTEP_ENOMEM
-               : json_process_ask(process, order, type, input, ret, why);
+    if (json_process_prepare(process, input.count, why) != 0) return LOCKSTEP_ENOMEM;
+    return json_process_ask(process, order, type, input, ret, why);
 }
 
 static int json_process_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type,

@@ -32,11 +32,11 @@ struct json_descriptors {
 struct json_thread {
     uv_async_t finished;
     struct api *api;
-    size_t batch_bytes_max; /* the thread begins no job while it holds so much output, which counts for no client yet */
+    size_t batch_bytes_max; /* ends a batch early, because its output is not yet charged to any client */
     pthread_t id;
     struct park park;
     struct json_jobs waiting;
-    uint64_t least_ns; /* the lowest account when the last batch began */
+    uint64_t least_ns; /* the least time that a waiting client had received when the last batch began */
     struct json_descriptors *newest;
     _Atomic bool is_working, is_ending;
 
@@ -63,18 +63,25 @@ static void json_transcoder_replace(struct json_thread *thread, const struct jso
     json_transcoder_end(thread);
     int rc = json_process_module.open((struct transcode_bytes){descriptors->bytes, descriptors->count},
                                       &thread->transcoder, thread->why);
+
+    /* Remember that bad descriptors have failed, but try again after a lack of memory. */
     thread->hash = rc == LOCKSTEP_ENOMEM ? 0 : descriptors->hash;
 }
 
 static int json_line_add(struct json_job *job, struct transcode_bytes json)
 {
-    const char *before = job->form == JSON_RESPONSE ? "" : "{\"result\":", *after = before[0] == 0 ? "\n" : "}\n";
+    const bool is_stream = job->form != JSON_RESPONSE;
+    const char *before = is_stream ? "{\"result\":" : "";
+    const char *after = is_stream ? "}\n" : "\n";
     size_t earlier_bytes = buffer_count(&job->output);
+
     if (job->form == JSON_CHUNKS) buffer_print(&job->output, "%zx\r\n", strlen(before) + json.count + strlen(after));
     buffer_print(&job->output, "%s", before);
     buffer_append(&job->output, json.at, json.count);
     buffer_print(&job->output, "%s%s", after, job->form == JSON_CHUNKS ? "\r\n" : "");
     if (!job->output.incomplete) return 0;
+
+    /* Remove the partial line, so that the earlier lines can still be sent. */
     buffer_truncate(&job->output, earlier_bytes);
     return text_fail(LOCKSTEP_ETOOBIG, job->why, sizeof job->why, "the messages are too large");
 }
@@ -86,12 +93,14 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
     if (thread->transcoder == NULL)
         return text_fail(thread->hash != 0 ? LOCKSTEP_EVERSION : LOCKSTEP_ENOMEM, job->why, sizeof job->why, "%s",
                          thread->why);
+
     if (job->form == JSON_REQUEST) {
         int rc =
             json_process_module.to_protobuf(thread->transcoder, job->method.request_type, input, &output, job->why);
         if (rc != 0 || buffer_append(&job->output, output.at, output.count)) return rc;
-        return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "there is no memory");
+        return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "out of memory");
     }
+
     int rc = 0;
     while (rc == 0 && input.count > 0) {
         const struct transcode_bytes message = {input.at + GRPC_PREFIX_BYTES, grpc_prefix_length(input.at)};
@@ -103,28 +112,43 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
     return rc;
 }
 
+/* Run the jobs of the batch until the time slice or the output limit is reached. */
+static void json_batch_run(struct json_thread *thread)
+{
+    struct json_job *job = TAILQ_FIRST(&thread->batch);
+    uint64_t now_ns = uv_hrtime();
+    const uint64_t end_ns = now_ns + JSON_TURN_NS;
+    size_t bytes = 0;
+
+    while (job != NULL && bytes < thread->batch_bytes_max && now_ns < end_ns) {
+        job->error = json_job_run(thread, job);
+
+        /* After a large job, stop the process to return its memory. */
+        if (job->input_bytes > JSON_LARGE_INPUT_BYTES || buffer_count(&job->output) > 4 * JSON_LARGE_INPUT_BYTES)
+            json_transcoder_end(thread);
+
+        job->spent_ns = uv_hrtime() - now_ns;
+        now_ns += job->spent_ns;
+        bytes += buffer_count(&job->output);
+        job = TAILQ_NEXT(job, link);
+    }
+    thread->unstarted = job;
+}
+
 static void *json_thread_run(void *context)
 {
     struct json_thread *thread = context;
+
     for (; !atomic_load(&thread->is_ending); park_sleep(&thread->park, UINT64_MAX)) {
         /* acquire: pairs with the release in json_batch_start(). */
         if (!atomic_load_explicit(&thread->is_working, memory_order_acquire)) continue;
-        struct json_job *job = TAILQ_FIRST(&thread->batch);
-        uint64_t now_ns = uv_hrtime(), end_ns = now_ns + JSON_TURN_NS;
-        for (size_t bytes = 0; job != NULL && bytes < thread->batch_bytes_max && now_ns < end_ns;
-             job = TAILQ_NEXT(job, link)) {
-            job->error = json_job_run(thread, job);
-            if (job->input_bytes > JSON_LARGE_INPUT_BYTES || buffer_count(&job->output) > 4 * JSON_LARGE_INPUT_BYTES)
-                json_transcoder_end(thread);
-            job->spent_ns = uv_hrtime() - now_ns;
-            now_ns += job->spent_ns;
-            bytes += buffer_count(&job->output);
-        }
-        thread->unstarted = job;
+        json_batch_run(thread);
+
         /* release: pairs with the acquire in json_batch_finished(). */
         atomic_store_explicit(&thread->is_working, false, memory_order_release);
         (void)uv_async_send(&thread->finished);
     }
+
     json_process_module.close(thread->transcoder);
     return NULL;
 }
@@ -139,6 +163,7 @@ bool json_job_cancel(struct json_job *job)
     return true;
 }
 
+/* The time that the job's client has received on this job's thread. */
 static uint64_t *json_job_account(const struct json_job *job)
 {
     return &job->client->served_ns[job->input_bytes > JSON_SMALL_JOB_BYTES];
@@ -148,8 +173,11 @@ static void json_batch_start(struct json_thread *thread)
 {
     struct json_job *job, *next;
     if (!TAILQ_EMPTY(&thread->batch) || TAILQ_EMPTY(&thread->waiting)) return;
+
     thread->least_ns = UINT64_MAX;
     TAILQ_FOREACH(job, &thread->waiting, link) thread->least_ns = MIN(thread->least_ns, *json_job_account(job));
+
+    /* Take only the jobs of clients that are within one time slice of the least served client. */
     job = TAILQ_FIRST(&thread->waiting);
     for (unsigned count = 0; job != NULL && count < JSON_BATCH_JOBS_MAX; job = next) {
         next = TAILQ_NEXT(job, link);
@@ -158,6 +186,7 @@ static void json_batch_start(struct json_thread *thread)
         TAILQ_INSERT_TAIL(&thread->batch, job, link);
         count++;
     }
+
     /* release: pairs with the acquire in json_thread_run(). */
     atomic_store_explicit(&thread->is_working, true, memory_order_release);
     park_wake(&thread->park);
@@ -172,7 +201,7 @@ void json_job_submit(struct json_thread *thread, struct json_job *job)
     json_batch_start(thread);
 }
 
-/* Tell the owners of the jobs. The thread works on the next batch meanwhile. */
+/* Charge the finished jobs to their clients, and run their callbacks. The thread starts the next batch meanwhile. */
 static void json_batch_return(struct json_thread *thread)
 {
     struct json_jobs finished = TAILQ_HEAD_INITIALIZER(finished);
@@ -181,7 +210,9 @@ static void json_batch_return(struct json_thread *thread)
     for (job = TAILQ_FIRST(&finished); job != NULL; job = TAILQ_NEXT(job, link))
         *json_job_account(job) += job->spent_ns;
     json_batch_start(thread);
-    while ((job = TAILQ_FIRST(&finished)) != NULL) {
+
+    while (!TAILQ_EMPTY(&finished)) {
+        job = TAILQ_FIRST(&finished);
         struct buffer output = job->output; /* `done` may free the job, or submit it again */
         TAILQ_REMOVE(&finished, job, link);
         job->done(job, &output);
@@ -194,6 +225,8 @@ static void json_batch_finished(uv_async_t *finished)
     struct json_thread *thread = finished->data;
     /* acquire: pairs with the release in json_thread_run(). */
     if (atomic_load_explicit(&thread->is_working, memory_order_acquire)) return;
+
+    /* Put the jobs that did not run back at the head of the queue. Working backwards preserves their order. */
     for (struct json_job *job = NULL; thread->unstarted != NULL && job != thread->unstarted;) {
         job = TAILQ_LAST(&thread->batch, json_jobs);
         TAILQ_REMOVE(&thread->batch, job, link);
@@ -201,6 +234,7 @@ static void json_batch_finished(uv_async_t *finished)
         TAILQ_INSERT_HEAD(job->queue, job, link);
     }
     thread->unstarted = NULL;
+
     json_batch_return(thread);
 }
 
@@ -209,7 +243,7 @@ void json_descriptors_release(struct json_descriptors *descriptors)
     if (descriptors != NULL && --descriptors->references == 0) free(descriptors);
 }
 
-/* A text within the table's descriptors, at its place in their copy. */
+/* Translate a type name that points into the table's descriptors into a pointer into the copy. */
 static struct transcode_bytes json_type_moved(const struct json_descriptors *copy, const struct service_table *table,
                                               struct lockstep_bytes type)
 {
@@ -228,6 +262,7 @@ bool json_method_take(struct json_thread *thread, const struct service_table *ta
         json_descriptors_release(thread->newest);
         thread->newest = copy;
     }
+
     thread->newest->references++;
     *ret = (struct json_method){thread->newest, json_type_moved(thread->newest, table, method->request_type),
                                 json_type_moved(thread->newest, table, method->response_type)};
@@ -238,6 +273,7 @@ struct json_thread *json_thread_open(struct api *api)
 {
     struct json_thread *thread = calloc(1, sizeof *thread);
     if (thread == NULL) return NULL;
+
     thread->api = api;
     thread->batch_bytes_max = api->options.http_body_bytes_max;
     TAILQ_INIT(&thread->waiting);
@@ -246,6 +282,7 @@ struct json_thread *json_thread_open(struct api *api)
         free(thread);
         return NULL;
     }
+
     int rc = uv_async_init(api->options.loop, &thread->finished, json_batch_finished);
     lk_assert(rc == 0); /* all such handles share the descriptor that the loop has opened for itself */
     thread->finished.data = thread;
@@ -263,10 +300,12 @@ static void json_thread_closed(uv_handle_t *handle)
 void json_thread_close(struct json_thread *thread)
 {
     if (thread == NULL) return;
+
     atomic_store(&thread->is_ending, true);
     park_wake(&thread->park);
     int rc = pthread_join(thread->id, NULL);
     lk_assert(rc == 0);
+
     json_batch_return(thread);
     json_descriptors_release(thread->newest);
     uv_close((uv_handle_t *)&thread->finished, json_thread_closed);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* json_thread.h - the queue of JSON to transcode, and the thread that waits for the transcoder's process.
  * Thread: loop, which never waits for a job. Owns: the copies of descriptors, and the transcoder.
- * Rule, worded in README.md: SV14 json-by-library. */
+ * See SV14 in ../README.md. */
 #ifndef LOCKSTEP_SERVER_API_HTTP_JSON_THREAD_H
 #define LOCKSTEP_SERVER_API_HTTP_JSON_THREAD_H
 
@@ -39,6 +39,7 @@ struct json_job {
     enum json_form form;
     uint8_t *input;
     size_t input_bytes, json_bytes_max;
+
     /* `done` may take the output, and leave a zeroed buffer. After an error, the output has the lines of the earlier messages. */
     void (*done)(struct json_job *job, struct buffer *output);
 
@@ -54,15 +55,17 @@ struct json_job {
 
 /* Start the thread, which counts as a handle of the API server. NULL: no memory. */
 struct json_thread *json_thread_open(struct api *api);
+
 /* Wait for the running job, and call `done` for the jobs that could not be cancelled. No job may wait. Takes NULL. */
 void json_thread_close(struct json_thread *thread);
 
-/* Returns false without memory. Copies the descriptors once for each version of the machine. */
+/* Get the method's types. The descriptors are copied once per state machine version. Returns false if out of memory. */
 bool json_method_take(struct json_thread *thread, const struct service_table *table,
                       const struct service_method *method, struct json_method *ret);
 void json_descriptors_release(struct json_descriptors *descriptors); /* of such a method; takes NULL */
 
 void json_job_submit(struct json_thread *thread, struct json_job *job);
+
 /* Returns false if the thread has the job already; `done` is then still called. */
 bool json_job_cancel(struct json_job *job);
 

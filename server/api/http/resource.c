@@ -24,6 +24,7 @@ static bool resource_decode(struct word word, bool is_parameter, char *to, size_
         if (byte == 0 || used + 1 == capacity) return false;
         to[used++] = (char)byte;
     }
+
     to[used] = 0;
     return true;
 }
@@ -35,27 +36,29 @@ static bool resource_read_name(struct word word, char ret[LOCKSTEP_WORD_BYTES])
     return resource_decode(word, false, ret, LOCKSTEP_WORD_BYTES) && name_is_valid(ret);
 }
 
-/* Take the next NAME=VALUE, and decode both. ret_value has HTTP1_HEAD_BYTES_MAX. Returns 1; 0 = there is none; -1 = see `why`. */
+/* Decode the next NAME=VALUE. ret_value must hold HTTP1_HEAD_BYTES_MAX. Returns 1, 0 at the end, or -1 with `why`. */
 static int resource_next_parameter(struct word *rest, char ret_name[LOCKSTEP_WORD_BYTES], char *ret_value, char *why)
 {
-    struct word value;
-    do value = word_split(rest, '&');
-    while (value.bytes == 0 && rest->bytes > 0);
+    struct word value = word_split(rest, '&');
+    while (value.bytes == 0 && rest->bytes > 0) value = word_split(rest, '&');
     if (value.bytes == 0) return 0;
+
     const struct word name = word_split(&value, '=');
     if (!resource_read_name(name, ret_name))
         return REFUSE_REQUEST(-1, why, "there is no parameter `%.*s`", WORD_SHOWN(name));
-    return resource_decode(value, true, ret_value, HTTP1_HEAD_BYTES_MAX)
-               ? 1
-               : REFUSE_REQUEST(-1, why, "`%s` has %%00 or a wrong escape; write a %% as %%25", ret_name);
+    if (!resource_decode(value, true, ret_value, HTTP1_HEAD_BYTES_MAX))
+        return REFUSE_REQUEST(-1, why, "`%s` has %%00 or a wrong escape; write a %% as %%25", ret_name);
+    return 1;
 }
 
-/* Make the parameters fields of the request. only  the single parameter of the path, as `field`; NULL = all fields; "" = none */
+/* Turn query parameters into request fields. If `only` is NULL, every field is accepted under its own name.
+ * Otherwise only that parameter is accepted, and is stored as `field`; "" accepts none. */
 static bool resource_put_parameters(struct pb_builder *builder, struct word parameters, const char *only,
                                     const char *field)
 {
     char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX];
     int rc;
+
     while ((rc = resource_next_parameter(&parameters, name, value, builder->why)) == 1) {
         if (only != NULL && strcmp(name, only) != 0)
             return why_say(builder->why, "this path has no parameter `%s`%s%s", name,
@@ -65,30 +68,42 @@ static bool resource_put_parameters(struct pb_builder *builder, struct word para
     return rc == 0;
 }
 
-/* The parameters of a query rule, as an object of strings. The machine converts the values, and refuses unknown names. */
+/* Pass a query's parameters as a JSON object of strings. The state machine converts the values, and rejects unknown
+ * names. */
 static bool resource_put_query_fields(struct pb_builder *builder, struct word parameters)
 {
-    char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX], fields[7 * HTTP1_HEAD_BYTES_MAX],
-        *end = format_word(fields, "{");
+    char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX];
+    char fields[7 * HTTP1_HEAD_BYTES_MAX]; /* large enough even if every byte is escaped */
+    char *end = format_word(fields, "{");
     int rc;
-    while ((rc = resource_next_parameter(&parameters, name, value, builder->why)) == 1)
-        end =
-            format_string(format_word(format_string(format_word(end, end > fields + 1 ? "," : ""), name), ":"), value);
-    return rc == 0 && pb_builder_put(builder, word_of("fields"), word_between(fields, format_word(end, "}")));
+
+    while ((rc = resource_next_parameter(&parameters, name, value, builder->why)) == 1) {
+        if (end > fields + 1) end = format_word(end, ",");
+        end = format_string(end, name);
+        end = format_word(end, ":");
+        end = format_string(end, value);
+    }
+    if (rc != 0) return false;
+
+    end = format_word(end, "}");
+    return pb_builder_put(builder, word_of("fields"), word_between(fields, end));
 }
 
-/* A path after its first two parts. HE1: the path is split before it is decoded, so %2F is a part of a key. */
+/* The segments after /v1/ROOT/: TYPE/KEY/MESSAGE, or QUEUE/ID/VERB. */
 struct resource_path {
     unsigned count;
     char first[LOCKSTEP_WORD_BYTES], middle[LOCKSTEP_KEY_BYTES_MAX + 1], last[LOCKSTEP_WORD_BYTES];
 };
 
-/* noun  of the first part */
+/* Split the path before decoding, so that %2F stays inside a key (HE1). `noun` names the first segment in errors. */
 static int resource_split_path(struct word path, const char *noun, struct resource_path *ret, char *why)
 {
     *ret = (struct resource_path){.count = 1};
-    for (size_t i = 0; i < path.bytes; i++) ret->count += path.text[i] == '/';
-    const struct word first = word_split(&path, '/'), middle = word_split(&path, '/');
+    for (size_t i = 0; i < path.bytes; i++)
+        if (path.text[i] == '/') ret->count++;
+    const struct word first = word_split(&path, '/');
+    const struct word middle = word_split(&path, '/');
+
     if (ret->count > 3) return REFUSE_REQUEST(404, why, "the path has too many parts; write a / in a key as %%2F");
     if (!resource_read_name(first, ret->first))
         return REFUSE_REQUEST(404, why, "there is no %s `%.*s`", noun, WORD_SHOWN(first));
@@ -103,11 +118,11 @@ enum root { ROOT_ENTITIES, ROOT_EVENTS, ROOT_JOBS, ROOT_SCHEMA, ROOT_NONE };
 
 static enum root resource_take_root(struct word *path)
 {
-    return word_take(path, "/v1/entities/")     ? ROOT_ENTITIES
-           : word_take(path, "/v1/events/")     ? ROOT_EVENTS
-           : word_take(path, "/v1/jobs/")       ? ROOT_JOBS
-           : word_is(*path, "/v1/openapi.json") ? ROOT_SCHEMA
-                                                : ROOT_NONE;
+    if (word_take(path, "/v1/entities/")) return ROOT_ENTITIES;
+    if (word_take(path, "/v1/events/")) return ROOT_EVENTS;
+    if (word_take(path, "/v1/jobs/")) return ROOT_JOBS;
+    if (word_is(*path, "/v1/openapi.json")) return ROOT_SCHEMA;
+    return ROOT_NONE;
 }
 
 bool resource_has_path(const struct http1_request *request)
@@ -120,19 +135,23 @@ bool resource_is_for_jobs(const struct http1_request *request)
     return resource_take_root(&(struct word){request->path, request->path_bytes}) == ROOT_JOBS;
 }
 
+/* Choose the method for a path. Returns 0, or an HTTP error status. */
 static int resource_choose_kind(enum root root, const struct resource_path *path, bool is_post, struct resource *ret,
                                 char *why)
 {
-    static const char *const job_verbs[] = {"renew", "finish", "fail"};
-    static const enum pb_kind entity_kinds[] = {KIND_LIST, KIND_SHOW, KIND_READ};
+    static const char *const job_verbs[] = {"renew", "finish", "fail"};           /* in the order of enum pb_kind */
+    static const enum pb_kind entity_kinds[] = {KIND_LIST, KIND_SHOW, KIND_READ}; /* by the number of segments */
+
     if (root == ROOT_EVENTS && path->count == 3)
         return REFUSE_REQUEST(404, why, "the path has too many parts; write a / in a key as %%2F");
     if (root == ROOT_SCHEMA) ret->kind = KIND_GET_SCHEMA;
     if (root == ROOT_ENTITIES) ret->kind = path->count == 3 && is_post ? KIND_ASK : entity_kinds[path->count - 1];
-    if (root == ROOT_JOBS && path->count == 2 && strcmp(path->middle, "take") == 0) ret->kind = KIND_TAKE;
-    for (unsigned i = 0; root == ROOT_JOBS && i < sizeof job_verbs / sizeof *job_verbs; i++)
+    if (root != ROOT_JOBS) return 0;
+
+    if (path->count == 2 && strcmp(path->middle, "take") == 0) ret->kind = KIND_TAKE;
+    for (unsigned i = 0; i < sizeof job_verbs / sizeof *job_verbs; i++)
         if (strcmp(path->last, job_verbs[i]) == 0) ret->kind = KIND_RENEW + i;
-    if (root != ROOT_JOBS || ret->kind != KIND_PLAIN) return 0;
+    if (ret->kind != KIND_PLAIN) return 0;
     return REFUSE_REQUEST(404, why, "write /v1/jobs/QUEUE/take, or /v1/jobs/QUEUE/ID/renew, finish or fail");
 }
 
@@ -140,16 +159,19 @@ static bool resource_build(const struct http1_request *request, const struct res
                            struct resource *resource, struct pb_builder *builder)
 {
     struct word parameters = {request->query, request->query_bytes};
-    const struct word body = word_of_bytes(request->body, request->body_bytes),
-                      id = word_of_bytes(request->last_event_id.at, request->last_event_id.bytes);
+    const struct word body = word_of_bytes(request->body, request->body_bytes);
+    const struct word id = word_of_bytes(request->last_event_id.at, request->last_event_id.bytes);
     const enum pb_kind kind = resource->kind;
     if (kind == KIND_GET_SCHEMA) return resource_put_parameters(builder, parameters, "type", "type");
-    if (!pb_builder_put(builder, word_of(builder->type->fields->name),
-                        kind >= KIND_TAKE ? word_of(path->first) : address_text(&resource->address)))
-        return false;
+
+    /* The first field of every other request is the queue or the address. */
+    const bool is_job = kind >= KIND_TAKE;
+    const struct word subject = is_job ? word_of(path->first) : address_text(&resource->address);
+    if (!pb_builder_put(builder, word_of(builder->type->fields->name), subject)) return false;
     if (kind == KIND_LIST) return resource_put_parameters(builder, parameters, NULL, NULL);
-    if (kind ==
-        KIND_PLAIN) { /* when an EventSource connects again, it keeps its URL, and has the newer bookmark in the header */
+
+    /* A reconnecting EventSource keeps its URL, so the bookmark in Last-Event-ID overrides the one in `after`. */
+    if (kind == KIND_PLAIN) {
         const size_t before = buffer_count(builder->to);
         if (!resource_put_parameters(builder, parameters, "after", "bookmark")) return false;
         if (id.bytes > 0) buffer_truncate(builder->to, before);
@@ -157,12 +179,24 @@ static bool resource_build(const struct http1_request *request, const struct res
         resource->is_resumed = buffer_count(builder->to) > before;
         return true;
     }
-    if (path->count == 3 && !pb_builder_put(builder, word_of(kind >= KIND_TAKE ? "id" : "message"),
-                                            word_of(kind >= KIND_TAKE ? path->middle : path->last)))
-        return false;
+
+    if (path->count == 3) {
+        const char *field = is_job ? "id" : "message";
+        const char *value = is_job ? path->middle : path->last;
+        if (!pb_builder_put(builder, word_of(field), word_of(value))) return false;
+    }
+
     if (kind == KIND_READ) return resource_put_query_fields(builder, parameters);
     if (!resource_put_parameters(builder, parameters, "", NULL)) return false;
     return kind == KIND_ASK ? pb_builder_put(builder, word_of("fields"), body) : pb_builder_read(builder, body);
+}
+
+/* The value of the Allow header. */
+static const char *resource_allowed_methods(enum root root, enum pb_kind kind, bool is_command)
+{
+    if (is_command) return "POST";
+    if (root == ROOT_EVENTS) return "GET";
+    return kind == KIND_READ ? "GET, HEAD, POST" : "GET, HEAD"; /* queries and messages share their paths */
 }
 
 int resource_read(const struct http1_request *request, struct resource *ret, struct buffer *to, char *why)
@@ -172,22 +206,24 @@ int resource_read(const struct http1_request *request, struct resource *ret, str
     char address[ADDRESS_BYTES + 1] = "";
     const enum root root = resource_take_root(&rest);
     *ret = (struct resource){0};
-    int status = root != ROOT_SCHEMA ? resource_split_path(rest, root == ROOT_JOBS ? "queue" : "type", &path, why) : 0;
+
+    int status = 0;
+    if (root != ROOT_SCHEMA) status = resource_split_path(rest, root == ROOT_JOBS ? "queue" : "type", &path, why);
     if (status == 0) status = resource_choose_kind(root, &path, request->method == HTTP1_POST, ret, why);
     if (status != 0) return status;
+
+    /* Commands need POST, and everything else GET or HEAD. */
     const struct pb_method *method = pb_method_of(ret->kind);
     const bool is_command = method != NULL && !method->is_query;
     if (is_command != (request->method == HTTP1_POST) || request->method == HTTP1_OTHER ||
         (request->method == HTTP1_HEAD && root == ROOT_EVENTS)) {
-        ret->methods = is_command               ? "POST"
-                       : root == ROOT_EVENTS    ? "GET"
-                       : ret->kind == KIND_READ ? "GET, HEAD, POST"
-                                                : "GET, HEAD";
+        ret->methods = resource_allowed_methods(root, ret->kind, is_command);
         return REFUSE_REQUEST(
             405, why, is_command ? "use POST" : "use GET; a message is a POST to /v1/entities/TYPE/KEY/MESSAGE");
     }
     if (!is_command && request->body_bytes > 0)
         return REFUSE_REQUEST(400, why, "a GET has no body; send a message by POST, and a query's fields in the URL");
+
     text_append(address, sizeof address, "%s%s%s", path.first, path.count > 1 ? "/" : "", path.middle);
     address_set(&ret->address, word_of(address));
     struct pb_builder builder = {method != NULL ? method->request : &pb_watch_entities_request, to, why, 0};
@@ -203,19 +239,23 @@ static bool resource_is_inexact(struct word value)
     return word_to_number(value) > RESOURCE_EXACT_MAX;
 }
 
-/* Copy JSON, with each such number as a string. */
+/* Copy a JSON record, quoting the integers that JavaScript would round. */
 static void resource_write_record(struct json *json, const char *key, struct word record)
 {
     const char *copied = record.text, *end = record.text + record.bytes;
-    json_verbatim(json, key, "", 0);
+    json_verbatim(json, key, "", 0); /* writes only the key */
+
     for (const char *at = record.text; at < end; at++) {
         const char *value = at;
         if (*at == '"') {
-            for (at++; at < end - 1 && *at != '"'; at++) at += *at == '\\';
+            /* Skip the string, so that digits inside are left alone. */
+            for (at++; at < end - 1 && *at != '"'; at++)
+                if (*at == '\\') at++;
             if (at == end) break;
         } else if (*at == '-' || (*at >= '0' && *at <= '9')) {
             while (at + 1 < end && at[1] != ',' && at[1] != ']' && at[1] != '}') at++;
             if (!resource_is_inexact(word_between(value, at + 1))) continue;
+
             buffer_append(json->buffer, copied, (size_t)(value - copied));
             buffer_print(json->buffer, "\"%.*s\"", (int)(at + 1 - value), value);
             copied = at + 1;
@@ -256,7 +296,8 @@ static void resource_write_entity(struct json *json, const struct pb_entity *ent
     json_end(json);
 }
 
-/* A comment keeps the connection open. A client takes the id of such an event without telling its user. */
+/* Write a server-sent event. A bare bookmark becomes a comment with an id, which keeps the connection alive and
+ * advances Last-Event-ID without notifying the application. */
 static void resource_write_event(const struct resource *resource, const struct pb_watch_entities_response *event,
                                  struct buffer *to)
 {
@@ -264,6 +305,7 @@ static void resource_write_event(const struct resource *resource, const struct p
     const bool has_data = event->absent || event->entity.address.bytes > 0;
     buffer_print(to, "%sid: %.*s\n%s%s", has_data ? "" : ":\n", WORD_WHOLE(event->bookmark),
                  event->absent ? "event: absent\n" : "", has_data ? "data: " : "");
+
     if (event->absent) {
         json_object(&json, NULL);
         resource_write_address(&json, address_text(&resource->address));
@@ -297,15 +339,24 @@ static void resource_write_members(enum pb_kind kind, union pb_any *response, st
             resource_write_record(json, "answer", response->ask_response.answer);
         return;
     }
-    json_array(json, kind == KIND_LIST ? "entities" : "jobs");
-    for (struct pb_entity entity; kind == KIND_LIST && pb_next(&response->list_response.entities, &entity);)
-        resource_write_entity(json, &entity);
+
+    if (kind == KIND_LIST) {
+        json_array(json, "entities");
+        for (struct pb_entity entity; pb_next(&response->list_response.entities, &entity);)
+            resource_write_entity(json, &entity);
+        json_end(json);
+
+        if (response->list_response.next.bytes > 0)
+            resource_write_word(json, "next", response->list_response.next);
+        else
+            json_null(json, "next");
+        return;
+    }
+
+    json_array(json, "jobs");
     for (struct pb_job job; kind == KIND_TAKE && pb_next(&response->take_response.jobs, &job);)
         resource_write_job(json, &job);
     json_end(json);
-    if (kind == KIND_LIST && response->list_response.next.bytes > 0)
-        resource_write_word(json, "next", response->list_response.next);
-    if (kind == KIND_LIST && response->list_response.next.bytes == 0) json_null(json, "next");
 }
 
 bool resource_write(const struct resource *resource, struct word bytes, struct buffer *to)
@@ -315,6 +366,7 @@ bool resource_write(const struct resource *resource, struct word bytes, struct b
     struct json json = json_to_buffer(to);
     union pb_any response;
     if (!pb_read_as(type, bytes, &response)) return false;
+
     if (kind == KIND_PLAIN) {
         resource_write_event(resource, &response.watch_entities_response, to);
     } else if (kind == KIND_GET_SCHEMA) {

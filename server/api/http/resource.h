@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* resource.h - translates between HTTP and the messages of entities and jobs: a request to the request of a method, and a response to
- * JSON. No layout is needed, so an upgrade changes nothing here. Pure functions; any thread.
- * Requests and responses are both input. Rule, worded in README.md: HE1 only-translates. */
+/* resource.h - translates HTTP requests for entities and jobs into protobuf requests, and the responses into JSON
+ * (HE1).
+ * No knowledge of record layouts is needed, so upgrades have no effect here. Both requests and responses are
+ * untrusted input. Pure functions; any thread. */
 #ifndef LOCKSTEP_SERVER_API_HTTP_RESOURCE_H
 #define LOCKSTEP_SERVER_API_HTTP_RESOURCE_H
 
@@ -13,7 +14,7 @@
 struct resource {
     enum pb_kind kind;      /* KIND_PLAIN = Entities.Watch, as server-sent events */
     struct address address; /* of an entity, or only a type */
-    bool is_resumed;        /* the events go on from an id */
+    bool is_resumed;        /* the event stream resumes from a bookmark */
     const char *methods;    /* with the status 405: the value of the header Allow */
 };
 
@@ -22,7 +23,7 @@ bool resource_has_path(const struct http1_request *request);
 bool resource_is_for_jobs(const struct http1_request *request);
 
 /* Read a request with such a path, and add the method's request to `to`.
- * Returns 0, or the HTTP status of a refusal, with the reason in `why`, of WHY_BYTES. */
+ * Returns 0, or an HTTP error status, with the reason in `why`, of WHY_BYTES. */
 int resource_read(const struct http1_request *request, struct resource *ret, struct buffer *to, char *why);
 
 /* Add a response as JSON, or as a server-sent event (the HTML Standard, section 9.2). false = the bytes are no such response. */

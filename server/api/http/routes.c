@@ -15,8 +15,8 @@ enum { HTTP_WRITE_BYTES_MAX = 16384, HTTP_SHORT_BODY_BYTES = 16384, HTTP_MACHINE
 
 #define HTTP_TEXT "text/plain; charset=utf-8"
 
-/* O5: the page runs its own script alone, cannot turn text into markup, and talks only to this node. No other site may
- * frame an answer. */
+/* The dashboard may run only its own script, cannot turn text into markup, and may connect only to this node. No
+ * other site may frame a response (O5). */
 static const char http_headers[] =
     "Content-Security-Policy: default-src 'none'; connect-src 'self'; img-src data:; "
     "style-src " PAGE_STYLE_HASH "; script-src " PAGE_SCRIPT_HASH "; require-trusted-types-for 'script'; "
@@ -50,7 +50,9 @@ static int http_readyz(struct api *api, const struct http1_request *request, str
     node_status_read(api->node, &api->status);
     bool ready = api->status.ready && !api->stopping;
     const char *why = api->status.not_ready != NULL ? api->status.not_ready : "not ready";
-    buffer_print(body, "%s\n", ready ? "ok" : api->stopping ? "stopping" : why);
+    if (api->stopping) why = "stopping";
+
+    buffer_print(body, "%s\n", ready ? "ok" : why);
     return ready ? 200 : 503;
 }
 
@@ -63,7 +65,7 @@ static int http_metrics(struct api *api, const struct http1_request *request, st
 
 static const struct http_route {
     const char *path;
-    enum permission permission; /* 0: anybody may ask */
+    enum permission permission; /* 0: public */
     bool has_parameters;        /* the handler checks them */
     const char *content_type;   /* with the status 200; any other answer is plain text */
     /* Write the body, and return the status. */
@@ -109,13 +111,16 @@ bool http_is_rebound(const struct connection *connection, const struct http1_req
            http1_host_is_public(request);
 }
 
+/* Check the request, and run the route's handler. Probes need no permission, and stay unidentified, so they work at
+ * the connection limit. */
 static void http_serve(struct connection *connection, struct http1_request *request, struct http_response *ret)
 {
     const struct http_route *route = http_route_find(request);
     if (route == NULL) {
         http_refuse(ret, 404, "this path is unknown; GET has these paths:");
         for (size_t i = 0; i < HTTP_ROUTES; i++) buffer_print(&ret->body, "  %s\n", http_routes[i].path);
-        buffer_print(&ret->body, "the client port takes POST for /v1/propose, /v1/query and the machine's methods\n");
+        buffer_print(&ret->body,
+                     "the client port takes POST for /v1/propose, /v1/query and the state machine's methods\n");
         buffer_print(
             &ret->body,
             "for entities, it has /v1/entities/TYPE, /v1/events/TYPE, /v1/jobs/QUEUE/take and /v1/openapi.json\n");
@@ -146,6 +151,7 @@ static bool http_keep(struct connection *connection, const struct http1_request 
     size_t body_bytes = request->method == HTTP1_HEAD ? 0 : buffer_count(&response->body);
     uint8_t *bytes = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + body_bytes);
     if (bytes == NULL) return false;
+
     size_t head_bytes = http1_response_head((char *)bytes, response->status, response->content_type, http_headers,
                                             buffer_count(&response->body), request->keep_alive, time(NULL));
     memcpy(bytes + head_bytes, buffer_bytes(&response->body), body_bytes);
@@ -153,7 +159,7 @@ static bool http_keep(struct connection *connection, const struct http1_request 
     return true;
 }
 
-/* Ask for the body. Without memory the client sends the body after a timeout of its own. */
+/* Send 100 Continue. Failure is harmless: the client sends the body anyway after a timeout. */
 static void http_continue(struct connection *connection)
 {
     uint8_t *bytes = pool_take(&connection->budget, sizeof HTTP1_CONTINUE);
@@ -162,7 +168,8 @@ static void http_continue(struct connection *connection)
     connection->http = (struct http_output){.bytes = bytes, .end = strlen(HTTP1_CONTINUE)};
 }
 
-/* SV4: whether the request waits, because the machine will soon tell its paths. */
+/* Whether to hold the request back, because the state machine is starting and the valid paths are not known yet
+ * (SV4). */
 static bool http_awaits_machine(struct connection *connection, const struct http_call_target *target)
 {
     uint64_t now_ns = api_now_ns(connection->api);
@@ -173,7 +180,7 @@ static bool http_awaits_machine(struct connection *connection, const struct http
     return connection->awaited_ns != 0;
 }
 
-/* http1_read() within the client's limits. F11: an unidentified connection has little memory, so a long body admits its connection. */
+/* http1_read() within the client's limits. */
 static int http_read(struct connection *connection, const uint8_t *bytes, size_t n, struct http1_request *ret,
                      size_t *ret_used)
 {
@@ -182,11 +189,15 @@ static int http_read(struct connection *connection, const uint8_t *bytes, size_t
     int status;
     size_t used;
     reader->body_bytes_max = may_call ? connection->api->options.grpc_message_bytes_max : HTTP_SHORT_BODY_BYTES;
+
     *ret_used = 0;
     do {
         status = http1_read(reader, bytes + *ret_used, MIN(n - *ret_used, HTTP1_HEAD_BYTES_MAX), ret, &used);
         *ret_used += used;
         if (status > 200 || ret->body_bytes <= HTTP_SHORT_BODY_BYTES) continue;
+
+        /* An unidentified connection has too little memory for a long body, so assign the connection to its client
+         * now (F11). */
         reader->why = "all connections are in use; try again";
         if (connection->unidentified.is_listed && !connection_admit(connection, NULL)) return 503;
         reader->why = "this client has used up its memory; send less at a time";
@@ -195,6 +206,7 @@ static int http_read(struct connection *connection, const uint8_t *bytes, size_t
     return status;
 }
 
+/* Parse input. Once the request is complete, start a call or queue a response. Returns the bytes consumed. */
 static size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     struct api *api = connection->api;
@@ -203,20 +215,26 @@ static size_t http_answer(struct connection *connection, const uint8_t *bytes, s
     struct http_response response;
     size_t used;
     lk_assert(connection->http.bytes == NULL);
+
     int status = http_read(connection, bytes, n, &request, &used);
     if (status == 100) http_continue(connection);
     if (status < 200) return used;
+
     bool is_call = status == 200 && connection->port != PORT_MONITOR && http_route_find(&request) == NULL;
     const struct http_call_target target = is_call ? http_call_target_of(api, &request) : (struct http_call_target){0};
     if (http_awaits_machine(connection, &target)) return used;
+
+    /* A GET for an unknown path is answered below, with the list of routes. */
     is_call &= target.kind != HTTP_CALL_UNKNOWN || request.method == HTTP1_POST;
     api->counters.http_requests++;
     if (is_call && http_call_open(connection, &request, &target)) {
         http1_reader_reset(reader);
         return used;
     }
+
     buffer_open(&response.body, api->options.http_body_bytes_max);
     if (status != 200) {
+        /* The start of the next request is unknown, so discard the input and close after the response. */
         api->counters.protocol_errors++;
         connection->lingers = true;
         request.keep_alive = false;
@@ -227,11 +245,14 @@ static size_t http_answer(struct connection *connection, const uint8_t *bytes, s
     } else if (!is_call) {
         http_serve(connection, &request, &response);
     }
+
+    /* Out of memory, either for the call or for the response. */
     if (is_call || !http_keep(connection, &request, &response)) {
         request.keep_alive = false;
         http_refuse(&response, 503, "there is no memory for the answer now; try again");
         (void)http_keep(connection, &request, &response);
     }
+
     buffer_close(&response.body);
     http1_reader_reset(reader);
     connection->last_answer = !request.keep_alive;
@@ -250,14 +271,16 @@ size_t http_send(struct connection *connection, uint8_t *to, size_t capacity)
     struct http_output *output = &connection->http;
     capacity = MIN(capacity, HTTP_WRITE_BYTES_MAX);
     if (output->bytes == NULL) return 0;
-    const size_t own = MIN(output->end - output->first, capacity),
-                 rest = MIN(buffer_count(&output->rest), capacity - own);
+
+    const size_t own = MIN(output->end - output->first, capacity);
+    const size_t rest = MIN(buffer_count(&output->rest), capacity - own);
     memcpy(to, output->bytes + output->first, own);
     output->first += own;
     if (rest > 0) {
         memcpy(to + own, buffer_bytes(&output->rest), rest);
         buffer_consume(&output->rest, rest);
     }
+
     if (output->first == output->end && buffer_count(&output->rest) == 0) {
         buffer_close(&output->rest);
         pool_give(&connection->budget, output->bytes);

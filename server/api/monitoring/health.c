@@ -3,7 +3,7 @@
  *   ""                      this process serves
  *   "lockstep.v1.Lockstep"  this node can serve commands and queries: a leader is known, and the node has applied up
  *                           to a recent commit
- *   "bank.v1.Bank"          the same, for each service of the machine's active version (SV12)
+ *   "bank.v1.Bank"          the same, for each service of the state machine's active version (SV12)
  *   "lockstep.leader"       this node leads: a load balancer that watches this service finds the leader
  *   HealthCheckRequest {string service = 1}, HealthCheckResponse {ServingStatus status = 1}. */
 
@@ -30,16 +30,18 @@ static enum health_service health_service_of(const struct api *api, struct grpc_
     return service_table_find_service(node_service(api->node), bytes) != NULL ? HEALTH_LOCKSTEP : HEALTH_UNKNOWN;
 }
 
-/* Read a request; on failure, end the call with an error. ret  false: the call has ended */
-static bool service_read(struct call *call, const uint8_t *bytes, size_t n, struct grpc_text *ret)
+/* Read the service name from a request. Returns false if the request is malformed, and the call has ended. */
+static bool health_request_read(struct call *call, const uint8_t *bytes, size_t n, struct grpc_text *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct lockstep_wire_field field;
     struct grpc_text name = {"", 0};
     int rc;
+
     while ((rc = lockstep_wire_next(&wire, &field)) == 1)
         if (field.number == 1 && field.type == LOCKSTEP_WIRE_BYTES)
             name = (struct grpc_text){(const char *)field.bytes, field.count};
+
     *ret = (struct grpc_text){name.at, MIN(name.bytes, LOCKSTEP_METHOD_PATH_BYTES_MAX)}; /* longer than any service */
     if (rc != 0) call_fail(call, LOCKSTEP_EINVAL, "the request");
     return rc == 0;
@@ -50,12 +52,13 @@ static enum serving health_status_of(struct api *api, enum health_service servic
     if (service == HEALTH_UNKNOWN) return SERVICE_UNKNOWN;
     if (api->stopping) return NOT_SERVING;
     if (service == HEALTH_PROCESS) return SERVING;
+
     node_status_read(api->node, &api->status);
     if (service == HEALTH_LOCKSTEP) return api->status.ready ? SERVING : NOT_SERVING;
     return api->status.raft.role == RAFT_LEADER && api->status.raft.writable ? SERVING : NOT_SERVING;
 }
 
-static size_t response_put(uint8_t to[2], enum serving status)
+static size_t health_response_put(uint8_t to[2], enum serving status)
 {
     return (size_t)(lockstep_wire_put_uint(to, 1, status) - to);
 }
@@ -65,14 +68,15 @@ static void health_check_message(struct call *call, const uint8_t *bytes, size_t
     struct api *api = call->connection->api;
     struct grpc_text name;
     uint8_t response[2];
-    if (!service_read(call, bytes, n, &name)) return;
+    if (!health_request_read(call, bytes, n, &name)) return;
+
     enum serving status = health_status_of(api, health_service_of(api, name));
     if (status == SERVICE_UNKNOWN)
         call_finish(call, GRPC_NOT_FOUND,
                     "no such service; known are \"\", lockstep.v1.Lockstep, lockstep.leader, and the services of a "
-                    "running machine");
+                    "running state machine");
     else
-        call_answer(call, response, response_put(response, status));
+        call_answer(call, response, health_response_put(response, status));
 }
 
 /* Send a watcher the new status if it differs from the last sent status. If the client does not read, the status is
@@ -81,11 +85,11 @@ static void health_watch_writable(struct call *call)
 {
     struct api *api = call->connection->api;
     uint8_t response[2];
-    enum serving status = health_status_of(
-        api,
-        health_service_of(api, (struct grpc_text){call->health_watch->service, call->health_watch->service_bytes}));
+    const struct grpc_text name = {call->health_watch->service, call->health_watch->service_bytes};
+    enum serving status = health_status_of(api, health_service_of(api, name));
     if (status == call->health_watch->status) return;
-    if (grpc_call_reply(call->grpc, response, response_put(response, status)) != 0) return;
+
+    if (grpc_call_reply(call->grpc, response, health_response_put(response, status)) != 0) return;
     call->health_watch->status = status;
     connection_touch(call->connection);
 }
@@ -98,24 +102,30 @@ static void health_watch_message(struct call *call, const uint8_t *bytes, size_t
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
         return;
     }
-    if (!service_read(call, bytes, n, &name)) return;
-    memcpy(call->health_watch->service, name.at, call->health_watch->service_bytes = name.bytes);
+    if (!health_request_read(call, bytes, n, &name)) return;
+
+    call->health_watch->service_bytes = name.bytes;
+    memcpy(call->health_watch->service, name.at, name.bytes);
     call_enqueue(call, &api->watches);
     health_watch_writable(call);
 }
 
 void health_tell(struct api *api)
 {
+    /* An upgrade can add or remove services without changing any status. */
     const struct service_table *table = node_service(api->node);
     uint64_t table_hash = table != NULL ? table->hash : 0;
     bool changed = table_hash != api->health_table_hash;
     api->health_table_hash = table_hash;
+
     static_assert(sizeof api->health == HEALTH_UNKNOWN, "one each");
     for (unsigned i = 0; i < HEALTH_UNKNOWN; i++) {
         uint8_t status = (uint8_t)health_status_of(api, (enum health_service)i);
         changed |= status != api->health[i];
         api->health[i] = status;
     }
+
+    /* This runs on every tick, so visit the watchers only after a change. */
     for (struct call *call = TAILQ_FIRST(&api->watches); changed && call != NULL; call = TAILQ_NEXT(call, queue_link))
         health_watch_writable(call);
 }

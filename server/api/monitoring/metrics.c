@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* metrics.c - the body of /metrics, in Prometheus' text format. Thread: loop.
- * Values have base units, and counters end in _total. Labels are limited by the number of members, by METRICS_MAX,
- * by API_COUNTED_METHODS_MAX and by struct application. */
+/* metrics.c - the body of /metrics, in the Prometheus text format. Thread: loop.
+ * Values use base units, and counters end in _total. Help texts also appear in the reference manual, so each must
+ * make sense on its own. Label cardinality is bounded by the number of members, METRICS_MAX, API_COUNTED_METHODS_MAX
+ * and struct application. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -49,52 +50,69 @@ static void gauge(struct buffer *to, const char *name, const char *help, uint64_
 static void node_metrics(struct api *api, struct buffer *to)
 {
     const struct node_status *s = &api->status;
-    gauge(to, "is_leader", "1 while this node leads.", s->raft.role == RAFT_LEADER);
-    gauge(to, "ready", "1 while commands and queries can be served from here.", s->ready);
-    gauge(to, "term", "Current term.", s->raft.term);
-    gauge(to, "last_index", "Last entry in this node's log.", s->raft.last_index);
-    gauge(to, "commit_index", "Last committed log entry.", s->raft.commit);
-    gauge(to, "durable_index", "Last log entry that is durable here.", s->raft.durable_index);
-    gauge(to, "stored_index", "Last log entry in LMDB.", s->storage.stored);
-    gauge(to, "base_index", "The log begins after this entry.", s->raft.base_index);
-    gauge(to, "snapshot_index", "Last log entry in the newest snapshot; 0: none.", s->storage.snapshot);
-    gauge(to, "applied_index", "Last log entry that the machine has applied.", s->runner.applied_index);
-    gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
-    gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
-    gauge(to, "machine_stalled", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
+
+    gauge(to, "is_leader", "1 if this node is the leader, otherwise 0.", s->raft.role == RAFT_LEADER);
+    gauge(to, "ready", "1 if this node can serve commands and queries, otherwise 0.", s->ready);
+    gauge(to, "term", "The current Raft term.", s->raft.term);
+
+    gauge(to, "last_index", "Index of the last entry in this node's log.", s->raft.last_index);
+    gauge(to, "commit_index", "Index of the last log entry that this node knows to be committed.", s->raft.commit);
+    gauge(to, "durable_index", "Index of the last log entry that is durable on this node.", s->raft.durable_index);
+    gauge(to, "stored_index", "Index of the last log entry stored in LMDB.", s->storage.stored);
+    gauge(to, "base_index", "Index up to which the log has been compacted.", s->raft.base_index);
+    gauge(to, "snapshot_index", "Index of the last log entry in the latest snapshot, or 0 if there is none.",
+          s->storage.snapshot);
+    gauge(to, "applied_index", "Index of the last log entry applied to the state machine.", s->runner.applied_index);
+    gauge(to, "applied_position", "Position of the last command applied to the state machine.",
+          s->runner.applied_position);
+
+    gauge(to, "machine_stopped", "1 if the state machine is not running, otherwise 0.", !s->runner.started);
+    gauge(to, "machine_stalled",
+          "1 if a call into the state machine has been running for 5 seconds or more, otherwise 0.",
+          s->machine_is_slow);
     counter(to, "state_diverged_total",
-            "Alarms because this node's hashes differ from another member's, or in a replay.",
+            "Divergence alarms: this node's hashes differed from another member's, or differed in a replay.",
             s->counters.state_differs);
-    gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);
+
+    gauge(to, "journal_bytes", "Size of the journal (the write-ahead log) on disk.", s->storage.journal_bytes);
     gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);
-    gauge(to, "snapshot_bytes", "Size of the newest snapshot on the disk; 0 = none.", s->storage.snapshot_bytes);
-    line_of_seconds(to, "gauge", "snapshot_timestamp_seconds", "Log time of the state in that snapshot; 0 = none.",
+    gauge(to, "snapshot_bytes", "Size of the latest snapshot on disk, or 0 if there is none.",
+          s->storage.snapshot_bytes);
+    line_of_seconds(to, "gauge", "snapshot_timestamp_seconds",
+                    "Log time of the latest snapshot as a Unix timestamp, or 0 if there is none.",
                     s->storage.snapshot_ns);
+
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",
             s->counters.commands_appended);
     counter(to, "entries_appended_total", "Log entries that this node appended as leader.",
             s->counters.entries_appended);
-    counter(to, "appended_bytes_total", "Bytes of those entries.", s->counters.bytes_appended);
+    counter(to, "appended_bytes_total", "Bytes of log entries that this node appended as leader.",
+            s->counters.bytes_appended);
     counter(to, "append_entries_sent_total", "AppendEntries messages sent to peers.", s->counters.append_entries_sent);
     counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
-    counter(to, "rejected_full_total", "Commands and queries refused for lack of space.", s->counters.rejected_full);
-    counter(to, "frames_refused_total", "Corrupt or malformed frames of peers.", s->counters.frames_refused);
-    counter(to, "terms_refused_total", "Messages of peers whose term was too far above this node's.",
+    counter(to, "rejected_full_total", "Commands and queries rejected because the node was at capacity.",
+            s->counters.rejected_full);
+    counter(to, "frames_refused_total", "Frames from peers that were rejected as corrupt or malformed.",
+            s->counters.frames_refused);
+    counter(to, "terms_refused_total",
+            "Messages from peers that were rejected because their term was implausibly high.",
             s->counters.terms_refused);
-    counter(to, "flushes_total", "Flushes of the journal.", s->storage.flushes);
+
+    counter(to, "flushes_total", "Journal flushes.", s->storage.flushes);
     counter(to, "journal_written_bytes_total", "Bytes written to the journal.", s->storage.bytes);
-    counter(to, "lmdb_transactions_total", "Transactions of LMDB.", s->storage.transactions);
-    counter(to, "commands_applied_total", "Commands that the machine applied, without replays.",
+    counter(to, "lmdb_transactions_total", "LMDB transactions of the log store.", s->storage.transactions);
+
+    counter(to, "commands_applied_total", "Commands applied to the state machine, excluding replays.",
             s->counters.commands_applied);
-    counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
-            s->runner.repeated);
+    counter(to, "commands_repeated_total", "Duplicate commands that were not applied again.", s->runner.repeated);
     metric_head(to, "counter", "commands_traced_total",
-                "Commands whose leader was lost, by what this node's log has shown.");
+                "Commands in flight when a leader was lost, by the outcome that this node found in its log.");
     labelled(to, "commands_traced_total", "outcome", "answered", (double)s->counters.doubts_answered);
     labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.doubts_not_appended);
-    gauge(to, "sessions", "Open sessions.", s->runner.sessions);
-    gauge(to, "idempotency_keys", "Remembered idempotency keys; at most 1,048,576.", s->runner.keys);
-    counter(to, "queries_total", "Queries that the machine answered.", s->runner.queries);
+
+    gauge(to, "sessions", "Open client sessions.", s->runner.sessions);
+    gauge(to, "idempotency_keys", "Idempotency keys currently remembered, out of at most 1,048,576.", s->runner.keys);
+    counter(to, "queries_total", "Queries answered by the state machine.", s->runner.queries);
 }
 
 struct label {
@@ -107,7 +125,7 @@ static struct label label_of(const char *name)
     struct label ret = {0};
     for (size_t at = 0; *name != 0 && at + 2 < sizeof ret.text; name++) {
         if (*name == '"' || *name == '\\') ret.text[at++] = '\\';
-        ret.text[at++] = *name; /* printable: storage/configuration.c, service_table.c */
+        ret.text[at++] = *name; /* no newlines: storage/configuration.c and service_table.c check names */
     }
     return ret;
 }
@@ -115,36 +133,40 @@ static struct label label_of(const char *name)
 static void backup_metrics(struct backup_ages ages, struct buffer *to)
 {
     uint64_t now_s = (uint64_t)time(NULL), age_s = ages.newest_ms / 1000;
-    gauge(to, "backup_timestamp_seconds", "When the newest backup of the cluster began; 0 = none is known.",
+    gauge(to, "backup_timestamp_seconds",
+          "Unix time at which the cluster's latest backup began, or 0 if none is known.",
           ages.newest_ms != 0 && age_s < now_s ? now_s - age_s : 0);
 }
 
-/* Prometheus refuses a series that comes twice. */
 static void problem_metrics(const struct overview *o, struct buffer *to)
 {
-    metric_head(to, "gauge", "problem",
-                "Each problem that `lockstep status` shows here. The subject is a node, or the cluster.");
+    metric_head(
+        to, "gauge", "problem",
+        "1 for each problem that `lockstep status` reports on this node. The subject is a node or the cluster.");
     for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
         char line[512] = "";
         text_append(line, sizeof line, "lockstep_problem{code=\"%s\",level=\"%s\",subject=\"%s\"} 1\n", p->name,
                     problem_level_names[p->level],
                     label_of(p->node < o->node_count ? o->nodes[p->node].listed.name : "cluster").text);
+
+        /* Several problems can have the same labels, and Prometheus rejects duplicate series. */
         if (memmem(buffer_bytes(to), buffer_count(to), line, strlen(line)) == NULL) buffer_print(to, "%s", line);
     }
 }
 
 static void overview_metrics(const struct overview *o, struct buffer *to)
 {
-    gauge(to, "cluster_works", "0 while the cluster refuses commands, as this node sees it.",
+    gauge(to, "cluster_works", "1 if the cluster accepts commands, as seen from this node, otherwise 0.",
           o->level == LEVEL_OK || o->level == LEVEL_WARN);
-    gauge(to, "voters", "Members that vote.", o->voters);
-    gauge(to, "nodes_may_fail", "Voters that may fail before commands are refused.", o->may_fail);
-    counter(to, "leader_changes_total", "Changes of leader that this node has seen.", o->leader_changes);
+    gauge(to, "voters", "Number of voting members.", o->voters);
+    gauge(to, "nodes_may_fail", "Number of additional voter failures that the cluster can tolerate.", o->may_fail);
+    counter(to, "leader_changes_total", "Leader changes seen by this node.", o->leader_changes);
     line_of_seconds(to, "gauge", "apply_lag_seconds",
-                    "How long the oldest log entry that is not applied has waited here.",
+                    "How long the oldest unapplied log entry has been waiting on this node.",
                     o->self < o->node_count ? o->nodes[o->self].figures.apply_lag_us * 1000 : 0);
+
     problem_metrics(o, to);
-    metric_head(to, "gauge", "peer_heard", "1 while the member's reports arrive here.");
+    metric_head(to, "gauge", "peer_heard", "1 if this node is receiving the peer's status reports, otherwise 0.");
     for (unsigned i = 0; i < o->node_count; i++)
         if (i != o->self && o->nodes[i].member != 0)
             labelled(to, "peer_heard", "peer", label_of(o->nodes[i].listed.name).text, o->nodes[i].is_heard);
@@ -153,33 +175,36 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
 static void machine_metrics(const struct api *api, struct buffer *to)
 {
     const struct node_status *s = &api->status;
-    metric_head(to, "gauge", "machine_info", "The version of the machine that runs here.");
+    metric_head(to, "gauge", "machine_info",
+                "Always 1. The labels identify the state machine version running on this node.");
     buffer_print(to, "lockstep_machine_info{name=\"%s\",version=\"%s\",sha256=\"%s\"} 1\n",
                  label_of(node_options_of(api->node)->plugin->name).text, label_of(s->version.text).text,
                  version_hex(&s->version.id).text);
+
     counter(to, "commands_skipped_total", "Commands skipped since the cluster was bootstrapped.", s->commands_skipped);
-    counter(to, "machine_faults_total", "Times that the machine's process ended for a fault.",
+    counter(to, "machine_faults_total", "Times that a fault terminated the state machine process.",
             s->counters.machine_faults);
-    counter(to, "machine_starts_total", "Processes started for the machine, also for dry runs.",
+    counter(to, "machine_starts_total", "State machine processes started, including those for dry runs.",
             s->counters.machine_starts);
-    counter(to, "snapshots_verified_total", "Own snapshots that a second process began to restore.",
+    counter(to, "snapshots_verified_total",
+            "Snapshot verifications started. A separate process verifies a snapshot by restoring it.",
             s->counters.snapshots_restored);
-    counter(to, "snapshots_rejected_total", "Own snapshots that the second process could not restore.",
+    counter(to, "snapshots_rejected_total", "Snapshots of this node that failed verification.",
             s->counters.snapshots_rejected);
-    counter(to, "state_transfers_total",
-            "State transfers: times that another member's state replaced this node's state.",
+    counter(to, "state_transfers_total", "Times that this node's state was replaced by another member's.",
             s->counters.state_transfers);
-    gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
+    gauge(to, "format_level", "The format level that the cluster currently writes.", s->format_level);
 }
 
 static void app_metric_head(struct buffer *to, const char *name)
 {
     const char *last_word = strrchr(name, '_');
-    buffer_print(to, "# HELP lockstep_app_%s Set by the machine.\n# TYPE lockstep_app_%s %s\n", name, name,
-                 last_word != NULL && strcmp(last_word, "_total") == 0 ? "counter" : "gauge");
+    buffer_print(to,
+                 "# HELP lockstep_app_%s Application metric, set by the state machine.\n# TYPE lockstep_app_%s %s\n",
+                 name, name, last_word != NULL && strcmp(last_word, "_total") == 0 ? "counter" : "gauge");
 }
 
-/* The numbers that the machine has set with host->metric. */
+/* The metrics that the state machine has set with host->metric. */
 static void app_metrics(const struct api *api, struct buffer *to)
 {
     struct metric metrics[METRICS_MAX];
@@ -196,7 +221,7 @@ static void app_metrics(const struct api *api, struct buffer *to)
 static void entity_metrics(const struct application *figures, struct buffer *to)
 {
     const struct application_type *type, *end = figures->types + figures->totals.type_count;
-    metric_head(to, "gauge", "app_entities", "Entities of a type in a phase.");
+    metric_head(to, "gauge", "app_entities", "Number of entities, by type and phase.");
     for (type = figures->types; type < end; type++)
         for (size_t i = 0; i < type->phase_count; i++)
             buffer_print(to, "lockstep_app_entities{type=\"%s\",phase=\"%s\"} %" PRIu64 "\n", type->name,
@@ -204,7 +229,8 @@ static void entity_metrics(const struct application *figures, struct buffer *to)
     metric_head(to, "gauge", "app_stopped_entities", "Entities that are stopped after a fault.");
     for (type = figures->types; type < end; type++)
         labelled(to, "app_stopped_entities", "type", type->name, (double)type->stopped);
-    metric_head(to, "counter", "app_faults_total", "Faults of handlers since the machine's process started.");
+    metric_head(to, "counter", "app_faults_total",
+                "Faults in entity handlers since the state machine process started.");
     for (type = figures->types; type < end; type++)
         labelled(to, "app_faults_total", "type", type->name, (double)type->faults);
 }
@@ -212,12 +238,13 @@ static void entity_metrics(const struct application *figures, struct buffer *to)
 static void job_queue_metrics(const struct overview_application *application, struct buffer *to)
 {
     static const char *const columns[][2] = {
-        {"queue_jobs", "Open jobs."},
-        {"queue_waiting_jobs", "Open jobs that a worker could take now."},
-        {"queue_failed_jobs", "Jobs that have used up their attempts."},
-        {"queue_oldest_job_seconds", "How long the oldest open job has been open; 0 = none is."},
-        {"queue_stuck", "1 while that job is older than runner.stuck_after."},
+        {"queue_jobs", "Unfinished jobs in the queue."},
+        {"queue_waiting_jobs", "Jobs in the queue that are available to workers now."},
+        {"queue_failed_jobs", "Jobs in the queue that have exhausted their attempts."},
+        {"queue_oldest_job_seconds", "Age of the oldest unfinished job in the queue, or 0 if there is none."},
+        {"queue_stuck", "1 if the queue's oldest unfinished job is older than runner.stuck_after, otherwise 0."},
     };
+
     for (size_t column = 0; column < sizeof columns / sizeof *columns; column++) {
         metric_head(to, "gauge", columns[column][0], columns[column][1]);
         for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
@@ -235,57 +262,68 @@ static void shard_metrics(const struct overview_application *application, struct
 {
     const struct application_shard *shard = &application->figures->totals.shard;
     if (shard->number == 0) return;
+
     metric_head(to, "gauge", "shard_info",
-                "The number of this shard, and an id that all shards of an application have.");
+                "Always 1. The labels give this shard's number, and an id common to all shards of the application.");
     buffer_print(to, "lockstep_shard_info{application_id=\"%016" PRIx64 "\",shard=\"%" PRIu64 "\"} 1\n",
                  application->figures->totals.group, shard->number);
-    gauge(to, "shard_known_shards", "Shards that this shard knows.", shard->shards);
-    gauge(to, "shard_buckets", "Buckets that this shard serves, of 1,024; 0 while it is fenced.",
+    gauge(to, "shard_known_shards", "Number of shards in this shard's map.", shard->shards);
+    gauge(to, "shard_buckets", "Buckets served by this shard, out of 1,024, or 0 while it is fenced.",
           shard->mode == SHARD_MODE_FENCED ? 0 : shard->buckets);
-    gauge(to, "shard_rejoining", "1 while a rejoin holds the messages between shards.",
+    gauge(to, "shard_rejoining", "1 if a rejoin is holding back messages between shards, otherwise 0.",
           shard->mode == SHARD_MODE_REJOINING);
-    gauge(to, "shard_fenced", "1 while this shard waits for a rejoin.", shard->mode == SHARD_MODE_FENCED);
-    gauge(to, "shard_moves", "Buckets that are leaving this shard, or arriving.", shard->moves);
+    gauge(to, "shard_fenced", "1 if this shard is fenced and waiting for a rejoin, otherwise 0.",
+          shard->mode == SHARD_MODE_FENCED);
+
+    gauge(to, "shard_moves", "Buckets being moved to or from this shard.", shard->moves);
     line_of_seconds(to, "gauge", "shard_move_seconds",
-                    "How long the oldest of those moves has waited; 0 = there is none.",
+                    "How long the oldest bucket move has been waiting, or 0 if there is none.",
                     application->move.age_ms * API_MS);
-    gauge(to, "shard_outbox_messages", "Messages that other shards have not confirmed.", shard->outbox_messages);
-    gauge(to, "shard_outbox_bytes", "Bytes of those messages.", shard->outbox_bytes);
+
+    gauge(to, "shard_outbox_messages", "Messages to other shards that are not yet acknowledged.",
+          shard->outbox_messages);
+    gauge(to, "shard_outbox_bytes", "Size of the messages to other shards that are not yet acknowledged.",
+          shard->outbox_bytes);
     line_of_seconds(to, "gauge", "shard_outbox_stalled_seconds",
-                    "For how long some bucket has confirmed none of its messages; 0 = no message waits.",
+                    "Longest time for which a destination bucket has acknowledged no message, or 0 if none is pending.",
                     application->outbox.age_ms * API_MS);
 }
 
-/* O8: the figures of a runtime. Only entities get names that begin with app_. They never call host->metric, so no name occurs twice. */
+/* The metrics of the entity and managed runtimes (O8). Only entities use the prefix app_ here. Entities never call
+ * host->metric, so names cannot collide. */
 static void application_metrics(const struct overview_application *application, struct buffer *to)
 {
     if (application->figures == NULL) return;
+
     const struct application_totals *totals = &application->figures->totals;
-    gauge(to, "state_bytes", "Bytes of the state that count for the quota.", totals->bytes);
-    gauge(to, "state_quota_bytes", "Above this size of the state, commands that add data are refused.",
+    gauge(to, "state_bytes", "Size of the state, as counted against the state quota.", totals->bytes);
+    gauge(to, "state_quota_bytes", "The state quota. Above this size, commands that add data are rejected.",
           totals->quota_bytes);
-    gauge(to, "jobs", "Open jobs of all queues.", totals->jobs);
-    gauge(to, "failed_jobs", "Failed jobs of all queues.", totals->failed_jobs);
-    gauge(to, "dead_letters", "Messages, timers and answers that are dead letters.", totals->dead_letters);
-    gauge(to, "queues_left_out", "Queues that have no metrics of their own, because there are too many.",
+    gauge(to, "jobs", "Unfinished jobs in all queues.", totals->jobs);
+    gauge(to, "failed_jobs", "Jobs in all queues that have exhausted their attempts.", totals->failed_jobs);
+    gauge(to, "dead_letters", "Number of dead letters: messages, timers and answers that could not be processed.",
+          totals->dead_letters);
+    gauge(to, "queues_left_out", "Job queues omitted from the per-queue metrics because there are too many.",
           totals->queues_left_out);
     job_queue_metrics(application, to);
     if (totals->is_managed) {
-        gauge(to, "state_keys", "Keys in the state of a managed machine.", totals->keys);
+        gauge(to, "state_keys", "Number of keys in a managed state machine.", totals->keys);
         return;
     }
-    gauge(to, "app_waiting_messages", "Messages between entities that wait for a tick.", totals->waiting_messages);
+
+    gauge(to, "app_waiting_messages", "Messages between entities that are waiting for delivery at the next tick.",
+          totals->waiting_messages);
     line_of_seconds(to, "gauge", "app_oldest_message_seconds",
-                    "How long the first of those messages has waited; 0 = none does.",
+                    "Age of the oldest undelivered message between entities, or 0 if there is none.",
                     application->messages.age_ms * API_MS);
-    gauge(to, "app_pending_replies", "Replies that entities have deferred and not given yet.", totals->pending_replies);
+    gauge(to, "app_pending_replies", "Deferred replies that entities have not sent yet.", totals->pending_replies);
     shard_metrics(application, to);
     entity_metrics(application->figures, to);
 }
 
 static void name_metrics(const struct node_options *options, struct buffer *to)
 {
-    metric_head(to, "gauge", "node_info", "The names of this node and its cluster.");
+    metric_head(to, "gauge", "node_info", "Always 1. The labels give the names of this node and its cluster.");
     buffer_print(to, "lockstep_node_info{cluster=\"%s\",node=\"%s\"} 1\n", label_of(options->cluster).text,
                  label_of(options->members[options->self].name).text);
 }
@@ -306,13 +344,16 @@ static void ring_metrics(struct api *api, struct buffer *to)
     static const char *const holders[NODE_HOLDERS] = {
         [NODE_HOLDER_JOURNAL] = "journal", [NODE_HOLDER_LOG] = "log", [NODE_HOLDER_PEERS] = "peers"};
     const struct node_status *s = &api->status;
-    gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
-    gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
+    gauge(to, "ring_size_bytes", "Capacity of the in-memory ring buffer for log entries (limits.ring).", s->ring.bytes);
+    gauge(to, "ring_bytes", "Bytes in the ring that are not yet both flushed and stored in LMDB.", s->ring.live_bytes);
     gauge(to, "ring_dead_bytes", "Bytes of truncated log entries that are still in the ring.", s->ring.dead_bytes);
-    metric_head(to, "gauge", "ring_held_bytes", "Bytes from the oldest entry that is held to the newest.");
+
+    metric_head(to, "gauge", "ring_held_bytes",
+                "Bytes of the ring that cannot be reused, by the component that still needs them.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);
-    metric_head(to, "gauge", "ring_held_seconds", "How long the oldest held entry has been the oldest.");
+    metric_head(to, "gauge", "ring_held_seconds",
+                "How long a component has been holding the same oldest entry in the ring.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
@@ -329,51 +370,66 @@ static void link_metrics(struct api *api, struct buffer *to)
         doorbells[peer] = api->status.members[peer].doorbells;
         spared[peer] = api->status.members[peer].doorbells_spared;
     }
-    peer_metric(api, to, "gauge", "peer_connected", "1 while the peer is connected.", connected);
-    peer_metric(api, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.", shared);
-    peer_metric(api, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", lag);
-    peer_metric(api, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.", lapped);
-    peer_metric(api, to, "counter", "peer_doorbells_total", "Doorbells rung, to wake the peer.", doorbells);
+
+    peer_metric(api, to, "gauge", "peer_connected", "1 if the peer is connected, otherwise 0.", connected);
+    peer_metric(api, to, "gauge", "peer_shared_memory",
+                "1 if replication with the peer uses shared memory, otherwise 0.", shared);
+    peer_metric(api, to, "gauge", "peer_lag_bytes", "Unread bytes in the ring on the shared-memory link with the peer.",
+                lag);
+    peer_metric(api, to, "counter", "peer_lapped_total",
+                "Times that the ring was overwritten before it was read on the shared-memory link with the peer.",
+                lapped);
+    peer_metric(api, to, "counter", "peer_doorbells_total", "Wake-ups sent to a shared-memory peer.", doorbells);
     peer_metric(api, to, "counter", "peer_doorbells_spared_total",
-                "Doorbells not rung: the peer was awake, or was rung already.", spared);
+                "Wake-ups skipped because the shared-memory peer was awake or already signalled.", spared);
 }
 
 static void observer_metrics(const struct api *api, struct buffer *to)
 {
     const struct transport_observers *o = &api->status.observers;
-    gauge(to, "observers", "Processes of this host that follow what is committed.", o->count);
-    gauge(to, "observer_lag_bytes", "Bytes of the ring that the last of them has not read.", o->lag_bytes);
-    counter(to, "observer_lapped_total", "Times that observers came too late for the ring.", o->lapped);
+    gauge(to, "observers", "Local processes that follow the committed log through shared memory.", o->count);
+    gauge(to, "observer_lag_bytes", "Bytes in the ring that the slowest observer has not read.", o->lag_bytes);
+    counter(to, "observer_lapped_total", "Times that the ring was overwritten before an observer had read it.",
+            o->lapped);
     counter(to, "observer_entries_total", "Entries read from the log for observers.",
             api->status.counters.observer_entries);
-    counter(to, "observer_doorbells_total", "Doorbells rung, to wake observers.", o->doorbells);
-    counter(to, "observer_doorbells_spared_total", "Doorbells not rung: the observer was awake, or was rung already.",
-            o->doorbells_spared);
+    counter(to, "observer_doorbells_total", "Wake-ups sent to observers.", o->doorbells);
+    counter(to, "observer_doorbells_spared_total",
+            "Wake-ups skipped because the observer was awake or already signalled.", o->doorbells_spared);
 }
 
 static void client_metrics(struct api *api, struct buffer *to)
 {
     const struct api_counters *c = &api->counters;
-    gauge(to, "client_unidentified_connections", "Connections that are not yet known to belong to a client.",
+
+    gauge(to, "client_unidentified_connections", "Open connections that have not yet been identified as a client's.",
           api->unidentified.count);
     gauge(to, "client_connections", "Open client connections.", api->connection_count);
-    gauge(to, "client_calls", "Open gRPC calls.", api->call_count);
+    gauge(to, "client_calls", "Calls in progress, over gRPC or HTTP.", api->call_count);
     gauge(to, "client_calls_awaiting_replies", "Open calls that wait for a deferred reply, or for a job.",
           api->methods.waiting);
-    counter(to, "client_requests_forwarded_total", "Requests that this node has passed on to shards.", c->forwarded);
-    gauge(to, "client_memory_bytes", "Memory that clients hold.", api->pool.bytes);
+    counter(to, "client_requests_forwarded_total", "Requests that this node forwarded to other shards.", c->forwarded);
+    gauge(to, "client_memory_bytes", "Memory allocated for client requests, responses and connections.",
+          api->pool.bytes);
+
     counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
-    counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);
-    counter(to, "client_connections_replaced_total", "Idle client connections closed to make space.", c->replaced);
-    counter(to, "client_over_quota_total", "Calls and connections refused because their client was at its quota.",
+    counter(to, "client_connections_refused_total",
+            "Client connections rejected because of limits.connections or a client quota.", c->refused);
+    counter(to, "client_connections_replaced_total", "Idle or unidentified connections closed to admit new ones.",
+            c->replaced);
+    counter(to, "client_over_quota_total", "Calls and connections rejected because the client had reached its quota.",
             c->over_quota);
-    counter(to, "client_protocol_errors_total", "Client connections closed for what they sent.", c->protocol_errors);
-    counter(to, "client_silent_closed_total", "Client connections closed because nothing was asked.", c->closed_silent);
-    counter(to, "client_idle_closed_total", "Client connections closed after a long time without calls.",
-            c->closed_idle);
-    counter(to, "client_deaf_closed_total", "Client connections closed because they did not read.", c->closed_deaf);
-    counter(to, "client_calls_total", "gRPC calls.", c->calls);
-    counter(to, "client_http_requests_total", "HTTP/1.1 requests.", c->http_requests);
+
+    counter(to, "client_protocol_errors_total", "Client connections closed because of a protocol error.",
+            c->protocol_errors);
+    counter(to, "client_silent_closed_total", "Client connections closed because no complete request arrived in time.",
+            c->closed_silent);
+    counter(to, "client_idle_closed_total", "gRPC connections closed by the idle timeout.", c->closed_idle);
+    counter(to, "client_deaf_closed_total",
+            "Stalled client connections closed, with unread responses or an unfinished request.", c->closed_deaf);
+    counter(to, "client_calls_total", "Calls received, over gRPC or HTTP.", c->calls);
+    counter(to, "client_http_requests_total", "HTTP/1.1 requests received, including those for monitoring.",
+            c->http_requests);
 }
 
 static uint64_t seconds_until(int64_t time_s)
@@ -387,20 +443,25 @@ static void tls_metrics(const struct api *api, struct buffer *to)
     const struct tls_policy *tls = api->options.tls;
     uint32_t plain = 0;
     if (tls == NULL) return;
+
     for (const struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link))
-        plain += c->kind == CONNECTION_GRPC && c->tls == NULL;
+        if (c->kind == CONNECTION_GRPC && c->tls == NULL) plain++;
+
     gauge(to, "certificate_expiry_seconds", "Time until this node's certificate expires.",
           seconds_until(tls->expires_s));
-    gauge(to, "ca_expiry_seconds", "Time until the CA of that certificate expires.", seconds_until(tls->ca_expires_s));
-    metric_head(to, "gauge", "certificate_expiry_timestamp_seconds", "When the certificate expires.");
+    gauge(to, "ca_expiry_seconds", "Time until the CA of this node's certificate expires.",
+          seconds_until(tls->ca_expires_s));
+    metric_head(to, "gauge", "certificate_expiry_timestamp_seconds",
+                "Unix time at which this node's certificate or its CA expires.");
     labelled(to, "certificate_expiry_timestamp_seconds", "role", "node", (double)tls->expires_s);
     labelled(to, "certificate_expiry_timestamp_seconds", "role", "ca", (double)tls->ca_expires_s);
+
     gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
-    gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", api->admission.handshakes);
+    gauge(to, "client_handshakes_running", "TLS handshakes with clients in progress.", api->admission.handshakes);
     counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", api->counters.handshakes);
     counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.",
             api->counters.handshakes_failed);
-    counter(to, "client_denied_total", "Requests refused for a missing permission.", api->counters.denied);
+    counter(to, "client_denied_total", "Requests denied because of a missing permission.", api->counters.denied);
 }
 
 /* label  such as `until="sealed"`, or "" */
@@ -410,9 +471,12 @@ static void histogram_lines(struct buffer *to, const char *name, const char *lab
                                          10000, 25000, 100000, 250000, 1000000, 2500000, 10000000};
     const char *comma = label[0] != 0 ? "," : "";
     const char *open = label[0] != 0 ? "{" : "", *close = label[0] != 0 ? "}" : "";
+
     for (size_t i = 0; i < sizeof limits_us / sizeof limits_us[0]; i++)
         buffer_print(to, "lockstep_%s_bucket{%s%sle=\"%g\"} %" PRIu64 "\n", name, label, comma,
                      (double)limits_us[i] / 1e6, histogram_up_to(durations, limits_us[i] * 1000));
+
+    /* Read the count once and last, so that it matches the +Inf bucket while other threads add samples. */
     uint64_t count = histogram_up_to(durations, UINT64_MAX);
     buffer_print(to, "lockstep_%s_bucket{%s%sle=\"+Inf\"} %" PRIu64 "\n", name, label, comma, count);
     buffer_print(to, "lockstep_%s_sum%s%s%s %.9f\n", name, open, label, close, atomic_load(&durations->sum_s));
@@ -433,11 +497,13 @@ static void duration_metrics(const struct node_durations *durations, struct buff
         [NODE_STAGE_ANSWERED] = "until=\"answered\"",
     };
     static_assert(sizeof stages / sizeof stages[0] == NODE_STAGES, "every stage has a label");
-    metric_head(to, "histogram", "commit_seconds", "Time since this leader accepted a command.");
+
+    metric_head(to, "histogram", "commit_seconds",
+                "Command latency on the leader, from acceptance until the stage named by the label.");
     for (unsigned i = 0; i < NODE_STAGES; i++) histogram_lines(to, "commit_seconds", stages[i], &durations->commit[i]);
-    histogram(to, "journal_flush_seconds", "Time to write and flush a frame of the journal.", &durations->flush);
-    histogram(to, "snapshot_seconds", "Time to write a snapshot.", &durations->snapshot);
-    histogram(to, "query_seconds", "Time of a query in the machine's process.", &durations->query);
+    histogram(to, "journal_flush_seconds", "Latency of writing and flushing a journal frame.", &durations->flush);
+    histogram(to, "snapshot_seconds", "Time taken to write a snapshot.", &durations->snapshot);
+    histogram(to, "query_seconds", "Execution time of queries in the state machine process.", &durations->query);
 }
 
 static void method_calls_line(struct buffer *to, const char *label, const struct method_counts *counts)
@@ -472,36 +538,42 @@ static void method_metric(const struct api *api, struct buffer *to,
 
 static void service_metrics(const struct api *api, struct buffer *to)
 {
-    metric_head(to, "counter", "method_calls_total", "Calls of a method of the machine's service that began here.");
+    metric_head(to, "counter", "method_calls_total",
+                "Calls to the state machine's gRPC methods received by this node.");
     method_metric(api, to, method_calls_line);
-    metric_head(to, "counter", "method_errors_total", "Such calls that ended with another status than OK.");
+    metric_head(to, "counter", "method_errors_total",
+                "Calls to the state machine's gRPC methods that failed, by status code.");
     method_metric(api, to, method_errors_lines);
-    metric_head(to, "histogram", "method_seconds", "Time from a request's arrival until its answer is ready to send.");
+    metric_head(to, "histogram", "method_seconds",
+                "Latency of the state machine's gRPC methods, from a request's arrival until its response is ready.");
     method_metric(api, to, method_seconds_lines);
 }
 
 static void queue_metrics(const struct api *api, struct buffer *to)
 {
     struct node_gauges gauges = node_gauges_read(api->node);
-    metric_head(to, "gauge", "queue_used_ratio", "The part of a limit that is in use.");
+    metric_head(to, "gauge", "queue_used_ratio",
+                "Utilization of each of the node's internal queues, as a fraction of its limit.");
     for (unsigned i = 0; i < NODE_QUEUES; i++)
         labelled(to, "queue_used_ratio", "queue", node_queue_names[i], gauges.queues[i].ratio);
     line_of_seconds(to, "gauge", "machine_call_seconds",
-                    "How long the present call into the machine has run; 0 = none.", gauges.machine_call_ns);
+                    "How long the current call into the state machine has been running, or 0 if there is none.",
+                    gauges.machine_call_ns);
 }
 
 static void disk_metrics(const struct node_host *host, struct buffer *to)
 {
     bool has_data = host->data.size_bytes != 0, has_journal = host->journal.size_bytes != 0;
-    metric_head(to, "gauge", "disk_free_bytes", "Free space on the file system of the directory.");
+    metric_head(to, "gauge", "disk_free_bytes", "Free space on the file system of the data or journal directory.");
     if (has_data) labelled(to, "disk_free_bytes", "use", "data", (double)host->data.free_bytes);
     if (has_journal) labelled(to, "disk_free_bytes", "use", "journal", (double)host->journal.free_bytes);
-    metric_head(to, "gauge", "disk_size_bytes", "Size of that file system.");
+
+    metric_head(to, "gauge", "disk_size_bytes", "Total size of the file system of the data or journal directory.");
     if (has_data) labelled(to, "disk_size_bytes", "use", "data", (double)host->data.size_bytes);
     if (has_journal) labelled(to, "disk_size_bytes", "use", "journal", (double)host->journal.size_bytes);
 }
 
-/* These names are the same in all programs, so they have no prefix. */
+/* The standard Prometheus process metrics have no lockstep_ prefix. */
 static void process_line(struct buffer *to, const char *type, const char *name, const char *help, double value)
 {
     buffer_print(to, "# HELP process_%s %s\n# TYPE process_%s %s\nprocess_%s %.15g\n", name, help, name, type, name,
@@ -510,26 +582,30 @@ static void process_line(struct buffer *to, const char *type, const char *name, 
 
 static void process_metrics(const struct node_host *host, const struct node_build *build, struct buffer *to)
 {
-    metric_head(to, "gauge", "build_info", "The build of lockstep that runs here.");
+    metric_head(to, "gauge", "build_info", "Always 1. The labels give the lockstep version and commit.");
     buffer_print(to, "lockstep_build_info{version=\"%s\",commit=\"%s\"} 1\n", build->version, build->commit);
-    counter(to, "log_lines_dropped_total", "Log lines dropped because stderr did not take them.",
+    counter(to, "log_lines_dropped_total", "Log lines dropped because stderr was too slow or blocked.",
             host->log_lines_dropped);
-    line_of_seconds(to, "counter", "machine_seconds_total", "Processor time of the machine's processes.",
+    line_of_seconds(to, "counter", "machine_seconds_total", "CPU time used by state machine processes.",
                     host->machine_cpu_ns);
-    gauge(to, "machine_memory_bytes", "Private resident memory of the machine's process.", host->machine_memory_bytes);
-    process_line(to, "counter", "cpu_seconds_total", "Processor time, without the machine.",
+    gauge(to, "machine_memory_bytes", "Private resident memory of the state machine process.",
+          host->machine_memory_bytes);
+
+    process_line(to, "counter", "cpu_seconds_total", "CPU time used by the node process, excluding the state machine.",
                  (double)host->cpu_ns / 1e9);
-    process_line(to, "gauge", "resident_memory_bytes", "Resident memory, without the machine.",
-                 (double)host->memory_bytes);
+    process_line(to, "gauge", "resident_memory_bytes",
+                 "Resident memory of the node process, excluding the state machine.", (double)host->memory_bytes);
     process_line(to, "gauge", "open_fds", "Open file descriptors.", host->descriptors);
-    process_line(to, "gauge", "max_fds", "Limit of open file descriptors.", host->descriptors_max);
-    process_line(to, "gauge", "start_time_seconds", "When the process started.", (double)host->started_ns / 1e9);
+    process_line(to, "gauge", "max_fds", "Maximum number of open file descriptors.", host->descriptors_max);
+    process_line(to, "gauge", "start_time_seconds", "Unix time at which the node process started.",
+                 (double)host->started_ns / 1e9);
 }
 
 void api_metrics_write(struct api *api, struct buffer *to)
 {
     node_status_read(api->node, &api->status);
     const struct overview *overview = node_overview(api->node);
+
     overview_metrics(overview, to);
     backup_metrics(overview->backups, to);
     node_metrics(api, to);
@@ -545,6 +621,7 @@ void api_metrics_write(struct api *api, struct buffer *to)
     queue_metrics(api, to);
     disk_metrics(node_host_of(api->node), to);
     process_metrics(node_host_of(api->node), &node_options_of(api->node)->build, to);
+
     /* These come last, because a support bundle truncates a long text. */
     application_metrics(&overview->application, to);
     service_metrics(api, to);

@@ -10,18 +10,20 @@ void api_metrics_write(struct api *api, struct buffer *to);
 
 /* overview.c: the route /status.json. Returns the HTTP status. */
 int http_status_json(struct api *api, const struct http1_request *request, struct buffer *body);
+
 /* The same object with all history and the clients. */
 void overview_write_whole(struct api *api, struct buffer *to);
 
 /* other_shards.c: the route /shards.json. Returns the HTTP status. */
 int http_shards_json(struct api *api, const struct http1_request *request, struct buffer *body);
+
 /* Call this after all forwarders have closed. Takes NULL. */
 void shard_answers_free(struct shard_answer *answers);
 
 /* role  enum configuration_role; 0 gives "" */
 const char *member_role_text(unsigned role);
 
-/* health.c */
+/* health.c: notify the calls of Health.Watch if a status has changed. */
 void health_tell(struct api *api);
 
 #endif

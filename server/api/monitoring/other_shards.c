@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* other_shards.c - GET /shards.json: what each shard has last said about itself, so that the page shows the whole application.
- * Thread: loop. Owns: the last answer of each shard. Rule, worded in README.md: O4 polling. */
+/* other_shards.c - GET /shards.json: the cached overview of each shard, so that the dashboard can show the whole
+ * application (O4). Thread: loop. Owns: the cache. */
 #include <stdlib.h>
 
 #include "base/json.h"
@@ -26,13 +26,16 @@ static void shard_answer_take(void *context, const struct lockstep_result *resul
     struct json json = json_to_buffer(&answer->json);
     Lockstep__V1__OverviewResponse *whole =
         result->error == 0 ? lockstep__v1__overview_response__unpack(NULL, result->reply_bytes, result->reply) : NULL;
+
     answer->is_asked = false;
     buffer_close(&answer->json);
     buffer_open(&answer->json, ANSWER_BYTES_MAX);
     if (whole == NULL) {
-        json_text(&json, NULL, result->error != 0 ? result->text : "the reply is no valid message");
+        json_text(&json, NULL, result->error != 0 ? result->text : "the reply is not a valid message");
         return;
     }
+
+    /* Omit the nodes and events. Use a copy, because freeing the message needs the original counts. */
     Lockstep__V1__OverviewResponse brief = *whole;
     brief.n_nodes = brief.n_events = 0;
     json_message(&json, NULL, &brief.base);
@@ -43,6 +46,7 @@ static void shard_answer_refresh(struct shard_answer *answer, struct lockstep_cl
                                  uint64_t now_ns)
 {
     if (answer->is_asked || now_ns < answer->asked_ns + (uint64_t)ANSWER_FRESH_MS * API_MS) return;
+
     if (answer->number != number) buffer_clear(&answer->json);
     answer->number = number;
     answer->asked_ns = now_ns;
@@ -51,23 +55,30 @@ static void shard_answer_refresh(struct shard_answer *answer, struct lockstep_cl
 
 int http_shards_json(struct api *api, const struct http1_request *request, struct buffer *body)
 {
-    char why[API_ERROR_TEXT_BYTES_MAX] = "this cluster is no shard";
+    char why[API_ERROR_TEXT_BYTES_MAX] = "this cluster is not a shard";
     struct json json = json_to_buffer(body);
     (void)request;
     if (api->shard_answers == NULL) api->shard_answers = calloc(APPLICATION_SHARDS_MAX, sizeof *api->shard_answers);
     if (api->shard_answers == NULL) return 500;
-    struct lockstep_client *root = node_shards(api->node) != 0 ? forwarder_of_node(api, why) : NULL, *shard;
+
+    struct lockstep_client *root = node_shards(api->node) != 0 ? forwarder_of_node(api, why) : NULL;
     if (root == NULL) {
         buffer_print(body, "%s\n", why);
         return node_shards(api->node) != 0 ? 503 : 404;
     }
+
+    /* Respond from the cache, and never wait. The refreshes started here serve the next poll. */
     const bool has_map = client_refresh_map(root) != NULL;
     json_array(&json, NULL);
     for (uint32_t nth = 0, number; nth < APPLICATION_SHARDS_MAX; nth++) {
         struct shard_answer *answer = &api->shard_answers[nth];
-        if (has_map && (shard = lockstep_client_shard(root, nth, &number)) == NULL) break;
-        if (has_map) shard_answer_refresh(answer, shard, number, api_now_ns(api));
+        if (has_map) {
+            struct lockstep_client *shard = lockstep_client_shard(root, nth, &number);
+            if (shard == NULL) break;
+            shard_answer_refresh(answer, shard, number, api_now_ns(api));
+        }
         if (buffer_count(&answer->json) == 0 || answer->json.incomplete) continue;
+
         const char *text = (const char *)buffer_bytes(&answer->json);
         json_object(&json, NULL);
         json_number(&json, "number", answer->number);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* overview.c - the node's overview as one message: the RPC Overview, and GET /status.json. Thread: loop.
- * This file judges nothing. The message is on the stack and points into the node's overview, so it must be written out
- * before the next call into the node. */
+/* overview.c - the Overview RPC and GET /status.json. Thread: loop.
+ * This file only converts the node's overview; the node evaluates health. The message lives on the stack and points
+ * into the node's memory, so it must be serialized before the next call into the node. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -85,6 +85,7 @@ static char *view_hash(struct view *view, struct lockstep_hash hash)
     return text;
 }
 
+/* The node reports ages. Convert one to a wall-clock time on this host. */
 static uint64_t view_time_ms(const struct view *view, uint64_t age_ms)
 {
     return view->response.time_ms - MIN(age_ms, view->response.time_ms);
@@ -104,7 +105,8 @@ static char *view_level(enum problem_level level)
 
 static void view_health(struct view *view)
 {
-    Lockstep__V1__ClusterHealth *to = view->response.health = &view->health;
+    Lockstep__V1__ClusterHealth *to = &view->health;
+    view->response.health = to;
     lockstep__v1__cluster_health__init(to);
     to->level = view_level(view->overview->level);
     to->text = response_text(view->overview->headline);
@@ -117,7 +119,9 @@ static void view_cluster(struct view *view)
     const struct overview *from = view->overview;
     const struct node_options *options = node_options_of(view->api->node);
     struct node_status *status = &view->api->status;
-    Lockstep__V1__ClusterView *to = view->response.cluster = &view->cluster;
+
+    Lockstep__V1__ClusterView *to = &view->cluster;
+    view->response.cluster = to;
     lockstep__v1__cluster_view__init(to);
     to->name = response_text(options->cluster);
     to->id = view_id(view, node_cluster_id(view->api->node));
@@ -125,6 +129,7 @@ static void view_cluster(struct view *view)
     to->machine_version = status->version.text;
     to->machine_runtime = status->version.runtime.text;
     to->machine_sha256 = strcpy(view->machine_sha256, version_hex(&status->version.id).text);
+
     if (from->backups.newest_ms != 0) to->backup_ms = view_time_ms(view, from->backups.newest_ms);
     to->backup_is_continuous =
         from->backups.continuous_ms != 0 && from->backups.continuous_ms == from->backups.newest_ms;
@@ -132,6 +137,7 @@ static void view_cluster(struct view *view)
     to->version = response_text(options->build.version);
     to->build_commit = response_text(options->build.commit);
     to->format_level = status->format_level;
+
     to->term = status->raft.term;
     to->leader = view_name(view, from->leader);
     if (from->leader != OVERVIEW_NOBODY) to->leader_since_ms = view_time_ms(view, from->leader_ms);
@@ -148,7 +154,8 @@ static void view_problems(struct view *view)
     view->response.n_problems = view->overview->problem_count;
     for (size_t i = 0; i < view->response.n_problems; i++) {
         const struct overview_problem *from = &view->overview->problems[i];
-        Lockstep__V1__Problem *to = view->problem_list[i] = &view->problems[i];
+        Lockstep__V1__Problem *to = &view->problems[i];
+        view->problem_list[i] = to;
         lockstep__v1__problem__init(to);
         to->code = response_text(from->name);
         to->level = view_level(from->level);
@@ -163,20 +170,25 @@ static void view_problems(struct view *view)
 static char *view_note(struct view *view)
 {
     size_t i = view->response.n_notes++;
-    return view->note_list[i] = view->notes[i];
+    view->note_list[i] = view->notes[i];
+    return view->notes[i];
 }
 
-/* X12: no problem, because it never passes, and the operator has chosen the setting or the kernel. */
+/* List the nodes that lack full confinement (X12). This is a note and not a problem, because it is permanent, and
+ * follows from the operator's choice of setting or kernel. */
 static void view_note_confinement(struct view *view, enum confinement confinement)
 {
     const struct overview *o = view->overview;
     char *note = NULL;
+
     for (const struct overview_node *node = o->nodes; node < o->nodes + o->node_count; node++) {
         if (node->confinement != confinement) continue;
-        if (note == NULL)
-            snprintf(note = view_note(view), sizeof *view->notes, "%s on", confinement_gap(confinement));
-        else
+        if (note == NULL) {
+            note = view_note(view);
+            snprintf(note, sizeof *view->notes, "%s on", confinement_gap(confinement));
+        } else {
             text_append(note, sizeof *view->notes, ",");
+        }
         text_append(note, sizeof *view->notes, " %s", node->listed.name);
     }
     if (note != NULL) text_append(note, sizeof *view->notes, ".");
@@ -188,21 +200,28 @@ static void view_notes(struct view *view)
     const struct node_status *status = &view->api->status;
     const struct node_options *options = node_options_of(view->api->node);
     const struct transport_observers *observers = &status->observers;
+
     view->response.notes = view->note_list;
     for (enum confinement gap = CONFINEMENT_OFF; gap < CONFINEMENTS; gap++) view_note_confinement(view, gap);
-    if (status->may_upgrade) { /* U1: no problem, because the file may be older than the active version */
+
+    /* Only a note, because the configured file may well be older than the active version (U1). */
+    if (status->may_upgrade) {
         snprintf(view_note(view), sizeof *view->notes,
                  "The members' configured file, version %s (%.12s), is not active. If that file is the newer one, run:",
                  options->plugin->version, version_hex(&options->plugin->file.id).text);
         snprintf(view_note(view), sizeof *view->notes, "$ lockstep machine upgrade --configured");
     }
+
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (status->members[peer].lag_bytes < NOTED_LAG_BYTES && status->members[peer].lapped == 0) continue;
+
+        /* On the link to the leader, this node is the one that reads the ring. */
         const char *reader = peer == status->leader_peer ? view->response.node : options->members[peer].name;
         snprintf(view_note(view), sizeof *view->notes,
                  "%s: %" PRIu64 " bytes behind in shared memory, lapped %" PRIu64 " times", reader,
                  status->members[peer].lag_bytes, status->members[peer].lapped);
     }
+
     if (observers->count == 0) return;
     snprintf(view_note(view), sizeof *view->notes,
              "%s: %" PRIu32 " %s, at most %" PRIu64 " bytes behind, lapped %" PRIu64 " times", view->response.node,
@@ -226,13 +245,14 @@ static void view_figures(const struct view *view, const struct overview_figures 
     to->flush_p99_us = from->flush_p99_us;
 }
 
-/* O6: prefer the monitor port, unless it is on the loopback of another computer. */
+/* The URL of a node's dashboard. Prefer the monitor port (O6), unless that port is on another host's loopback. */
 static char *view_page(const struct view *view, const struct overview_node *node, char url[VIEW_URL_BYTES])
 {
     const struct tls_policy *tls = view->api->options.tls;
     const char *monitor = node->figures.monitor, *monitor_port = strrchr(monitor, ':');
     const char *client = node->listed.client, *client_port = strrchr(client, ':');
     if (client_port == NULL) return url;
+
     if (monitor_port == NULL || (tcp_address_is_loopback(monitor) && !tcp_address_is_loopback(client)))
         text_append(url, VIEW_URL_BYTES, "%s://%s/", tls != NULL && tls->clients == TLS_REQUIRE ? "https" : "http",
                     client);
@@ -249,8 +269,10 @@ static void view_nodes(struct view *view)
     view->response.n_nodes = view->overview->node_count;
     for (size_t i = 0; i < view->response.n_nodes; i++) {
         const struct overview_node *from = &view->overview->nodes[i];
-        Lockstep__V1__NodeView *to = view->node_list[i] = &view->nodes[i];
+        Lockstep__V1__NodeView *to = &view->nodes[i];
+        view->node_list[i] = to;
         lockstep__v1__node_view__init(to);
+
         to->name = response_text(from->listed.name);
         to->id = view_id(view, from->id);
         to->client = response_text(from->listed.client);
@@ -258,6 +280,7 @@ static void view_nodes(struct view *view)
         to->page = view_page(view, from, view->pages[i]);
         to->member = response_text(member_role_text(from->member));
         to->priority = from->priority;
+
         to->state = response_text(from->state);
         to->level = view_level(from->level);
         to->note = response_text(from->note);
@@ -265,6 +288,7 @@ static void view_nodes(struct view *view)
         to->heard_ms = view_time_ms(view, from->heard_ms);
         to->role = response_text(from->role);
         to->path = response_text(from->path);
+
         to->applied = from->applied;
         to->state_hash = view_hash(view, from->hashes.state);
         to->reply_hash = view_hash(view, from->hashes.replies);
@@ -281,7 +305,8 @@ static void view_events(struct view *view)
     view->response.n_events = view->overview->event_count;
     for (size_t i = 0; i < view->response.n_events; i++) {
         const struct logged_event *from = &view->overview->events[i];
-        Lockstep__V1__ClusterEvent *to = view->event_list[i] = &view->events[i];
+        Lockstep__V1__ClusterEvent *to = &view->events[i];
+        view->event_list[i] = to;
         lockstep__v1__cluster_event__init(to);
         to->seq = from->seq;
         to->time_ms = view_time_ms(view, from->age_ms);
@@ -298,13 +323,18 @@ static void view_history(struct view *view, uint64_t since)
     const struct overview *from = view->overview;
     uint64_t *base = &view->api->history_base;
     if (*base == 0) *base = view->response.time_ms * 1000;
+
+    /* If `since` is too old or from another process, return all rows. */
     uint64_t first = since - *base;
     if (first < from->rows_first || first > from->rows_next) first = from->rows_first;
     size_t count = from->rows_next - first;
-    Lockstep__V1__History *to = view->response.history = &view->history;
+
+    Lockstep__V1__History *to = &view->history;
+    view->response.history = to;
     lockstep__v1__history__init(to);
     to->first = *base + first;
     to->next = to->first + count;
+
 #define COLUMN(number, name)                                                                                           \
     for (to->name = view->columns[number]; to->n_##name < count; to->n_##name++)                                       \
     to->name[to->n_##name] = from->rows[(first + to->n_##name) % OVERVIEW_ROWS_MAX].name
@@ -324,7 +354,8 @@ static void view_clients(struct view *view)
     view->response.n_clients = quotas_largest(&view->api->quotas, largest, VIEW_CLIENTS_MAX);
     for (size_t i = 0; i < view->response.n_clients; i++) {
         const struct quota *from = largest[i].quota;
-        Lockstep__V1__ClientView *to = view->client_list[i] = &view->clients[i];
+        Lockstep__V1__ClientView *to = &view->clients[i];
+        view->client_list[i] = to;
         lockstep__v1__client_view__init(to);
         to->name = view->client_names[i];
         text_printable(to->name, QUOTA_CLIENT_BYTES, from->client, strlen(from->client));
@@ -345,14 +376,17 @@ static void view_types(struct view_application *view, const struct application *
     view->message.n_types = figures->totals.type_count;
     for (size_t i = 0; i < view->message.n_types; i++) {
         const struct application_type *from = &figures->types[i];
-        Lockstep__V1__EntityType *to = view->type_list[i] = &view->types[i];
+        Lockstep__V1__EntityType *to = &view->types[i];
+        view->type_list[i] = to;
         lockstep__v1__entity_type__init(to);
         to->name = response_text(from->name);
         to->entities = from->entities;
         to->stopped = from->stopped;
+
         to->phases = &view->phase_list[phase_count];
         for (; to->n_phases < from->phase_count; to->n_phases++) {
-            Lockstep__V1__EntityPhase *phase = to->phases[to->n_phases] = &view->phases[phase_count++];
+            Lockstep__V1__EntityPhase *phase = &view->phases[phase_count++];
+            to->phases[to->n_phases] = phase;
             lockstep__v1__entity_phase__init(phase);
             phase->name = response_text(from->phases[to->n_phases].name);
             phase->entities = from->phases[to->n_phases].entities;
@@ -368,7 +402,9 @@ static void view_queues(struct view *view, bool with_problem)
     for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
         const struct application_queue *from = &application->figures->queues[i];
         if ((from->failed > 0 || application->queues[i].is_stuck) != with_problem) continue;
-        Lockstep__V1__JobQueue *to = message->queues[message->n_queues++] = &view->application.queues[i];
+
+        Lockstep__V1__JobQueue *to = &view->application.queues[i];
+        message->queues[message->n_queues++] = to;
         lockstep__v1__job_queue__init(to);
         to->name = response_text(from->name);
         to->jobs = from->jobs;
@@ -383,9 +419,13 @@ static void view_shard(struct view *view, const struct application *figures)
 {
     const struct tls_policy *tls = view->api->options.tls;
     const struct application_shard *from = &figures->totals.shard;
-    const uint64_t mode = from->mode % pb_shard_mode.count,
-                   status = figures->totals.shard_status % pb_shard_status.count;
-    Lockstep__V1__Shard *to = view->application.message.shard = &view->application.shard;
+
+    /* These values come from the state machine process, so keep them within the tables of names. */
+    const uint64_t mode = from->mode % pb_shard_mode.count;
+    const uint64_t status = figures->totals.shard_status % pb_shard_status.count;
+
+    Lockstep__V1__Shard *to = &view->application.shard;
+    view->application.message.shard = to;
     lockstep__v1__shard__init(to);
     to->number = (uint32_t)from->number;
     to->shards = (uint32_t)from->shards;
@@ -396,9 +436,11 @@ static void view_shard(struct view *view, const struct application *figures)
     to->outbox_messages = from->outbox_messages;
     to->outbox_bytes = from->outbox_bytes;
     to->tls_required = tls != NULL && tls->clients == TLS_REQUIRE;
+
     for (to->map = view->application.map_list; to->n_map < figures->totals.map_row_count; to->n_map++) {
         const struct application_map_row *row = &figures->map_rows[to->n_map];
-        Lockstep__V1__MappedShard *shard = to->map[to->n_map] = &view->application.map[to->n_map];
+        Lockstep__V1__MappedShard *shard = &view->application.map[to->n_map];
+        to->map[to->n_map] = shard;
         lockstep__v1__mapped_shard__init(shard);
         shard->number = row->number;
         shard->buckets = row->buckets;
@@ -410,8 +452,10 @@ static void view_application(struct view *view)
 {
     const struct overview_application *from = &view->overview->application;
     if (from->figures == NULL) return;
+
     const struct application_totals *totals = &from->figures->totals;
-    Lockstep__V1__Application *to = view->response.application = &view->application.message;
+    Lockstep__V1__Application *to = &view->application.message;
+    view->response.application = to;
     lockstep__v1__application__init(to);
     to->bytes = totals->bytes;
     to->quota_bytes = totals->quota_bytes;
@@ -423,8 +467,11 @@ static void view_application(struct view *view)
     to->waiting_messages = totals->waiting_messages;
     if (totals->waiting_messages > 0) to->oldest_message_ms = view_time_ms(view, from->messages.age_ms);
     if (totals->shard.number != 0) view_shard(view, from->figures);
+
     to->queues = view->application.queue_list;
     to->queues_left_out = totals->queues_left_out;
+
+    /* List the queues that have a problem first. */
     view_queues(view, true);
     view_queues(view, false);
     view_types(&view->application, from->figures);
@@ -436,10 +483,12 @@ static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *requ
     memset(ret, 0, offsetof(struct view, application));
     ret->api = api;
     ret->overview = node_overview(api->node);
+
     lockstep__v1__overview_response__init(&ret->response);
     ret->response.format = VIEW_FORMAT;
     ret->response.time_ms = clock_read_ns(CLOCK_REALTIME) / API_MS;
     ret->response.node = view_name(ret, ret->overview->self);
+
     view_health(ret);
     view_cluster(ret);
     view_problems(ret);
@@ -451,7 +500,7 @@ static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *requ
     if (request->clients) view_clients(ret);
 }
 
-/* --- the ways to ask --- */
+/* --- entry points --- */
 
 static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
 {
@@ -469,13 +518,18 @@ int http_status_json(struct api *api, const struct http1_request *http, struct b
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.since = UINT64_MAX;
+
     struct word since = {http->query, http->query_bytes};
-    if (since.bytes > 0 &&
-        (!word_take(&since, "since=") || ((request.since = word_to_number(since)) == 0 && !word_is(since, "0")))) {
-        buffer_print(body, "the only parameter is since, which is 0, or history.next of the previous answer\n");
-        return 400;
+    if (since.bytes > 0) {
+        const bool has_key = word_take(&since, "since=");
+        request.since = word_to_number(since);
+        if (!has_key || (request.since == 0 && !word_is(since, "0"))) {
+            buffer_print(body, "the only parameter is since, which is 0, or history.next of the previous answer\n");
+            return 400;
+        }
     }
     request.history = request.since != UINT64_MAX;
+
     struct view view;
     view_fill(api, &request, &view);
     struct json json = json_to_buffer(body);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* support.c - Support: this node's files for a support bundle. Thread: loop.
- * Budget: one answer a second, made from memory alone, and smaller than the 4 MiB that clients accept. */
+ * At most one response per second, built from memory, and within the 4 MiB that clients accept. */
 #include <string.h>
 
 #include "proto/admin.pb-c.h"
@@ -17,13 +17,19 @@ static const struct {
     [SUPPORT_METRICS] = {"metrics.txt", 512 << 10},
 };
 
-/* Overwrite the machine's own words, which may quote a command or the state. */
+/* Redact text from the state machine, which may quote a command or the state. */
 static void support_hide_machine_words(struct buffer *log)
 {
     if (buffer_count(log) == 0) return;
     uint8_t *at = log->memory + log->first, *end = log->memory + log->end;
-    while ((at = memmem(at, (size_t)(end - at), NODE_MACHINE_SAYS, strlen(NODE_MACHINE_SAYS))) != NULL)
-        for (at += strlen(NODE_MACHINE_SAYS); at < end && *at != '\n'; at++) *at = '*';
+
+    for (;;) {
+        at = memmem(at, (size_t)(end - at), NODE_MACHINE_SAYS, strlen(NODE_MACHINE_SAYS));
+        if (at == NULL) return;
+
+        at += strlen(NODE_MACHINE_SAYS);
+        while (at < end && *at != '\n') *at++ = '*';
+    }
 }
 
 static bool support_write_files(struct api *api, struct buffer contents[SUPPORT_FILES])
@@ -31,6 +37,7 @@ static bool support_write_files(struct api *api, struct buffer contents[SUPPORT_
     const struct api_options *o = &api->options;
     for (enum api_file file = 0; file < API_FILES && o->file_write != NULL; file++)
         if (!o->file_write(o->file_context, file, &contents[file])) return false;
+
     overview_write_whole(api, &contents[SUPPORT_STATUS]);
     api_metrics_write(api, &contents[SUPPORT_METRICS]);
     support_hide_machine_words(&contents[API_FILE_LOG]);
@@ -47,6 +54,7 @@ static void support_respond(struct call *call, const struct buffer contents[SUPP
     response.cluster = response_text(options->cluster);
     response.members = member_list;
     response.files = file_list;
+
     for (unsigned i = 0; i < options->member_count; i++) {
         if (options->members[i].name[0] == 0) continue;
         lockstep__v1__member__init(&members[i]);
@@ -54,12 +62,14 @@ static void support_respond(struct call *call, const struct buffer contents[SUPP
         members[i].client = response_text(options->members[i].client);
         member_list[response.n_members++] = &members[i];
     }
+
     for (unsigned i = 0; i < SUPPORT_FILES; i++) {
         lockstep__v1__support_file__init(&files[i]);
         files[i].name = response_text(file_kinds[i].name);
         files[i].content = (ProtobufCBinaryData){buffer_count(&contents[i]), contents[i].memory};
         file_list[response.n_files++] = &files[i];
     }
+
     call_respond(call, &response.base);
 }
 
@@ -68,6 +78,7 @@ static void support_message(struct call *call, const uint8_t *bytes, size_t n)
     struct api *api = call->connection->api;
     struct buffer contents[SUPPORT_FILES];
     if (call_request(call, &lockstep__v1__support_request__descriptor, bytes, n) == NULL) return;
+
     for (unsigned i = 0; i < SUPPORT_FILES; i++) buffer_open(&contents[i], file_kinds[i].bytes_max);
     if (api_now_ns(api) >= api->support_next_ns && support_write_files(api, contents)) {
         api->support_next_ns = api_now_ns(api) + (uint64_t)SUPPORT_PAUSE_MS * API_MS;
