@@ -90,7 +90,7 @@ class Access(Case):
         self.start(cluster)
         for identity, sentence in (
             (cluster.authority.client("guest"), 'client guest lacks the permission "monitor"'),
-            (cluster.authority.node("n9"), "node n9 is no client"),
+            (cluster.authority.node("n9"), "node n9 is not a client"),
             (cluster.authority.nobody, "a client without a certificate"),
         ):
             error = self.grpc_error(identity)

@@ -72,7 +72,7 @@ class ExitCodes(Case):
         node.start()
         self.assertEqual(node.wait_exit(), 1)
         self.assertIn(
-            f"{file} belongs to nobody, and this node runs as root\n  give it its files: chown -R root {node.data}",
+            f"{file} belongs to nobody, and this node runs as root\n  change the owner: chown -R root {node.data}",
             node.output.read_text(),
         )
 

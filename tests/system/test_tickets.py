@@ -133,7 +133,7 @@ class Tickets(Case):
         """Returns the winner. The leader hangs until both visitors have asked, so it dies with their requests."""
         leader, pid = self.printed(r"and (n\d) leads"), int(self.printed(r"kill -9 (\d+)"))
         until(
-            lambda: "leads already" in self.run_lockstep("leader", "transfer", leader)[2],
+            lambda: "already the leader" in self.run_lockstep("leader", "transfer", leader)[2],
             settings.timeout(60),
             f"{leader} still leads",
         )
