@@ -44,6 +44,7 @@ static bool symbol_take_name(struct word *symbol, struct word name)
 {
     if (symbol->bytes < name.bytes || memcmp(symbol->text, name.text, name.bytes) != 0) return false;
     if (symbol->bytes > name.bytes && symbol->text[name.bytes] != '.') return false;
+
     size_t skip = symbol->bytes > name.bytes ? name.bytes + 1 : name.bytes;
     symbol->text += skip;
     symbol->bytes -= skip;
@@ -63,14 +64,16 @@ static bool symbol_descend(struct word *symbol, struct word *element, uint32_t n
     return false;
 }
 
-/* *element is a file at first. */
+/* Descend from the file in *element as far as `symbol` matches. The caller checks that all of `symbol` was consumed. */
 static enum descriptor_kind symbol_find_in_file(struct word *symbol, struct word *element)
 {
     struct word package = descriptor_field(*element, DESCRIPTOR_FILE_PACKAGE);
     if (package.bytes > 0 && !symbol_take_name(symbol, package)) return DESCRIBES_NOTHING;
+
     if (symbol_descend(symbol, element, DESCRIPTOR_FILE_SERVICE))
         return symbol_descend(symbol, element, DESCRIPTOR_SERVICE_METHOD) ? DESCRIBES_METHOD : DESCRIBES_SERVICE;
     if (symbol_descend(symbol, element, DESCRIPTOR_FILE_ENUM)) return DESCRIBES_ENUM;
+
     if (!symbol_descend(symbol, element, DESCRIPTOR_FILE_MESSAGE)) return DESCRIBES_NOTHING;
     while (symbol_descend(symbol, element, DESCRIPTOR_MESSAGE_NESTED)) continue;
     return symbol_descend(symbol, element, DESCRIPTOR_MESSAGE_ENUM) ? DESCRIBES_ENUM : DESCRIBES_MESSAGE;

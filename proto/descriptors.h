@@ -60,13 +60,16 @@ struct descriptor {
 
 /* The next field of bytes with this number. false = there is none. */
 bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct word *ret);
+
 /* The first field of bytes with this number; empty if there is none. */
 struct word descriptor_field(struct word message, uint32_t number);
+
 /* The value of an integer, an enum or a bool with this number; 0 if there is none. */
 uint64_t descriptor_value(struct word message, uint32_t number);
 
 /* Find a file by its name, such as "bank.proto". */
 bool descriptors_find_file(struct word set, struct word name, struct word *ret);
+
 /* Find what a full name, such as "bank.v1.Bank.Deposit", stands for. */
 struct descriptor descriptors_find_symbol(struct word set, struct word symbol);
 

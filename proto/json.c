@@ -27,6 +27,7 @@ static void json_brief_bytes(struct json *json, const char *key, ProtobufCBinary
     json_text(json, key, text);
 }
 
+/* Write element `index` of the array `values`. A singular field is treated as an array of one. */
 static void json_field_value(struct json *json, const char *key, const ProtobufCFieldDescriptor *field,
                              const void *values, size_t index, bool is_brief)
 {
@@ -48,8 +49,10 @@ static void json_field_value(struct json *json, const char *key, const ProtobufC
         const char *text = ((const char *const *)values)[index];
         if (text == NULL)
             json_null(json, key);
+        else if (is_brief)
+            json_brief_text(json, key, text);
         else
-            (is_brief ? json_brief_text : json_text)(json, key, text);
+            json_text(json, key, text);
         break;
     }
     case PROTOBUF_C_TYPE_BYTES: {

@@ -33,10 +33,12 @@ static int own_socket_open(const char *host, const char *port, bool binds)
     struct sockaddr_un name = {.sun_family = AF_UNIX}; /* sun_path[0] stays 0: the name is abstract */
     int length = snprintf(name.sun_path + 1, sizeof name.sun_path - 1, "lockstep/client/%s:%s", host, port);
     socklen_t bytes = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)length);
+
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) return -1;
-    if ((binds ? bind(fd, (struct sockaddr *)&name, bytes) : connect(fd, (struct sockaddr *)&name, bytes)) == 0)
-        return fd;
+    int rc = binds ? bind(fd, (struct sockaddr *)&name, bytes) : connect(fd, (struct sockaddr *)&name, bytes);
+    if (rc == 0) return fd;
+
     (void)close(fd); /* succeeds, and so keeps errno */
     return -1;
 }
@@ -51,14 +53,15 @@ int own_socket_bind(int tcp_socket)
     return own_socket_open(text.host, text.port, true);
 }
 
-/* The kernel sends to an address of this computer from that very address. A datagram socket shows its choice without
- * traffic. */
+/* Whether the address belongs to this host. For a local destination, the kernel chooses the same address as the
+ * source. Connecting a datagram socket reveals that choice without sending anything. */
 static bool address_is_of_this_computer(const struct sockaddr *address, socklen_t address_bytes, const char *host)
 {
     struct sockaddr_storage source;
     struct numeric_address text;
     socklen_t bytes = sizeof source;
     if (strncmp(host, "127.", 4) == 0) return true;
+
     int fd = socket(address->sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0) return false;
     bool is_known = connect(fd, address, address_bytes) == 0 &&
@@ -82,6 +85,7 @@ static bool listener_owner_find(const struct sockaddr *address, uid_t *ret)
         struct nlmsghdr head;
         struct inet_diag_msg body;
     } answer;
+
     const struct sockaddr_in *v4 = (const void *)address;
     const struct sockaddr_in6 *v6 = (const void *)address;
     if (address->sa_family == AF_INET) {
@@ -91,16 +95,19 @@ static bool listener_owner_find(const struct sockaddr *address, uid_t *ret)
         request.body.id.idiag_sport = v6->sin6_port;
         memcpy(request.body.id.idiag_src, &v6->sin6_addr, sizeof v6->sin6_addr);
     }
+
     int fd = socket(AF_NETLINK, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_SOCK_DIAG);
     if (fd < 0) return false;
     bool is_found = send(fd, &request, sizeof request, 0) == sizeof request && /* the kernel answers within send() */
                     recv(fd, &answer, sizeof answer, 0) == sizeof answer &&
                     answer.head.nlmsg_type == SOCK_DIAG_BY_FAMILY;
     (void)close(fd);
+
     if (is_found) *ret = answer.body.idiag_uid;
     return is_found;
 }
 
+/* Connect, and check the listener's user, because another user may have taken the name. */
 static int own_socket_dial_name(const char *host, const char *port, uid_t user)
 {
     struct ucred other;
@@ -114,10 +121,14 @@ int own_socket_dial(const struct sockaddr *address, socklen_t address_bytes, uid
 {
     struct numeric_address text;
     if (!numeric_address_of(address, address_bytes, &text)) return -1;
+
     bool is_here = address_is_of_this_computer(address, address_bytes, text.host);
     if (user == OWN_SOCKET_PORT_OWNER && !(is_here && listener_owner_find(address, &user))) user = geteuid();
+
     int fd = own_socket_dial_name(text.host, text.port, user);
     if (fd >= 0 || !is_here) return fd;
+
+    /* The node may be listening on a wildcard address. */
     if (address->sa_family == AF_INET) fd = own_socket_dial_name("0.0.0.0", text.port, user);
     return fd >= 0 ? fd : own_socket_dial_name("::", text.port, user);
 }

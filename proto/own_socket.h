@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* own_socket.h - U8: the Unix socket on which a node serves its own user. The socket speaks the protocol of the client
- * port, in plain text. Its name is abstract and follows from the address to which the client port is bound, so a client
- * finds it without a file or a setting. Anybody can take or dial such a name, so each end checks the other end's user.
- * Any thread; never blocks. */
+/* own_socket.h - the Unix socket on which a node serves its own user (U8), with the client protocol in plaintext.
+ * The abstract socket name is derived from the client port's address, so clients need no file or setting. Anyone can
+ * bind or dial such a name, so each end checks the other's user id. Any thread; never blocks. */
 #ifndef LOCKSTEP_PROTO_OWN_SOCKET_H
 #define LOCKSTEP_PROTO_OWN_SOCKET_H
 

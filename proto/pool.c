@@ -65,11 +65,13 @@ static void pool_block_free(struct pool *pool, struct pool_block *block)
 /* Free blocks of this age, the largest first, until the pool has at most `bytes` or these lists are empty. */
 static void pool_shrink(struct pool *pool, size_t age, size_t bytes)
 {
-    for (size_t i = POOL_CLASSES; i-- > 0;)
-        for (struct pool_block *block; (block = pool->free[age][i]) != NULL && pool->bytes > bytes;) {
+    for (size_t i = POOL_CLASSES; i-- > 0;) {
+        while (pool->free[age][i] != NULL && pool->bytes > bytes) {
+            struct pool_block *block = pool->free[age][i];
             pool->free[age][i] = block->as.next;
             pool_block_free(pool, block);
         }
+    }
 }
 
 void pool_make_space(struct pool *pool, size_t bytes)
@@ -113,8 +115,11 @@ static struct pool_block *pool_reuse(struct pool *pool, size_t class)
 
 void *pool_take(struct pool_budget *budget, size_t bytes)
 {
-    struct pool *part = budget->pool, *pool = part->whole != NULL ? part->whole : part;
+    struct pool *part = budget->pool;
+    struct pool *pool = part->whole != NULL ? part->whole : part;
     if (bytes > budget->bytes_max) return NULL; /* so that the sums below cannot overflow */
+
+    /* Round up to a size class, and charge the real size. POOL_CLASSES marks a large block, which is not recycled. */
     size_t total = bytes + sizeof(struct pool_block);
     size_t class = POOL_CLASSES;
     if (total <= POOL_BLOCK_BYTES_MAX) {
@@ -123,18 +128,22 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
     }
     if (total > budget->bytes_max - budget->bytes) return NULL;
     if (part != pool && part->bytes + total > part->bytes_max) return NULL;
+
     struct pool_block *block = class < POOL_CLASSES ? pool_reuse(pool, class) : NULL;
     if (block == NULL) {
+        /* Large blocks must leave the reserve to small ones. At the limit, free cached blocks of other sizes first. */
         const size_t needed = class < POOL_CLASSES ? total : total + pool->reserved_bytes;
         if (needed > pool->bytes_max) return NULL;
         if (needed > pool->bytes_max - pool->bytes) pool_make_space(pool, pool->bytes_max - needed);
         if (needed > pool->bytes_max - pool->bytes) return NULL;
+
         block = malloc(total);
         if (block == NULL) return NULL;
         pool->bytes += total;
         if (pool->bytes > pool->peak_bytes) pool->peak_bytes = pool->bytes;
         block->bytes = total;
     }
+
     block->as.owner = budget;
     budget->bytes += total;
     if (part != pool) part->bytes += total;
@@ -144,16 +153,20 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
 void pool_give(struct pool_budget *budget, void *bytes)
 {
     if (bytes == NULL) return;
-    struct pool *part = budget->pool, *pool = part->whole != NULL ? part->whole : part;
+
+    struct pool *part = budget->pool;
+    struct pool *pool = part->whole != NULL ? part->whole : part;
     struct pool_block *block = (struct pool_block *)bytes - 1;
     lk_assert(block->as.owner == budget);
     lk_assert(budget->bytes >= block->bytes);
+
     budget->bytes -= block->bytes;
     if (part != pool) part->bytes -= block->bytes;
     if (!keeps_blocks || block->bytes > POOL_BLOCK_BYTES_MAX) {
         pool_block_free(pool, block);
         return;
     }
+
     size_t class = pool_class(block->bytes);
     block->as.next = pool->free[POOL_YOUNG][class];
     pool->free[POOL_YOUNG][class] = block;
@@ -162,8 +175,10 @@ void pool_give(struct pool_budget *budget, void *bytes)
 void *pool_resize(struct pool_budget *budget, void *bytes, size_t count)
 {
     if (bytes == NULL) return pool_take(budget, count);
+
     size_t held = ((struct pool_block *)bytes - 1)->bytes - sizeof(struct pool_block);
     if (count <= held) return bytes;
+
     void *larger = pool_take(budget, count);
     if (larger == NULL) return NULL;
     memcpy(larger, bytes, held);

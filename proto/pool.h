@@ -1,14 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pool.h - memory for client connections: free lists by size, a limit for all connections, and a budget for each
- * connection.
- * Thread: the owner's (the loop, or the caller of the client library). Owns: all blocks that it has handed out.
- * 1  The pool never takes more than bytes_max from the heap. Beyond this limit or a connection's budget the result
- *    is NULL, and the codec closes the connection. A hostile connection is thus limited by its own budget, and all
- *    connections together by the pool.
- * 2  Blocks of up to POOL_BLOCK_BYTES_MAX go to free lists when they are given back, so that steady traffic
- *    allocates nothing. Larger blocks go back to the heap.
- * 3  An owner that calls pool_age() and pool_release() gives the blocks that traffic no longer needs back to the heap.
- * Why: nghttp2 allocates a dozen small blocks for each request. A free list serves each of them in a few ns. */
+/* pool.h - memory for client connections: size-class free lists, a global limit, and a budget per connection.
+ * Thread: the owner's (the loop, or the caller of the client library). Owns: all allocated blocks.
+ *
+ * The pool never takes more than bytes_max from the heap. Allocation fails beyond that limit or beyond a
+ * connection's budget, so neither one hostile connection nor many can exhaust memory.
+ *
+ * nghttp2 allocates a dozen small blocks per request. Blocks up to POOL_BLOCK_BYTES_MAX are therefore recycled
+ * through free lists, and steady traffic never calls malloc(). pool_age() and pool_release() return unused blocks to
+ * the heap. */
 #ifndef LOCKSTEP_PROTO_POOL_H
 #define LOCKSTEP_PROTO_POOL_H
 
@@ -39,17 +38,21 @@ struct pool_budget {
 };
 
 void pool_open(struct pool *pool, size_t bytes_max);
+
 /* Open a pool that takes up to bytes_max from another pool: a common limit for several budgets. */
 void pool_open_part(struct pool *part, struct pool *whole, size_t bytes_max);
+
 /* Count a budget and its blocks for another part of the same pool, even beyond that part's limit. */
 void pool_budget_move(struct pool_budget *budget, struct pool *part);
+
 /* All blocks must have been given back. */
 void pool_close(struct pool *pool);
 
 /* Mark the free blocks that nobody has taken since the previous call as stale. O(1).
  * Source: the victim cache of Go's sync.Pool. */
 void pool_age(struct pool *pool);
-/* Give stale blocks back to the heap, until they amount to bytes_max. */
+
+/* Free stale blocks, stopping once bytes_max have been released. */
 void pool_release(struct pool *pool, size_t bytes_max);
 
 /* Give free blocks back to the heap, the oldest first, until the pool has at most `bytes` or no free block is left. */
@@ -57,8 +60,10 @@ void pool_make_space(struct pool *pool, size_t bytes);
 
 /* Returns NULL if the budget, the pool or the host has no memory. The memory is 16-byte aligned and not cleared. */
 void *pool_take(struct pool_budget *budget, size_t bytes);
+
 /* Accepts NULL. */
 void pool_give(struct pool_budget *budget, void *block);
+
 /* Like realloc(): if the result is NULL, the old block is unchanged. */
 void *pool_resize(struct pool_budget *budget, void *block, size_t bytes);
 

@@ -6,14 +6,14 @@
 
 #include <stdbool.h>
 
-/* A request that is neither IDEMPOTENT nor AT_MOST_ONCE is sent again when a node refused it or became unavailable. A
+/* A request that is neither IDEMPOTENT nor AT_MOST_ONCE is sent again when a node rejected it or became unavailable. A
  * proposal has rules of its own: C1 and C2 in clients/c/README.md. */
 enum rpc_flag {
     RPC_STREAMING = 1, /* a call may have many messages; otherwise one request and one response */
     RPC_FORWARDED = 2, /* a follower can forward the request to the leader */
     /* A second copy does no harm, so the client also repeats the request when a node stays silent. */
     RPC_IDEMPOTENT = 4,
-    /* A second copy would act again, so the client repeats the request only after a node has refused it. */
+    /* A second copy would act again, so the client repeats the request only after a node has rejected it. */
     RPC_AT_MOST_ONCE = 8,
 };
 
@@ -31,7 +31,8 @@ enum permission {
 };
 enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
 
-/* F12: the first line of a TLS connection on which a node works for a client. The name and a newline follow. */
+/* Starts the first line of a TLS connection on which a node forwards for a client (F12). The client's name and a
+ * newline follow. */
 #define RPC_WORKS_FOR "lockstep-for "
 
 /* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method

@@ -53,7 +53,7 @@ template <typename Work> static int transcode_guard(char why[TRANSCODE_WHY_BYTES
         snprintf(why, TRANSCODE_WHY_BYTES, "%s", failure.why.c_str());
         return failure.error;
     } catch (const std::bad_alloc &) {
-        snprintf(why, TRANSCODE_WHY_BYTES, "there is no memory");
+        snprintf(why, TRANSCODE_WHY_BYTES, "out of memory");
         return LOCKSTEP_ENOMEM;
     } catch (const std::exception &failure) {
         snprintf(why, TRANSCODE_WHY_BYTES, "%s", failure.what());
@@ -82,6 +82,7 @@ static void transcode_add_files(transcoder *transcoder, transcode_bytes descript
 {
     protobuf::FileDescriptorSet set;
     transcode_first_error errors;
+
     if (!set.ParseFromArray(descriptors.at, (int)descriptors.count))
         throw transcode_error{LOCKSTEP_EINVAL, "the descriptor set is malformed"};
     for (const protobuf::FileDescriptorProto &file : set.file())
@@ -128,26 +129,30 @@ static void transcode_return(transcoder *transcoder, std::string &result, transc
     *ret = {(const uint8_t *)transcoder->result.data(), transcoder->result.size()};
 }
 
-/* Parse a message and write it again. That refuses garbage, drops default values, and joins the scattered parts of a field,
+/* Parse a message and write it again. That rejects garbage, drops default values, and joins the scattered parts of a field,
  * which the printer would write as several fields of the same name. */
 static std::string transcode_canonical(transcoder *transcoder, const std::string &type, transcode_bytes bytes)
 {
     const protobuf::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
     if (descriptor == nullptr) throw transcode_error{LOCKSTEP_EINVAL, "the descriptors have no message " + type};
+
     protobuf::Arena arena;
     protobuf::Message *message = transcoder->factory.GetPrototype(descriptor)->New(&arena);
     if (!message->ParsePartialFromArray(bytes.at, (int)bytes.count))
-        throw transcode_error{LOCKSTEP_EINVAL, "the bytes are no valid " + type + ", or are nested too deeply"};
+        throw transcode_error{LOCKSTEP_EINVAL, "the bytes are not a valid " + type + ", or are nested too deeply"};
+
     message->DiscardUnknownFields();
     return message->SerializePartialAsString();
 }
 
-/* Refuse a field that the JSON has twice. The library writes both values, of which a reader would drop the first. */
+/* Reject a field that occurs twice in the JSON. The library encodes both values, and a decoder would silently drop
+ * the first. */
 static void transcode_check_once(const protobuf::Descriptor *type, const std::string &message)
 {
     protobuf::UnknownFieldSet fields;
     std::string counts((size_t)type->field_count(), 0);
     if (!fields.ParseFromString(message)) return;
+
     for (int i = 0; i < fields.field_count(); i++) {
         const protobuf::FieldDescriptor *field = type->FindFieldByNumber(fields.field(i).number());
         if (field == nullptr) continue;
@@ -166,6 +171,8 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
         std::string message;
         auto status = protobuf::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message);
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
+
+        /* Canonicalizing merges duplicates, so check for them in the original encoding. */
         std::string canonical =
             transcode_canonical(transcoder, transcode_text(type), {(const uint8_t *)message.data(), message.size()});
         transcode_check_once(transcoder->pool.FindMessageTypeByName(transcode_text(type)), message);
@@ -180,7 +187,8 @@ struct transcode_output : protobuf::io::CopyingOutputStream {
 
     bool Write(const void *part, int count) override
     {
-        if ((bytes += (size_t)count) <= bytes_max) text.append((const char *)part, (size_t)count);
+        bytes += (size_t)count;
+        if (bytes <= bytes_max) text.append((const char *)part, (size_t)count);
         return true;
     }
 };
@@ -191,14 +199,17 @@ static int transcode_to_json(transcoder *transcoder, transcode_bytes type, trans
     return transcode_guard(why, [&] {
         const std::string checked = transcode_canonical(transcoder, transcode_text(type), message);
         protobuf::io::ArrayInputStream input(checked.data(), (int)checked.size());
+
         transcode_output json;
         json.bytes_max = json_bytes_max;
         protobuf::io::CopyingOutputStreamAdaptor output(&json);
+
         protobuf::util::JsonPrintOptions options;
         options.preserve_proto_field_names = true;
         auto status = protobuf::util::BinaryToJsonStream(transcoder->resolver.get(), transcode_url(type), &input,
                                                          &output, options);
         output.Flush();
+
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
         if (json.bytes > json_bytes_max) throw transcode_error{LOCKSTEP_ETOOBIG, "the message is too large"};
         transcode_return(transcoder, json.text, ret);

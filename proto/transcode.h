@@ -3,7 +3,7 @@
  * transcode.cc is a shared module, because libprotobuf and libstdc++ would cost every process of lockstep memory and
  * time at its start. Input can crash it, so the product uses it through server/api/http/json_process.h.
  * Thread: any; each transcoder has one owner.
- * Rule, worded in server/api/README.md: json-by-library. */
+ * See SV14 in server/api/README.md. */
 #ifndef LOCKSTEP_PROTO_TRANSCODE_H
 #define LOCKSTEP_PROTO_TRANSCODE_H
 
@@ -29,8 +29,10 @@ struct transcode_module {
     /* descriptors  as protoc --include_imports --descriptor_set_out writes them; not needed after the call
      * Errors       EINVAL; ENOMEM */
     int (*open)(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES]);
+
     /* Takes NULL. */
     void (*close)(struct transcoder *transcoder);
+
     /* An unknown field, or a field that comes twice, is an error. An empty text is the empty message. The result does not depend on
      * the spelling, except for the order of the entries of a map.
      * type    "bank.v1.Account"
@@ -38,6 +40,7 @@ struct transcode_module {
      * Errors  EINVAL; ENOMEM */
     int (*to_protobuf)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
                        struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);
+
     /* The JSON has no line break. Fields have their names from the .proto file, and default values are left out.
      * Errors  EINVAL; ENOMEM; ETOOBIG: the JSON would exceed json_bytes_max */
     int (*to_json)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes message,
@@ -47,7 +50,7 @@ struct transcode_module {
 /* The module's only symbol. Raise the number when this header changes: a node may load the module of a newer package. */
 extern const struct transcode_module transcode_module_1;
 
-/* Load the module from the program's folder, or else from the installed folder. The module stays loaded.
+/* Load the module from the binary's directory, or else from the install directory. The module stays loaded.
  * Returns NULL if the module is missing or cannot be loaded. Blocks. */
 const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES]);
 

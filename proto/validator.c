@@ -34,9 +34,12 @@ struct validator_field {
 /* The hash of a scope's name, followed by a dot and this name. The outermost scope is 0. Source: FNV-1a. */
 static uint64_t validator_hash(uint64_t scope, struct word name)
 {
-    for (size_t i = 0; name.bytes > 0 && i <= name.bytes; i++)
-        scope = (scope ^ (i == 0 ? '.' : (uint8_t)name.text[i - 1])) * 0x100000001b3;
-    return scope;
+    const uint64_t prime = 0x100000001b3;
+    if (name.bytes == 0) return scope; /* a file without a package */
+
+    uint64_t hash = (scope ^ '.') * prime;
+    for (size_t i = 0; i < name.bytes; i++) hash = (hash ^ (uint8_t)name.text[i]) * prime;
+    return hash;
 }
 
 static enum content validator_content_of(struct word field, bool is_proto3)
@@ -68,7 +71,8 @@ static void validator_add_field(struct validator_maker *maker, uint64_t owner, s
     const enum content content = validator_content_of(field, maker->is_proto3);
     const uint32_t number = (uint32_t)descriptor_value(field, DESCRIPTOR_FIELD_NUMBER);
     struct word type = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME);
-    if (content == CONTENT_ANY || number == 0) return;
+    if (content == CONTENT_ANY || number == 0) return; /* nothing to check, so treat the field as unknown */
+
     (void)word_split(&type, '.'); /* the name begins with a dot */
     if (maker->fields != NULL)
         maker->fields[maker->count] = (struct validator_field){.owner = owner,
@@ -142,6 +146,8 @@ struct validator validator_make(struct word set, void *memory)
     struct validator_field *fields = memory;
     const struct validator whole = {fields, validator_add_files(set, fields)};
     qsort(fields, whole.count, sizeof *fields, validator_compare);
+
+    /* Resolve nested types once, so that a check needs no lookup by name. */
     for (size_t i = 0; i < whole.count; i++) fields[i].inner = validator_range(whole, fields[i].type);
     return whole;
 }
@@ -195,13 +201,17 @@ static const char *validator_check_fields(struct validator type, struct lockstep
                                           unsigned depth, struct word *ret_name)
 {
     if (depth > VALIDATOR_NESTING_MAX) return "is nested more than 100 levels deep";
+
     while (wire->at != wire->end) {
         const struct validator_field *field;
         const char *mistake;
         struct lockstep_wire after_tag = *wire;
         struct lockstep_wire_field value;
         uint64_t tag, length;
+
+        /* Read the tag separately, because lockstep_wire_next() accepts longer varints than protobuf does. */
         if (!validator_take_short(&after_tag, &tag) || tag >> 3 == 0) return BROKEN;
+
         if (lockstep_wire_next(wire, &value) == 1) {
             if (value.type != LOCKSTEP_WIRE_BYTES) continue;
             if (!validator_take_short(&after_tag, &length)) return BROKEN;
@@ -214,6 +224,8 @@ static const char *validator_check_fields(struct validator type, struct lockstep
             mistake = validator_check_fields(field->content == CONTENT_GROUP ? field->inner : (struct validator){0},
                                              wire, tag >> 3, depth + 1, ret_name);
         }
+
+        /* On the way out of the recursion, the innermost field supplies the name. */
         if (mistake == NULL) continue;
         if (ret_name->bytes == 0) *ret_name = field->name;
         return mistake;

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* validator.h - checks that bytes are a protobuf message of a type from a FileDescriptorSet, without decoding them.
- * Pure; any thread. The descriptors are input, too: wrong descriptors can only make a check give the wrong answer.
+/* validator.h - checks that bytes are a well-formed protobuf message of a type in a FileDescriptorSet, without
+ * decoding.
+ * Pure; any thread. The descriptors are untrusted too: bad descriptors can at worst cause a wrong result.
  *
- * A check refuses what protobuf's own parsers refuse: a wrong wire format, a proto3 string that is not UTF-8, and deep nesting.
- * Like those parsers, a check takes a field with an unexpected wire type for an unknown field, and does not look into an unknown
- * field or an Any. Unlike them, a check does not ask for the required fields of proto2, and takes an extension for an unknown field.
+ * Like protobuf's parsers, the check rejects a bad wire format, invalid UTF-8 in proto3 strings, and deep nesting. A
+ * field with an unexpected wire type counts as unknown, and unknown fields and Any are not inspected. Unlike those
+ * parsers, the check ignores proto2's required fields, and treats extensions as unknown.
+ *
  * Source: the protobuf project's encoding document. */
 #ifndef LOCKSTEP_PROTO_VALIDATOR_H
 #define LOCKSTEP_PROTO_VALIDATOR_H
@@ -20,16 +22,17 @@ struct validator {
 };
 
 struct validator_mistake {
-    const char *text; /* static, such as "is not UTF-8" */
-    struct word
-        field; /* the name of the innermost field, within the set; empty = the mistake is in the message itself */
+    const char *text;  /* static, such as "is not UTF-8" */
+    struct word field; /* name of the innermost field; empty = the top-level message */
 };
 
 /* The memory that validator_make() needs for a set: at most 12 times the set's size. */
 size_t validator_bytes(struct word set);
+
 /* Prepare the checks for all types of a set, in O(n log n). The result points into `set` and `memory`.
  * memory  validator_bytes() bytes, aligned to 8 */
 struct validator validator_make(struct word set, void *memory);
+
 /* The validator for the type with this full name, such as "bank.v1.Account". O(log n). */
 struct validator validator_of_type(struct validator whole, struct word name);
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* methods.c - see methods.h. Rule, worded in statemachine/runtime/entities/README.md: Y29 one-reader. */
+/* methods.c - see methods.h. Rule in statemachine/runtime/entities/README.md: Y29 one-reader. */
 #include "proto/api/methods.h"
 
 #include "base/bucket.h"
@@ -102,6 +102,8 @@ struct target target_of_request(uint32_t kind, struct word bytes)
     union pb_any request;
     if (method == NULL || method->target == TARGET_STATE || !pb_read_as(method->request, bytes, &request))
         return target;
+
+    /* Every request with a target begins with the same members: the name, and for a job the id. */
     struct word names[2];
     memcpy(names, &request, sizeof names);
     if (method->target != TARGET_NOTHING) target.name = names[0];
@@ -110,15 +112,18 @@ struct target target_of_request(uint32_t kind, struct word bytes)
         target.name = word_split(&names[0], '/');
         target.bucket = bucket_of_key(names[0].text, names[0].bytes);
     }
+
     if (target.name.bytes > 0 || method->target == TARGET_NOTHING) target.kind = method->target;
     return target;
 }
 
-/* The prefix `order` also matches the type `orders`, and `.queue/pay` the queue `payments`. */
+/* A prefix is limited to one type only if it includes the slash: `order` also matches the type `orders`. Likewise,
+ * `.queue/pay` also matches the queue `payments`, unless the match is exact. */
 struct target target_of_events(struct word prefix, bool exact)
 {
     struct word rest = prefix;
     if (word_take(&rest, EVENT_QUEUE)) return (struct target){exact ? TARGET_QUEUE : TARGET_STATE, rest, BUCKET_NONE};
+
     const struct word type = word_before(prefix, '/');
     return (struct target){type.bytes < prefix.bytes ? TARGET_TYPE : TARGET_STATE, type, BUCKET_NONE};
 }

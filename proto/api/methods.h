@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* methods.h - the methods that the runtimes of machines serve, by their enum Kind, and the part of the state that a request names.
- * Nodes, clients and machines share this table. Pure functions; any thread. */
+/* methods.h - the methods of the state machine runtimes, indexed by enum Kind, and the target of each request.
+ * Nodes, clients and state machines share this table. Pure functions; any thread. */
 #ifndef LOCKSTEP_PROTO_API_METHODS_H
 #define LOCKSTEP_PROTO_API_METHODS_H
 
@@ -22,8 +22,8 @@ struct pb_method {
     const struct pb_type *request, *response;
     bool is_query;
     enum target_kind target;
-    enum permission permission; /* that is needed besides `read` or `write`, but `backup` suffices alone; 0 = none */
-    bool is_routed;             /* a node passes a call on to the right shard */
+    enum permission permission; /* needed in addition to `read` or `write` (`backup` suffices alone); 0 = none */
+    bool is_routed;             /* a node forwards calls to the owning shard */
 };
 
 /* NULL = no method has this kind or this path. */
@@ -31,13 +31,14 @@ const struct pb_method *pb_method_of(uint32_t kind);
 const struct pb_method *pb_method_at(struct word path);
 enum pb_kind pb_method_kind(const struct pb_method *method);
 
-/* Y29: the part of the state that a request touches. */
+/* The part of the state that a request touches, for routing and permission checks (Y29). */
 struct target {
     enum target_kind kind; /* TARGET_STATE also for a request that names no type or queue, or cannot be read */
     struct word name;      /* of the type or the queue, which need not exist */
     uint32_t bucket;       /* BUCKET_NONE = none, or several */
 };
 struct target target_of_request(uint32_t kind, struct word request);
+
 /* The same for all events whose names have this prefix. exact  the prefix is the whole name */
 struct target target_of_events(struct word prefix, bool exact);
 
@@ -47,7 +48,7 @@ struct target target_of_events(struct word prefix, bool exact);
 #define EVENT_DEAD_LETTER ".dead-letter"
 #define EVENT_RELAY       ".relay" /* a shard has new work for its relay */
 
-/* The Error in the reply of a refusal. A reply that cannot be read gives a message that says so. */
+/* Decode the Error in a rejection. An unreadable reply yields an Error that says so. */
 struct pb_error pb_error_of(int32_t code, struct word reply);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb.c - see pb.h. No message contains itself, so the tables bound the recursion.
- * Three functions interpret the table of any message. For a frequent message, the compiler inlines them with that constant table and
- * unrolls their loops, which gives the code that one would write by hand. */
+/* pb.c - see pb.h. No message type is recursive, so the tables bound the depth of recursion.
+ * Three functions interpret the table of any message. For frequent messages, the compiler inlines them with the
+ * constant table and unrolls their loops, which yields the equivalent of hand-written code. */
 #include "proto/api/pb.h"
 
 #include <assert.h>
@@ -10,9 +10,8 @@ static_assert(sizeof(enum pb_kind) == sizeof(uint32_t), "an enum is read and wri
 
 static enum lockstep_wire_type pb_wire_type(const struct pb_field *field)
 {
-    return field->kind < PB_FIXED64    ? LOCKSTEP_WIRE_VARINT
-           : field->kind == PB_FIXED64 ? LOCKSTEP_WIRE_FIXED64
-                                       : LOCKSTEP_WIRE_BYTES;
+    if (field->kind < PB_FIXED64) return LOCKSTEP_WIRE_VARINT;
+    return field->kind == PB_FIXED64 ? LOCKSTEP_WIRE_FIXED64 : LOCKSTEP_WIRE_BYTES;
 }
 
 uint64_t pb_number(const struct pb_field *field, const void *message)
@@ -26,12 +25,16 @@ uint64_t pb_number(const struct pb_field *field, const void *message)
 bool pb_set_number(const struct pb_field *field, void *message, uint64_t value)
 {
     void *member = (char *)message + field->offset;
-    if (field->kind == PB_BOOL)
+
+    if (field->kind == PB_BOOL) {
         *(bool *)member = value != 0;
-    else if (field->kind == PB_INT32 || field->kind == PB_UINT32 || field->kind == PB_ENUM)
-        return (*(uint32_t *)member = (uint32_t)value) == value || field->kind == PB_INT32;
-    else
+    } else if (field->kind == PB_INT32 || field->kind == PB_UINT32 || field->kind == PB_ENUM) {
+        /* A negative int32 is sign-extended to 64 bits on the wire, so truncation is expected. */
+        *(uint32_t *)member = (uint32_t)value;
+        return (uint32_t)value == value || field->kind == PB_INT32;
+    } else {
         *(uint64_t *)member = value;
+    }
     return true;
 }
 
@@ -46,7 +49,7 @@ const char *pb_enum_name(const struct pb_enum *values, uint32_t value)
     _Pragma("GCC unroll 8") for (const struct pb_field *field = (type)->fields;                                        \
                                  field < (type)->fields + (type)->field_count; field++)
 
-/* All items of a list are checked here, so that pb_next() cannot fail. from_here  the bytes from this field on */
+/* Store one field. `from_here` is the rest of the message, starting at this field. */
 static bool pb_read_field(const struct pb_field *field, const struct lockstep_wire_field *found,
                           struct lockstep_wire from_here, void *ret)
 {
@@ -54,8 +57,12 @@ static bool pb_read_field(const struct pb_field *field, const struct lockstep_wi
     void *member = (char *)ret + field->offset;
     struct pb_list *list = member;
     union pb_any item;
+
     if (found->type != pb_wire_type(field)) return false;
     if (field->kind <= PB_FIXED64) return pb_set_number(field, ret, found->value);
+
+    /* A list only remembers where the first item starts. Each item is still validated now, so that pb_next() cannot
+     * fail. */
     if (field->is_repeated && list->count++ == 0) *list = (struct pb_list){1, NULL, from_here, field->number};
     if (field->kind == PB_MESSAGE) return pb_read_as(field->message, content, field->is_repeated ? &item : member);
     if (!field->is_repeated) *(struct word *)member = content;
@@ -66,16 +73,20 @@ static bool read_pb_any(const struct pb_type *type, struct word bytes, void *ret
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes.text, bytes.bytes), before = wire;
     struct lockstep_wire_field found;
-    uint32_t seen = 0;
+    uint32_t seen = 0; /* one bit per singular field */
     int rc;
     memcpy(ret, type->empty, type->bytes);
-    for (; (rc = lockstep_wire_next(&wire, &found)) == 1; before = wire) FOR_EACH_FIELD(field, type)
+
+    while ((rc = lockstep_wire_next(&wire, &found)) == 1) {
+        FOR_EACH_FIELD(field, type)
         {
             if (field->number != found.number) continue;
             const uint32_t bit = field->is_repeated ? 0 : 1u << (field - type->fields);
             if ((seen & bit) != 0 || !pb_read_field(field, &found, before, ret)) return false;
             seen |= bit;
         }
+        before = wire;
+    }
     return rc == 0;
 }
 
@@ -89,6 +100,7 @@ bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret)
     for (struct lockstep_wire_field found; lockstep_wire_next(&list->rest, &found) == 1;) {
         if (found.number != list->number) continue;
         if (found.type != LOCKSTEP_WIRE_BYTES) return false;
+
         const struct word content = {(const char *)found.bytes, found.count};
         list->count--;
         if (type != NULL) return pb_read_as(type, content, ret);
@@ -102,7 +114,9 @@ bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret)
 
 static size_t pb_put_word(bool counts, uint8_t *to, size_t at, uint32_t number, struct word word)
 {
+    /* Field numbers above 15 need a second tag byte. */
     if (counts) return at + (number > 15) + lockstep_wire_head_bytes(word.bytes) + word.bytes;
+
     uint8_t *content = lockstep_wire_put_head(to + at, number, word.bytes);
     if (word.bytes > 0) memcpy(content, word.text, word.bytes);
     return (size_t)(content - to) + word.bytes;
@@ -113,6 +127,7 @@ static size_t pb_put_nested(bool counts, uint8_t *to, size_t at, const struct pb
     const struct pb_type *type = field->message;
     const size_t count = type->count(type, message);
     if (count == 0 && !field->is_repeated) return at;
+
     if (counts) return pb_put_word(true, to, at, field->number, (struct word){NULL, count});
     return (size_t)(type->put(type, lockstep_wire_put_head(to + at, field->number, count), message) - to);
 }
@@ -123,6 +138,8 @@ static size_t pb_put_list(bool counts, uint8_t *to, size_t at, const struct pb_f
         at = field->kind == PB_MESSAGE
                  ? pb_put_nested(counts, to, at, field, (const char *)list.items + i * field->message->bytes)
                  : pb_put_word(counts, to, at, field->number, ((const struct word *)list.items)[i]);
+
+    /* A decoded list has no array, so copy the encoded items. */
     for (struct word item; list.items == NULL && pb_next_as(NULL, &list, &item);)
         at = pb_put_word(counts, to, at, field->number, item);
     return at;
@@ -131,13 +148,14 @@ static size_t pb_put_list(bool counts, uint8_t *to, size_t at, const struct pb_f
 static size_t pb_put_number(bool counts, uint8_t *to, size_t at, const struct pb_field *field, uint64_t value)
 {
     const bool is_fixed = field->kind == PB_FIXED64;
-    if (value == 0) return at;
+    if (value == 0) return at; /* proto3 omits default values */
     if (counts)
         return at + (field->number > 15) +
                (is_fixed ? lockstep_wire_fixed64_bytes(value) : lockstep_wire_uint_bytes(value));
-    return (size_t)((is_fixed ? lockstep_wire_put_fixed64(to + at, field->number, value)
-                              : lockstep_wire_put_uint(to + at, field->number, value)) -
-                    to);
+
+    const uint8_t *end = is_fixed ? lockstep_wire_put_fixed64(to + at, field->number, value)
+                                  : lockstep_wire_put_uint(to + at, field->number, value);
+    return (size_t)(end - to);
 }
 
 static size_t pb_put_fields(bool counts, uint8_t *to, const struct pb_type *type, const void *message)
@@ -182,10 +200,16 @@ char *pb_write_as(const struct pb_type *type, void *to, const void *message)
 bool pb_append_as(const struct pb_type *type, struct buffer *to, const void *message)
 {
     const size_t bytes = pb_bytes_as(type, message);
-    uint8_t *place = bytes > 0 ? buffer_claim(to, bytes) : NULL;
-    if (place != NULL) buffer_commit(to, (size_t)(type->put(type, place, message) - place));
-    to->incomplete |= place == NULL && bytes > 0;
-    return place != NULL || bytes == 0;
+    if (bytes == 0) return true;
+
+    uint8_t *place = buffer_claim(to, bytes);
+    if (place == NULL) {
+        to->incomplete = true;
+        return false;
+    }
+
+    buffer_commit(to, (size_t)(type->put(type, place, message) - place));
+    return true;
 }
 
 /* --- the tables --- */

@@ -2,7 +2,7 @@
 /* pb.h - the messages of entities.proto, jobs.proto and shards.proto, and those of lockstep.proto that the C client needs, as plain
  * structs: AskRequest is struct pb_ask_request. Pure functions; any thread.
  *
- * A machine's runtime uses these messages, too. So unlike protobuf-c, this needs no library, and copies and allocates nothing: a
+ * State machine runtimes use these messages too. So unlike protobuf-c, this needs no library, and copies and allocates nothing: a
  * struct that was read points into its bytes. generate.py writes the structs and their tables.
  *
  *     struct pb_take_response response;
@@ -49,7 +49,7 @@ struct pb_type {
     const char *name;
     uint32_t bytes, field_count;
     const struct pb_field *fields;
-    const void *empty; /* the struct that no bytes give; its texts are "" */
+    const void *empty; /* the result of decoding zero bytes; strings are "" */
     bool (*read)(const struct pb_type *type, struct word bytes, void *ret);
     size_t (*count)(const struct pb_type *type, const void *message);
     uint8_t *(*put)(const struct pb_type *type, uint8_t *to, const void *message);
@@ -68,12 +68,13 @@ struct pb_list {
 
 #include "proto/api/pb_messages.h"
 
-/* Fill the struct. Unknown fields are skipped. false = the bytes are no such message, a number is too large for its field, or a field
- * comes twice that is no list; so no two readers can disagree about a request. */
+/* Decode a message, skipping unknown fields. Returns false if the bytes are malformed, a number overflows its field,
+ * or a singular field occurs twice. This strictness ensures that no two decoders disagree about a request. */
 bool pb_read_as(const struct pb_type *type, struct word bytes, void *ret);
 #define pb_read(bytes, ret) pb_read_as(PB_TYPE_OF(ret), bytes, ret)
 
-/* Take the next item of a list that was read. false = there is none. type  NULL = the item is a string, and *ret a struct word */
+/* Decode the next item of a list. Returns false at the end. If `type` is NULL, the item is a string, and *ret a
+ * struct word. */
 bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret);
 #define pb_next(list, ret) pb_next_as(PB_TYPE_OF(ret), list, ret)
 

@@ -53,6 +53,7 @@ enum {
 
 /* ---- the end of a call ---- */
 
+/* Mark the call as ended for the owner. */
 static void client_call_let_go(struct grpc_client_call *call)
 {
     lk_assert(!call->ended);
@@ -156,11 +157,15 @@ static int client_on_header(nghttp2_session *session, const nghttp2_frame *frame
     (void)flags;
     struct grpc_text name = {(const char *)name_bytes, name_count};
     struct grpc_text value = {(const char *)value_bytes, value_count};
+
     struct grpc_client *client = user;
     struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
     if (call == NULL || call->ended) return 0;
+
+    /* HTTP/2 counts 32 bytes of overhead per header. Headers beyond the limit are ignored. */
     call->stream.header_bytes += name_count + value_count + 32;
     if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0;
+
     if (grpc_text_equals(name, "grpc-status"))
         call->status = small_number(value, GRPC_UNKNOWN);
     else if (grpc_text_equals(name, ":status"))
@@ -182,8 +187,10 @@ static int client_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
         return 0;
     }
     if (frame->hd.type == NGHTTP2_SETTINGS) client->greeted = true;
+
     if (frame->hd.type != NGHTTP2_HEADERS && frame->hd.type != NGHTTP2_DATA) return 0;
     if ((frame->hd.flags & NGHTTP2_FLAG_END_STREAM) == 0) return 0;
+
     struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
     if (call == NULL || call->ended) return 0;
     end_by_server(call);
@@ -208,10 +215,14 @@ static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
 {
     (void)flags;
     struct grpc_client *client = user;
+
+    /* Return the connection's credit immediately. Only the stream's credit waits for the owner. */
     int rc = nghttp2_session_consume_connection(session, n);
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
+
     struct grpc_client_call *call = grpc_session_find(&client->session, stream);
     if (call == NULL) return 0;
+
     size_t prefixes_bytes = 0;
     while (!call->ended) {
         const uint8_t *message;
@@ -224,6 +235,8 @@ static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
         client->ops.call_message(client->owner, call, message, message_bytes);
     }
     if (call->ended) return 0;
+
+    /* The owner consumes only message bodies, so return the credit for the prefixes here. */
     if (prefixes_bytes > 0) rc = nghttp2_session_consume_stream(session, stream, prefixes_bytes);
     if (rc == 0) rc = grpc_stream_fit_window(&client->session, &call->stream);
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
@@ -272,6 +285,7 @@ static ssize_t read_messages(nghttp2_session *session, int32_t stream, uint8_t *
     if (call->stream.outbox.bytes == 0 && call->half_closed) {
         *flags |= NGHTTP2_DATA_FLAG_EOF;
     } else if (used == 0) {
+        /* Nothing to send for now. grpc_stream_resume() restarts the stream. */
         call->stream.deferred = true;
         return NGHTTP2_ERR_DEFERRED;
     }
@@ -283,9 +297,12 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
 {
     lk_assert(pair_count <= GRPC_PAIRS_MAX);
     if (client->session.failed || client->draining) return LOCKSTEP_ECLOSED;
+
+    /* Count streams, not calls: a cancelled call occupies a stream until the reset is sent. */
     if (client->stream_count >=
         nghttp2_session_get_remote_settings(client->session.http2, NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS))
         return LOCKSTEP_EFULL;
+
     struct grpc_client_call *call = pool_take(&client->session.protocol, sizeof *call);
     if (call == NULL) return LOCKSTEP_EFULL;
     *call = (struct grpc_client_call){
@@ -306,6 +323,7 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
         nv[count++] = grpc_nv_copied(grpc_text("grpc-timeout"), value);
     }
     for (size_t i = 0; i < pair_count; i++) nv[count++] = grpc_nv_copied(pairs[i].name, pairs[i].value);
+
     nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_messages};
     call->stream.id = nghttp2_submit_request(client->session.http2, NULL, nv, count, &provider, call);
     if (call->stream.id < 0) {
@@ -314,6 +332,7 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
         pool_give(&client->session.protocol, call);
         return rc;
     }
+
     LIST_INSERT_HEAD(&client->calls, call, link);
     client->stream_count++;
     client->call_count++;
@@ -330,6 +349,8 @@ int grpc_client_claim(struct grpc_client_call *call, size_t bytes_max, uint8_t *
 {
     lk_assert(!call->ended);
     lk_assert(!call->half_closed);
+
+    /* An empty queue accepts a message of any size. */
     size_t waiting = call->stream.outbox.bytes;
     if (waiting == 0 || waiting + bytes_max + GRPC_PREFIX_BYTES <= call->client->limits.call_send_bytes_max)
         return grpc_outbox_claim(&call->stream.outbox, &call->client->session.messages, bytes_max, ret);
@@ -391,6 +412,7 @@ int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits,
     lk_assert(limits->message_bytes_max < INT32_MAX / 4);
     lk_assert(limits->call_window_bytes <= INT32_MAX);
     if (strlen(authority) >= sizeof((struct grpc_client *)0)->authority) return LOCKSTEP_EINVAL;
+
     struct grpc_client *client = malloc(sizeof *client);
     if (client == NULL) return LOCKSTEP_ENOMEM;
     *client = (struct grpc_client){.limits = *limits,
@@ -399,6 +421,7 @@ int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits,
                                    .session.protocol = {.pool = pool, .bytes_max = pool->bytes_max},
                                    .session.messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
     memcpy(client->authority, authority, strlen(authority) + 1);
+
     const nghttp2_settings_entry settings[] = {
         {NGHTTP2_SETTINGS_ENABLE_PUSH, 0},
         {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, (uint32_t)limits->call_window_bytes},
@@ -410,6 +433,7 @@ int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits,
         grpc_client_close(client);
         return LOCKSTEP_ENOMEM;
     }
+
     *ret = client;
     return 0;
 }
@@ -418,10 +442,14 @@ void grpc_client_close(struct grpc_client *client)
 {
     if (client == NULL) return;
     client->draining = true; /* a callback that starts a call gets an error */
+
+    /* A call is safe to retry if its headers were never sent. */
     for (struct grpc_client_call *call = LIST_FIRST(&client->calls); call != NULL; call = LIST_NEXT(call, link))
         if (!call->ended) end_locally(call, GRPC_UNAVAILABLE, "the connection was lost", !call->sent);
+
     nghttp2_session_del(client->session.http2);
     while (!LIST_EMPTY(&client->calls)) client_call_free(LIST_FIRST(&client->calls));
+
     lk_assert(client->call_count == 0);
     lk_assert(client->session.protocol.bytes == 0);
     lk_assert(client->session.messages.bytes == 0);
@@ -433,6 +461,7 @@ int grpc_client_receive(struct grpc_client *client, const uint8_t *bytes, size_t
     if (client->session.failed) return LOCKSTEP_EPROTO;
     ssize_t rc = nghttp2_session_mem_recv(client->session.http2, bytes, n);
     if (rc >= 0 && !client->session.failed) return 0;
+
     client->session.failed = true;
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }

@@ -1,14 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* client.h - the client side of an HTTP/2 connection that carries gRPC. A codec: it turns bytes into calls and
- * back, and uses no socket, clock or thread. The owner reads and writes the socket and watches deadlines.
- * Thread: the owner's. Owns: the calls and their memory from the pool.
- * 1  Callbacks run only inside grpc_client_receive(), grpc_client_send() and grpc_client_close(). A callback may use
- *    every other grpc_client_* function.
- * 2  Every started call ends exactly once: with call_end, or when the owner calls grpc_client_cancel(). After that
- *    the pointer is invalid and no callback follows.
- * 3  The owner gives the flow-control credit for a response back with grpc_client_consumed(). A slow owner therefore
- *    slows the server down instead of filling memory here.
- * 4  Each call has a limit for queued requests. At the limit the answer is LOCKSTEP_EFULL. */
+/* client.h - the client side of a gRPC connection over HTTP/2. This is a codec without sockets, clocks or threads:
+ * the owner does the I/O and enforces deadlines. Thread: the owner's. Owns: the calls and their pool memory.
+ *
+ * Callbacks run only inside grpc_client_receive(), grpc_client_send() and grpc_client_close(), and may use every
+ * other grpc_client_* function. Each call ends exactly once, either with call_end or through grpc_client_cancel().
+ * After that, the pointer is invalid and no callback follows.
+ *
+ * The owner returns flow-control credit with grpc_client_consumed(), so a slow owner slows the server down instead
+ * of filling memory. Queued requests are limited per call; at the limit, sending returns LOCKSTEP_EFULL. */
 #ifndef LOCKSTEP_PROTO_GRPC_CLIENT_H
 #define LOCKSTEP_PROTO_GRPC_CLIENT_H
 

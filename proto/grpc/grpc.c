@@ -21,6 +21,7 @@ size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity)
 {
     static const char hex[] = "0123456789ABCDEF";
     size_t used = 0;
+
     for (size_t i = 0; i < text.bytes; i++) {
         uint8_t byte = (uint8_t)text.at[i];
         if (byte >= 0x20 && byte <= 0x7e && byte != '%') {
@@ -63,11 +64,13 @@ static const struct {
 int grpc_timeout_parse(struct grpc_text text, uint64_t *ret_ns)
 {
     if (text.bytes < 2 || text.bytes > 9) return LOCKSTEP_EINVAL;
+
     uint64_t value = 0;
     for (size_t i = 0; i + 1 < text.bytes; i++) {
         if (text.at[i] < '0' || text.at[i] > '9') return LOCKSTEP_EINVAL;
         value = value * 10 + (uint64_t)(text.at[i] - '0');
     }
+
     for (size_t i = 0; i < sizeof timeout_units / sizeof timeout_units[0]; i++) {
         if (timeout_units[i].unit != text.at[text.bytes - 1]) continue;
         uint64_t ns;
@@ -81,18 +84,22 @@ size_t grpc_timeout_format(uint64_t ns, char *to)
 {
     size_t unit = sizeof timeout_units / sizeof timeout_units[0] - 1;
     uint64_t value = ns;
+
     /* Use the smallest unit in which the value has at most 8 digits. Round up, so that a deadline never passes too
      * early. */
     while (value > 99999999) {
         unit--;
         value = ns / timeout_units[unit].ns + (ns % timeout_units[unit].ns != 0);
     }
+
+    /* The digits are produced in reverse order. */
     char digits[8];
     size_t count = 0;
     do {
         digits[count++] = (char)('0' + value % 10);
         value /= 10;
     } while (value != 0);
+
     for (size_t i = 0; i < count; i++) to[i] = digits[count - 1 - i];
     to[count] = timeout_units[unit].unit;
     return count + 1;

@@ -38,7 +38,7 @@ enum {
     GRPC_PAIRS_BYTES_MAX = 432,          /* of all names and values of a call */
 };
 
-/* A text that is not terminated and belongs to somebody else. */
+/* A borrowed string without a terminator. */
 struct grpc_text {
     const char *at;
     size_t bytes;
@@ -86,6 +86,7 @@ size_t grpc_timeout_format(uint64_t ns, char *to);
 
 /* The status for a response without grpc-status, from its HTTP status (table in the PROTOCOL-HTTP2 document). */
 enum grpc_status grpc_status_of_http(int http_status);
+
 /* The HTTP status for a call's status (comments of google/rpc/code.proto). */
 int grpc_status_to_http(enum grpc_status status);
 

@@ -21,6 +21,7 @@ static int prefix_take(struct grpc_inbox *inbox, size_t message_bytes_max, const
     *at += count;
     *n -= count;
     if (inbox->prefix_bytes < GRPC_PREFIX_BYTES) return 0;
+
     inbox->length = grpc_prefix_length(inbox->prefix);
     if (inbox->prefix[0] != 0) return LOCKSTEP_EINVAL;
     return inbox->length > message_bytes_max ? LOCKSTEP_ETOOBIG : 0;
@@ -33,12 +34,14 @@ static int body_hold(struct grpc_inbox *inbox, struct pool_budget *budget, const
     size_t count = MIN(inbox->length - inbox->held, *n);
     size_t needed = inbox->held + count;
     if (needed > inbox->capacity) {
+        /* Grow with the data, so that a peer cannot reserve memory just by announcing a large message. */
         size_t capacity = MIN(MAX(2 * needed, ASSEMBLY_BYTES_MIN), inbox->length);
         uint8_t *bytes = pool_resize(budget, inbox->bytes, capacity);
         if (bytes == NULL) return LOCKSTEP_ENOMEM;
         inbox->bytes = bytes;
         inbox->capacity = capacity;
     }
+
     memcpy(inbox->bytes + inbox->held, *at, count);
     inbox->held += count;
     *at += count;
@@ -50,13 +53,16 @@ int grpc_inbox_next(struct grpc_inbox *inbox, struct pool_budget *budget, size_t
                     size_t *n, const uint8_t **message, size_t *message_bytes)
 {
     if (inbox->delivered) grpc_inbox_close(inbox, budget);
+
     if (inbox->prefix_bytes < GRPC_PREFIX_BYTES) {
         if (*n == 0) return 0;
         int rc = prefix_take(inbox, message_bytes_max, at, n);
         if (rc != 0) return rc;
         if (inbox->prefix_bytes < GRPC_PREFIX_BYTES) return 0;
     }
-    if (inbox->held == 0 && *n >= inbox->length) { /* complete and in place: no copy */
+
+    /* Fast path: the whole message is in the input, and needs no copy. */
+    if (inbox->held == 0 && *n >= inbox->length) {
         *message = *at;
         *message_bytes = inbox->length;
         *at += inbox->length;
@@ -64,10 +70,12 @@ int grpc_inbox_next(struct grpc_inbox *inbox, struct pool_budget *budget, size_t
         inbox->prefix_bytes = 0;
         return 1;
     }
+
     if (*n == 0) return 0;
     int rc = body_hold(inbox, budget, at, n);
     if (rc != 0) return rc;
     if (inbox->held < inbox->length) return 0;
+
     *message = inbox->bytes;
     *message_bytes = inbox->length;
     inbox->prefix_bytes = 0;
@@ -108,6 +116,7 @@ static uint8_t *outbox_reserve(struct grpc_outbox *outbox, struct pool_budget *b
 {
     struct grpc_chunk *chunk = outbox->last;
     lk_assert(needed <= UINT32_MAX);
+
     if (chunk == NULL || chunk->capacity - chunk->end < needed) {
         size_t capacity = outbox->first == NULL || needed > CHUNK_CAPACITY ? needed : CHUNK_CAPACITY;
         chunk = pool_take(budget, sizeof *chunk + capacity);
@@ -132,6 +141,7 @@ int grpc_outbox_append(struct grpc_outbox *outbox, struct pool_budget *budget, c
     if (count == 0) return 0;
     uint8_t *to = outbox_reserve(outbox, budget, count);
     if (to == NULL) return LOCKSTEP_ENOMEM;
+
     memcpy(to, bytes, count);
     outbox->last->end += (uint32_t)count;
     outbox->bytes += count;
@@ -141,7 +151,11 @@ int grpc_outbox_append(struct grpc_outbox *outbox, struct pool_budget *budget, c
 void grpc_outbox_move(struct grpc_outbox *to, struct grpc_outbox *from)
 {
     if (from->first == NULL) return;
-    *(to->last != NULL ? &to->last->next : &to->first) = from->first;
+
+    if (to->last != NULL)
+        to->last->next = from->first;
+    else
+        to->first = from->first;
     to->last = from->last;
     to->bytes += from->bytes;
     *from = (struct grpc_outbox){0};
@@ -152,12 +166,14 @@ void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes)
     struct grpc_chunk *chunk = outbox->last;
     lk_assert(chunk != NULL);
     lk_assert(bytes + GRPC_PREFIX_BYTES <= chunk->capacity - chunk->end);
+
     uint8_t *prefix = chunk->bytes + chunk->end;
-    prefix[0] = 0;
+    prefix[0] = 0; /* not compressed */
     prefix[1] = (uint8_t)(bytes >> 24);
     prefix[2] = (uint8_t)(bytes >> 16);
     prefix[3] = (uint8_t)(bytes >> 8);
     prefix[4] = (uint8_t)bytes;
+
     chunk->end += (uint32_t)bytes + GRPC_PREFIX_BYTES;
     outbox->bytes += bytes + GRPC_PREFIX_BYTES;
 }
@@ -177,6 +193,7 @@ size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity
         struct grpc_chunk *chunk = outbox->first;
         size_t count = MIN(chunk->end - chunk->begin, capacity - used);
         memcpy(to + used, chunk->bytes + chunk->begin, count);
+
         chunk->begin += (uint32_t)count;
         used += count;
         outbox->bytes -= count;

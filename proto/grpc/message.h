@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.h - splits the bytes of a call into messages and joins messages to bytes, for both gRPC codecs.
- * Thread: the codec's. Owns: memory from the pool for messages that are incomplete or wait to be sent.
- * 1  A message may arrive in any number of DATA frames, and a DATA frame may hold many messages.
- * 2  A length is checked before memory is allocated. Memory grows with the bytes that have arrived, not with the
- *    announced length.
- * 3  A message that lies complete in the received bytes is not copied. */
+/* message.h - gRPC's length-prefixed message framing, for both codecs.
+ * Thread: the codec's. Owns: pool memory for incomplete and unsent messages.
+ *
+ * Message boundaries are independent of DATA frames. A length is checked before memory is allocated, and memory
+ * grows only with the bytes received. A message that is complete within the input is not copied. */
 #ifndef LOCKSTEP_PROTO_GRPC_MESSAGE_H
 #define LOCKSTEP_PROTO_GRPC_MESSAGE_H
 
@@ -39,6 +38,7 @@ int grpc_inbox_next(struct grpc_inbox *inbox, struct pool_budget *budget, size_t
 
 /* Length of the incomplete message with its prefix; 0 = there is none, or its length is not known yet. */
 size_t grpc_inbox_expected(const struct grpc_inbox *inbox);
+
 /* Whether no message is incomplete. Only then may a stream end. */
 bool grpc_inbox_idle(const struct grpc_inbox *inbox);
 void grpc_inbox_close(struct grpc_inbox *inbox, struct pool_budget *budget);
@@ -54,10 +54,13 @@ struct grpc_outbox {
 /* Get space for a message of at most bytes_max. Nothing is queued before the commit. Errors  LOCKSTEP_ENOMEM. */
 int grpc_outbox_claim(struct grpc_outbox *outbox, struct pool_budget *budget, size_t bytes_max, uint8_t **ret);
 void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes);
+
 /* Queue bytes of messages that have their prefixes already. Errors  LOCKSTEP_ENOMEM. */
 int grpc_outbox_append(struct grpc_outbox *outbox, struct pool_budget *budget, const void *bytes, size_t count);
+
 /* Queue all of `from`, which is empty afterwards. O(1). The memory still counts in the budget that it came from. */
 void grpc_outbox_move(struct grpc_outbox *to, struct grpc_outbox *from);
+
 /* Move at most `capacity` bytes to `to`. Returns the number of bytes. */
 size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity);
 void grpc_outbox_close(struct grpc_outbox *outbox);

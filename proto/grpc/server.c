@@ -29,7 +29,7 @@
 #include "proto/grpc/session.h"
 
 enum {
-    PATH_BYTES_MAX = 128,    /* the longest valid path has 70 bytes (reflection v1alpha) */
+    PATH_BYTES_MAX = 128,    /* longer paths get UNIMPLEMENTED */
     ENCODING_BYTES_MAX = 32, /* of grpc-encoding, for the error text */
     /* HPACK can encode a header of 4 KiB in a single byte. The headers of a connection may decompress to
      * HEADERS_TIMES_MAX times the received bytes, plus HEADERS_AHEAD_BYTES_MAX at any moment. Requests of 35 bytes
@@ -61,11 +61,11 @@ struct grpc_call {
     bool half_closed; /* the client sends no more messages */
     bool was_full;    /* the owner waits for call_writable */
     bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
-    bool takes_turns; /* with the other calls, frame by frame */
+    bool takes_turns; /* frames are interleaved with those of other calls */
     bool is_post, is_grpc, timeout_bad, path_long, has_key, has_bad_header;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
-    uint8_t seconds; /* how long the present message has been incomplete */
+    uint8_t seconds; /* how long the current message has been incomplete */
     uint64_t timeout_ns;
     enum grpc_status status; /* from grpc_call_finish() */
     /* From grpc_call_finish(), while replies wait. NULL = none. */
@@ -76,7 +76,7 @@ struct grpc_call {
 };
 
 /* The frame that is being received. The client's preface counts as a payload, and so does a run of frames that
- * need no look. */
+ * need no inspection. */
 struct incoming_frame {
     uint8_t header[FRAME_HEADER_BYTES];
     size_t header_bytes; /* received so far */
@@ -110,6 +110,7 @@ static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status sta
     static const char *const digits[] = {"0", "1",  "2",  "3",  "4",  "5",  "6",  "7", "8",
                                          "9", "10", "11", "12", "13", "14", "15", "16"};
     lk_assert((size_t)status < sizeof digits / sizeof digits[0]);
+
     nv[count++] = grpc_nv_static("grpc-status", digits[status]);
     for (size_t i = 0; pairs != NULL && i < pairs->count; i++)
         nv[count++] = grpc_nv_copied(pairs->pair[i].name, pairs->pair[i].value);
@@ -122,6 +123,7 @@ static void submit_only_trailers(struct grpc_call *call, enum grpc_status status
     nv[0] = grpc_nv_static(":status", "200");
     nv[1] = grpc_nv_static("content-type", CONTENT_TYPE);
     size_t count = nv_add_trailers(nv, 2, status, pairs);
+
     call->answer = ANSWER_ENDED;
     grpc_session_submitted(&call->conn->session,
                            nghttp2_submit_response(call->conn->session.http2, call->stream.id, nv, count, NULL));
@@ -150,10 +152,13 @@ static void end_answer(struct grpc_call *call, enum grpc_status status, const st
     struct grpc_conn *conn = call->conn;
     lk_assert(!call->finished);
     call->finished = true;
+
     if (call->answer == ANSWER_NONE) {
         submit_only_trailers(call, status, pairs);
         return;
     }
+
+    /* Replies are still queued. Keep the trailers until read_replies() has sent the last one. */
     lk_assert(call->answer != ANSWER_ENDED);
     call->status = status;
     if (pairs->count > 0) {
@@ -166,6 +171,7 @@ static void end_answer(struct grpc_call *call, enum grpc_status status, const st
         for (size_t i = 0; i < pairs->count; i++)
             grpc_pairs_add(call->trailers, pairs->pair[i].name, pairs->pair[i].value);
     }
+
     grpc_stream_resume(&call->conn->session, &call->stream);
 }
 
@@ -198,6 +204,7 @@ static void end_by_codec(struct grpc_call *call, enum grpc_status status, const 
     grpc_pairs_init(&pairs);
     server_call_cancel(call);
     grpc_inbox_close(&call->stream.inbox, &call->conn->session.messages);
+
     grpc_pairs_add_message(&pairs, grpc_text(message));
     if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, grpc_text("grpc-accept-encoding"), grpc_text("identity"));
     struct grpc_pair untouched = call->conn->limits.untouched;
@@ -211,12 +218,16 @@ static int server_on_begin_headers(nghttp2_session *session, const nghttp2_frame
 {
     struct grpc_conn *conn = user;
     if (frame->headers.cat != NGHTTP2_HCAT_REQUEST) return 0; /* trailers of a request have no meaning in gRPC */
+
     struct grpc_call *call = pool_take(&conn->session.protocol, sizeof *call);
     if (call == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
+
+    /* The text buffers at the end have explicit lengths, and need not be cleared. */
     memset(call, 0, offsetof(struct grpc_call, path));
     call->conn = conn;
     call->stream.id = frame->hd.stream_id;
     call->stream.window = conn->limits.call_window_bytes;
+
     LIST_INSERT_HEAD(&conn->calls, call, link);
     conn->session.recent = &call->stream;
     return nghttp2_session_set_stream_user_data(session, call->stream.id, call);
@@ -239,6 +250,8 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
     struct grpc_conn *conn = user;
     struct grpc_text name = {(const char *)name_bytes, name_count};
     struct grpc_text value = {(const char *)value_bytes, value_count};
+
+    /* Stop HPACK bombs; see HEADERS_TIMES_MAX. HTTP/2 counts 32 bytes of overhead per header. */
     size_t bytes = name_count + value_count + 32;
     if (bytes > conn->headers_bytes_left) {
         conn->session.failed = true;
@@ -246,13 +259,15 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
     conn->headers_bytes_left -= bytes;
+
     if (frame->headers.cat != NGHTTP2_HCAT_REQUEST) return 0;
     struct grpc_call *call = grpc_session_find(&conn->session, frame->hd.stream_id);
     if (call == NULL) return 0;
     call->stream.header_bytes += bytes;
-    if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0; /* refused when all headers have arrived */
+    if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0; /* rejected when all headers have arrived */
     if (!nghttp2_check_header_name(name_bytes, name_count) || !nghttp2_check_header_value(value_bytes, value_count))
         call->has_bad_header = true;
+
     switch (name_count) { /* by length first, so that each name costs a single comparison */
     case 5:
         if (!grpc_text_equals(name, ":path")) return 0;
@@ -279,6 +294,8 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
         return 0;
     case 15:
         if (!grpc_text_equals(name, "idempotency-key")) break;
+
+        /* A repeated or overlong key is passed on as empty, which the owner rejects. */
         call->key_bytes = call->has_key || value_count > sizeof call->key ? 0 : (uint8_t)value_count;
         call->has_key = true;
         memcpy(call->key, value.at, call->key_bytes);
@@ -288,6 +305,7 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
     return grpc_stream_keep_header(&conn->session, &call->stream, name, value);
 }
 
+/* All headers have arrived: open the call for the owner, or reject it. */
 static void request_complete(struct grpc_call *call)
 {
     struct grpc_conn *conn = call->conn;
@@ -311,13 +329,14 @@ static void request_complete(struct grpc_call *call)
             request.pairs = call->stream.metadata->pair;
             request.pair_count = call->stream.metadata->count;
         }
+
         call->opened = true;
         conn->call_count++;
         conn->ops.call_open(conn->owner, call, &request);
     }
 }
 
-static void half_close(struct grpc_call *call)
+static void server_call_half_close(struct grpc_call *call)
 {
     call->half_closed = true;
     if (call->finished) return;
@@ -334,12 +353,13 @@ static int server_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
     if (frame->hd.type != NGHTTP2_HEADERS && frame->hd.type != NGHTTP2_DATA) return 0;
     struct grpc_call *call = grpc_session_find(&conn->session, frame->hd.stream_id);
     if (call == NULL) return 0;
+
     if (frame->hd.type == NGHTTP2_HEADERS && frame->headers.cat == NGHTTP2_HCAT_REQUEST) {
         /* Set before the owner can answer. An answer to a complete request needs no RST_STREAM. */
         call->half_closed = (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0;
         request_complete(call);
     }
-    if (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) half_close(call);
+    if (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) server_call_half_close(call);
     return 0;
 }
 
@@ -364,10 +384,14 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
 {
     (void)flags;
     struct grpc_conn *conn = user;
+
+    /* Return the connection's credit immediately, so that incomplete messages cannot deadlock each other. */
     int rc = nghttp2_session_consume_connection(session, n);
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
+
     struct grpc_call *call = grpc_session_find(&conn->session, stream);
     if (call == NULL) return 0;
+
     while (!call->finished) {
         const uint8_t *message;
         size_t message_bytes;
@@ -375,11 +399,13 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
                              &message, &message_bytes);
         if (rc < 0) request_refused(call, rc);
         if (rc <= 0) break;
+
         call->seconds = 0;
         call->delivered = true;
         conn->ops.call_message(conn->owner, call, message, message_bytes);
     }
     if (call->finished) return 0;
+
     if (!grpc_inbox_idle(&call->stream.inbox)) conn->begun = true;
     rc = grpc_stream_fit_window(&conn->session, &call->stream);
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
@@ -391,6 +417,7 @@ static int server_on_frame_sent(nghttp2_session *session, const nghttp2_frame *f
     if (frame->hd.type != NGHTTP2_HEADERS || (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) == 0) return 0;
     struct grpc_call *call = grpc_session_find(&conn->session, frame->hd.stream_id);
     if (call == NULL || call->half_closed) return 0;
+
     /* The answer is complete, but the client still sends: tell it to stop (RFC 9113, 8.1). */
     return nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame->hd.stream_id, NGHTTP2_NO_ERROR);
 }
@@ -400,6 +427,7 @@ static void server_call_free(struct grpc_call *call)
     struct grpc_conn *conn = call->conn;
     lk_assert(conn->queued_bytes >= call->stream.outbox.bytes);
     conn->queued_bytes -= call->stream.outbox.bytes;
+
     if (call->answer == ANSWER_READY) TAILQ_REMOVE(&conn->ready, call, ready_link);
     LIST_REMOVE(call, link);
     pool_give(&conn->session.protocol, call->trailers);
@@ -430,11 +458,14 @@ static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *t
     size_t used = grpc_outbox_read(&call->stream.outbox, to, capacity);
     conn->queued_bytes -= used;
     if (call->stream.outbox.bytes > 0) return (ssize_t)used;
+
+    /* The queue is empty. If the call is finished, the trailers end the stream. */
     if (call->finished) {
         *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
         int rc = submit_trailers(call);
         return nghttp2_is_fatal(rc) ? NGHTTP2_ERR_CALLBACK_FAILURE : (ssize_t)used;
     }
+
     if (used > 0) return (ssize_t)used;
     call->stream.deferred = true;
     return NGHTTP2_ERR_DEFERRED;
@@ -445,14 +476,15 @@ static void submit_headers(struct grpc_call *call)
     struct grpc_conn *conn = call->conn;
     nghttp2_nv nv[] = {grpc_nv_static(":status", "200"), grpc_nv_static("content-type", CONTENT_TYPE)};
     nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
+
     TAILQ_REMOVE(&conn->ready, call, ready_link);
     call->answer = ANSWER_MESSAGES;
     grpc_session_submitted(&conn->session,
                            nghttp2_submit_response(conn->session.http2, call->stream.id, nv, 2, &provider));
 }
 
-/* The waiting bytes that count against a further reply of this call. Replies in the owner's memory may be far larger than the
- * connection's limit, so they hold back only the calls that make more of such replies. */
+/* The queued bytes that count against this call's next reply. Replies passed to grpc_call_send() may far exceed the
+ * connection's limit, so they hold back only the calls that produce such replies. */
 static size_t server_waiting_bytes(const struct grpc_call *call)
 {
     const struct grpc_conn *conn = call->conn;
@@ -463,6 +495,8 @@ static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
 {
     const struct grpc_conn *conn = call->conn;
     size_t all = bytes + GRPC_PREFIX_BYTES;
+
+    /* An empty queue accepts a reply of any size, both per call and per connection. */
     if (call->stream.outbox.bytes > 0 && call->stream.outbox.bytes + all > conn->limits.call_send_bytes_max)
         return false;
     if (conn->queued_bytes + all <= conn->limits.conn_send_bytes_max) return true;
@@ -474,6 +508,7 @@ static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
 {
     lk_assert(call->opened);
     if (server_reply_fits(call, bytes)) return true;
+
     call->was_full = true;
     call->conn->call_full = true;
     return false;
@@ -497,7 +532,7 @@ int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
     return grpc_outbox_claim(&call->stream.outbox, &call->conn->session.messages, bytes_max, ret);
 }
 
-/* By default, nghttp2 sends all that one stream has before it goes on to the next stream (RFC 9218, 4.2). */
+/* By default, nghttp2 sends all that one stream has before it moves to the next stream (RFC 9218, 4.2). */
 static void server_call_take_turns(struct grpc_call *call)
 {
     static const nghttp2_extpri incremental = {.urgency = NGHTTP2_EXTPRI_DEFAULT_URGENCY, .inc = 1};
@@ -514,6 +549,7 @@ static void server_call_queued(struct grpc_call *call, size_t bytes)
     lk_assert(call->opened);
     conn->queued_bytes += bytes;
     if (call->stream.outbox.bytes > DATA_FRAME_BYTES_MAX && !call->takes_turns) server_call_take_turns(call);
+
     if (call->answer == ANSWER_NONE) {
         call->answer = ANSWER_READY;
         TAILQ_INSERT_TAIL(&conn->ready, call, ready_link);
@@ -551,6 +587,7 @@ void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct gr
     struct grpc_pairs all;
     lk_assert(pair_count <= GRPC_PAIRS_MAX);
     server_call_let_go(call);
+
     grpc_pairs_init(&all);
     if (message.bytes > 0) grpc_pairs_add_message(&all, message);
     for (size_t i = 0; i < pair_count; i++) grpc_pairs_add(&all, pairs[i].name, pairs[i].value);
@@ -586,10 +623,12 @@ static void server_configure(void *codec, nghttp2_session_callbacks *callbacks, 
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, server_on_data);
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, server_on_frame_sent);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, server_on_close);
+
     /* HTTP's rules are stricter than other gRPC servers, and clients break them: Go's client for etcd 3.5.0 sends its list of
      * endpoints as :authority. So server_on_header() checks what a call depends on, and nothing reads the authority. */
     nghttp2_option_set_no_http_messaging(option, 1);
     nghttp2_option_set_max_continuations(option, 8);
+
     /* A client resets all its calls at once if their deadlines pass together, so this rate is allowed. A hostile
      * client resets without end. */
     nghttp2_option_set_stream_reset_rate_limit(option, 4 * (uint64_t)conn->limits.calls_max, conn->limits.calls_max);
@@ -600,6 +639,7 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
 {
     lk_assert(limits->message_bytes_max < INT32_MAX / 4);
     lk_assert(limits->call_window_bytes <= INT32_MAX);
+
     struct grpc_conn *conn = malloc(sizeof *conn);
     if (conn == NULL) return LOCKSTEP_ENOMEM;
     *conn = (struct grpc_conn){
@@ -611,6 +651,7 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
         .session.protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
         .session.messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
     TAILQ_INIT(&conn->ready);
+
     const nghttp2_settings_entry settings[] = {
         {NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, limits->calls_max},
         {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, (uint32_t)limits->call_window_bytes},
@@ -623,6 +664,7 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
         grpc_conn_close(conn);
         return LOCKSTEP_ENOMEM;
     }
+
     *ret = conn;
     return 0;
 }
@@ -633,6 +675,7 @@ void grpc_conn_close(struct grpc_conn *conn)
     server_calls_cancel(conn);
     nghttp2_session_del(conn->session.http2);
     while (!LIST_EMPTY(&conn->calls)) server_call_free(LIST_FIRST(&conn->calls));
+
     lk_assert(conn->call_count == 0);
     lk_assert(conn->queued_bytes == 0);
     lk_assert(conn->session.protocol.bytes == 0);
@@ -646,13 +689,14 @@ static size_t frame_payload_bytes(const uint8_t *header)
 }
 
 /* gRPC's C core (Python, C++, Ruby) may reset a call whose headers it never sent, if the call is cancelled or its
- * deadline passes at once (grpc/grpc#19655). RFC 9113, 6.4 makes that an error of the connection, so nghttp2 would end
+ * deadline passes immediately (grpc/grpc#19655). RFC 9113, 6.4 makes that an error of the connection, so nghttp2 would end
  * all other calls of the client, with unknown outcomes. nghttp2 has no option for this, so the frame is left out. */
 static void incoming_frame_begin(struct grpc_conn *conn)
 {
     struct incoming_frame *frame = &conn->incoming;
     const uint8_t *h = frame->header;
     int32_t stream = (h[5] & 0x7f) << 24 | h[6] << 16 | h[7] << 8 | h[8];
+
     frame->header_bytes = 0;
     frame->payload_bytes_left = frame_payload_bytes(h);
     frame->ignored = h[3] == NGHTTP2_RST_STREAM && frame->payload_bytes_left == RESET_PAYLOAD_BYTES &&
@@ -674,6 +718,7 @@ static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes
     struct incoming_frame *frame = &conn->incoming;
     ssize_t rc = 0;
     for (size_t count; n > 0 && rc >= 0; bytes += count, n -= count) {
+        /* Pass runs of ordinary frames to nghttp2 in one call, as if they were a single payload. */
         if (frame->payload_bytes_left == 0 && frame->header_bytes == 0)
             *frame = (struct incoming_frame){.payload_bytes_left = incoming_frames_span(bytes, n)};
         if (frame->payload_bytes_left > 0) {
@@ -682,6 +727,8 @@ static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes
             if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session.http2, bytes, count);
             continue;
         }
+
+        /* A reset, or a header that is split across reads: collect the header before deciding. */
         count = MIN(n, FRAME_HEADER_BYTES - frame->header_bytes);
         memcpy(frame->header + frame->header_bytes, bytes, count);
         frame->header_bytes += count;
@@ -695,10 +742,14 @@ static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes
 int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 {
     if (conn->session.failed) return LOCKSTEP_EPROTO;
+
+    /* Received bytes earn credit for decompressed headers, of which only a limited amount carries over. */
     if (conn->headers_bytes_left > HEADERS_AHEAD_BYTES_MAX) conn->headers_bytes_left = HEADERS_AHEAD_BYTES_MAX;
     conn->headers_bytes_left += HEADERS_TIMES_MAX * n;
+
     ssize_t rc = incoming_frames_pass(conn, bytes, n);
     if (rc >= 0 && !conn->session.failed) return 0;
+
     conn->session.failed = true;
     server_calls_cancel(conn);
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
@@ -708,15 +759,20 @@ int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 static void server_tell_writable(struct grpc_conn *conn)
 {
     if (!conn->call_full) return;
+
     bool left = false;
     for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link)) {
         if (!call->was_full || !call->opened) continue;
+
+        /* Wait until the queues are half empty, so that the owner is not woken for every frame. */
         const bool conn_has_space = server_waiting_bytes(call) <= conn->limits.conn_send_bytes_max / 2;
-        if (conn_has_space ? call->stream.outbox.bytes > conn->limits.call_send_bytes_max / 2
-                           : !call->is_paced || !server_has_few_replies(call)) {
+        const bool call_has_space = call->stream.outbox.bytes <= conn->limits.call_send_bytes_max / 2;
+        const bool is_writable = conn_has_space ? call_has_space : call->is_paced && server_has_few_replies(call);
+        if (!is_writable) {
             left = true;
             continue;
         }
+
         call->was_full = false;
         conn->ops.call_writable(conn->owner, call);
         left |= call->was_full;
@@ -733,6 +789,7 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
         if (!TAILQ_EMPTY(&conn->ready)) submit_headers(TAILQ_FIRST(&conn->ready));
         used += grpc_session_send(&conn->session, to + used, capacity - used);
     } while (!TAILQ_EMPTY(&conn->ready));
+
     if (conn->session.failed) server_calls_cancel(conn);
     if (used > 0) server_tell_writable(conn);
     return used;
@@ -742,16 +799,20 @@ void grpc_conn_second(struct grpc_conn *conn)
 {
     if (!conn->begun) return;
     conn->begun = false;
+
     /* No call is freed in this loop. */
     for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link)) {
         if (call->finished || grpc_inbox_idle(&call->stream.inbox)) continue;
         conn->begun = true;
+
         /* While the window is full, the client cannot send more. The time then counts against the owner, not the
          * client. */
         if (nghttp2_session_get_stream_effective_recv_data_length(conn->session.http2, call->stream.id) >=
             nghttp2_session_get_stream_effective_local_window_size(conn->session.http2, call->stream.id))
             continue;
-        if (++call->seconds > GRPC_MESSAGE_SECONDS_MAX)
+
+        call->seconds++;
+        if (call->seconds > GRPC_MESSAGE_SECONDS_MAX)
             end_by_codec(call, GRPC_DEADLINE_EXCEEDED,
                          "the message was incomplete for too long; send it without pauses");
     }

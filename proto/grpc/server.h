@@ -15,7 +15,7 @@
  *    GRPC_CALL_BYTES; exceeding this limit ends the connection, which no correct client reaches.
  * 5  An error of the client ends its call with a status if possible, and the connection otherwise. A connection that has
  *    failed has no open call after grpc_conn_receive() or grpc_conn_send().
- * 6  The calls of a connection take turns at sending, so a large reply holds up no other call. */
+ * 6  The calls of a connection send round-robin, so a large reply holds up no other call. */
 #ifndef LOCKSTEP_PROTO_GRPC_SERVER_H
 #define LOCKSTEP_PROTO_GRPC_SERVER_H
 
@@ -50,7 +50,7 @@ struct grpc_request {
 };
 
 struct grpc_conn_ops {
-    /* A call with valid headers. The owner may finish the call at once, for example with UNIMPLEMENTED. */
+    /* A call with valid headers. The owner may finish the call immediately, for example with UNIMPLEMENTED. */
     void (*call_open)(void *owner, struct grpc_call *call, const struct grpc_request *request);
     /* A complete message has arrived. The bytes are valid during the callback. Call grpc_call_consumed(call, n)
      * later. */
@@ -68,11 +68,13 @@ struct grpc_conn_ops {
  * Errors  LOCKSTEP_ENOMEM. Allocates the struct from the heap, and everything else from the pool. */
 int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, const struct grpc_conn_ops *ops,
                    void *owner, struct grpc_conn **ret);
+
 /* Cancel all open calls through call_cancel, and free all memory. Accepts NULL. */
 void grpc_conn_close(struct grpc_conn *conn);
 
 /* Process bytes from the socket. Errors  LOCKSTEP_EPROTO or LOCKSTEP_ENOMEM: send the remaining bytes, then close. */
 int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n);
+
 /* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send
  * now. */
 size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity);
@@ -84,18 +86,22 @@ void grpc_conn_second(struct grpc_conn *conn);
 /* Call `visit` for each open call. `visit` may finish the call. */
 void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context);
 
-/* Ask the client to use another connection, by a GOAWAY that refuses no call (RFC 9113, 6.8). */
+/* Ask the client to use another connection, by a GOAWAY that rejects no calls (RFC 9113, 6.8). */
 void grpc_conn_announce_end(struct grpc_conn *conn);
+
 /* Accept no new calls (GOAWAY) and let the open calls finish. */
 void grpc_conn_drain(struct grpc_conn *conn);
+
 /* Whether the socket can be closed, because no more bytes will be sent or received. */
 bool grpc_conn_finished(const struct grpc_conn *conn);
 
 /* Number of calls that are open for the owner. */
 uint32_t grpc_conn_call_count(const struct grpc_conn *conn);
+
 /* Bytes that wait because the client does not read, and bytes that the connection has taken from the pool. */
 size_t grpc_conn_queued_bytes(const struct grpc_conn *conn);
 size_t grpc_conn_held_bytes(const struct grpc_conn *conn);
+
 /* Whether the codec holds a reply that is not sent yet, or a request that is not complete yet. */
 bool grpc_conn_awaits_client(const struct grpc_conn *conn);
 
@@ -105,13 +111,16 @@ void *grpc_call_user(const struct grpc_call *call);
 
 /* Queue a reply. Errors  LOCKSTEP_EFULL: wait for call_writable, or finish; LOCKSTEP_ENOMEM: finish. */
 int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n);
+
 /* Queue a reply without a copy: claim space for bytes_max, fill it, and commit the number of bytes used. Do not use
  * the call between claim and commit. A claim without a commit has no effect. Errors as grpc_call_reply(). */
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret);
 void grpc_call_commit(struct grpc_call *call, size_t bytes);
+
 /* Take over replies that lie in the owner's memory, whatever their size. Without replies, only the headers are sent. */
 void grpc_call_send(struct grpc_call *call, struct grpc_outbox *replies);
-/* Whether so many replies wait that the owner should make no more. If so, call_writable follows. */
+
+/* Whether the owner should stop producing replies. If so, call_writable follows later. */
 bool grpc_call_is_full(struct grpc_call *call);
 
 /* End the call after the waiting replies were sent. The pointer is invalid for the owner afterwards.

@@ -43,10 +43,13 @@ int grpc_session_open(struct grpc_session *session, bool is_server, void *codec,
                           session_memory_resize};
     nghttp2_session_callbacks *callbacks = NULL;
     nghttp2_option *option = NULL;
+
     int rc = nghttp2_session_callbacks_new(&callbacks);
     if (rc == 0) rc = nghttp2_option_new(&option);
     if (rc == 0) {
         configure(codec, callbacks, option);
+
+        /* The codecs return flow-control credit explicitly, which is how back-pressure reaches the peer. */
         nghttp2_option_set_no_auto_window_update(option, 1);
         nghttp2_option_set_no_closed_streams(option, 1);
         rc = is_server ? nghttp2_session_server_new3(&session->http2, callbacks, codec, option, &memory)
@@ -54,6 +57,7 @@ int grpc_session_open(struct grpc_session *session, bool is_server, void *codec,
     }
     nghttp2_option_del(option);
     nghttp2_session_callbacks_del(callbacks);
+
     if (rc == 0) rc = nghttp2_submit_settings(session->http2, NGHTTP2_FLAG_NONE, settings, setting_count);
     if (rc != 0) return rc;
     return nghttp2_session_set_local_window_size(session->http2, NGHTTP2_FLAG_NONE, 0, CONNECTION_WINDOW_BYTES);
@@ -69,6 +73,7 @@ size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capac
             if (made <= 0) break;
             session->rest_bytes = (size_t)made;
         }
+
         size_t count = MIN(session->rest_bytes, capacity - used);
         memcpy(to + used, session->rest, count);
         session->rest += count;
@@ -82,6 +87,7 @@ int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *st
                             struct grpc_text value)
 {
     if (!word_take(&(struct word){name.at, name.bytes}, "lockstep-")) return 0;
+
     if (stream->metadata == NULL) {
         stream->metadata = pool_take(&session->protocol, sizeof *stream->metadata);
         if (stream->metadata == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
@@ -95,6 +101,7 @@ int grpc_stream_fit_window(struct grpc_session *session, struct grpc_stream *str
 {
     size_t needed = 2 * grpc_inbox_expected(&stream->inbox);
     if (needed <= stream->window) return 0;
+
     stream->window = needed;
     return nghttp2_session_set_local_window_size(session->http2, NGHTTP2_FLAG_NONE, stream->id, (int32_t)needed);
 }
@@ -126,6 +133,7 @@ void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc
     if (pairs->count == sizeof pairs->pair / sizeof pairs->pair[0]) return;
     size_t capacity = sizeof pairs->text - pairs->bytes;
     if (name.bytes > capacity || value.bytes > capacity - name.bytes) return;
+
     struct grpc_pair *pair = &pairs->pair[pairs->count++];
     pair->name = (struct grpc_text){pairs_append_text(pairs, name), name.bytes};
     pair->value = (struct grpc_text){pairs_append_text(pairs, value), value.bytes};

@@ -38,6 +38,7 @@ struct grpc_session {
 int grpc_session_open(struct grpc_session *session, bool is_server, void *codec,
                       void (*configure)(void *codec, nghttp2_session_callbacks *callbacks, nghttp2_option *option),
                       const nghttp2_settings_entry *settings, size_t setting_count);
+
 /* Write at most `capacity` bytes to `to` and return their number. */
 size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capacity);
 
@@ -67,9 +68,11 @@ static inline void grpc_stream_resume(struct grpc_session *session, struct grpc_
 /* Keep a header for the owner if its name has the prefix "lockstep-". Nonzero: an error for nghttp2. */
 int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct grpc_text name,
                             struct grpc_text value);
+
 /* Widen the stream's window if the incoming message needs it. nghttp2 gives credit back only when
  * half of a window is used, so a message must fit into half a window. Nonzero: nghttp2 has no memory. */
 int grpc_stream_fit_window(struct grpc_session *session, struct grpc_stream *stream);
+
 /* Free the stream's messages and metadata, and the call. */
 void grpc_stream_free(struct grpc_session *session, struct grpc_stream *stream);
 
@@ -88,6 +91,7 @@ void grpc_pairs_add_message(struct grpc_pairs *pairs, struct grpc_text message);
 
 /* A header with static text. nghttp2 keeps the pointers. */
 nghttp2_nv grpc_nv_static(const char *name, const char *value);
+
 /* A header with text that may change later. nghttp2 copies the text. */
 nghttp2_nv grpc_nv_copied(struct grpc_text name, struct grpc_text value);
 

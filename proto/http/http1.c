@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http1.c - see http1.h. llhttp gets a copy of the whole head at once, and then the body as it comes.
- * llhttp 8.1 takes some bare CRs and LFs, and folded lines (CVE-2023-30589, CVE-2024-27982). So this file checks the ends of all
- * lines itself, and the result does not depend on the version. */
+/* http1.c - see http1.h. llhttp receives a copy of the complete head, and then the body as it arrives.
+ * llhttp 8.1 accepts some bare CRs and LFs, and folded lines (CVE-2023-30589, CVE-2024-27982). This file therefore
+ * checks all line endings, so that the result does not depend on the library's version. */
 #include "proto/http/http1.h"
 
 #include <stdio.h>
@@ -43,7 +43,7 @@ enum header {
 /* The known headers. Each may come once, and not after the body. */
 static const struct {
     const char *name;
-    const char *values[2]; /* that are served; none: any value */
+    const char *values[2]; /* the accepted values; none = any value */
     int status;            /* for another value */
     const char *why;
 } http1_headers[HEADERS] = {
@@ -69,7 +69,7 @@ struct http1_message {
     int status; /* as http1_read() returns it */
     struct http1_request request;
     struct word target, value, values[HEADERS];
-    char name[24]; /* of the present header; no known name fills this */
+    char name[24]; /* of the current header; longer than any known name */
     size_t name_bytes;
     bool has_head;
 
@@ -82,7 +82,7 @@ struct http1_message {
     char head[];
 };
 
-/* Keeps the first refusal. Returns an error for llhttp. */
+/* Reject the request, unless an earlier error is recorded. Returns an error for llhttp. */
 static int http1_refuse(struct http1_message *message, int status, const char *why)
 {
     if (message->status > 200) return -1;
@@ -98,11 +98,15 @@ static bool http1_word_equals(struct word word, const char *expected)
            strncasecmp(word.text, expected, word.bytes) == 0;
 }
 
+/* Check the line endings up to `end`, and limit the bytes between two chunks of data. */
 static int http1_check_lines(struct http1_message *message, const char *end)
 {
     for (; message->unchecked < end; message->previous = *message->unchecked++) {
         const char c = *message->unchecked;
-        if ((c == '\n') != (message->previous == '\r') || (message->previous == '\n' && (c == ' ' || c == '\t')))
+        const bool is_bare_cr_or_lf = (c == '\n') != (message->previous == '\r');
+        const bool is_folded = message->previous == '\n' && (c == ' ' || c == '\t');
+
+        if (is_bare_cr_or_lf || is_folded)
             return http1_refuse(message, 400, "a line is folded, or does not end with CR LF");
         if (++message->line_bytes > HTTP1_HEAD_BYTES_MAX)
             return http1_refuse(message, 431, "the extensions of a chunk, and the trailers, may have 8 KiB");
@@ -144,6 +148,7 @@ static int http1_on_header(llhttp_t *parser)
     const struct word name = {message->name, message->name_bytes};
     if (name.bytes == 0) return http1_refuse(message, 400, "a header has no name");
     message->name_bytes = 0;
+
     for (unsigned i = 0; i < HEADERS; i++) {
         if (!http1_word_equals(name, http1_headers[i].name)) continue;
         if (message->has_head || message->values[i].text != NULL)
@@ -157,20 +162,26 @@ static int http1_on_header(llhttp_t *parser)
 /* RFC 3986: a name or an address, and a port. */
 static bool http1_host_is_valid(struct word host)
 {
-    for (const char *c = host.text; c < host.text + host.bytes; c++)
-        if (!(*c >= '0' && *c <= '9') && !((*c | 0x20) >= 'a' && (*c | 0x20) <= 'z') &&
-            strchr("-._~%!$&'()*+,;=:[]", *c) == NULL)
-            return false;
+    for (const char *c = host.text; c < host.text + host.bytes; c++) {
+        const bool is_digit = *c >= '0' && *c <= '9';
+        const bool is_letter = (*c | 0x20) >= 'a' && (*c | 0x20) <= 'z';
+        if (!is_digit && !is_letter && strchr("-._~%!$&'()*+,;=:[]", *c) == NULL) return false;
+    }
     return true;
 }
 
-/* Section 3.2: the origin form, or the absolute form, whose host counts instead of the header. */
+/* Parse the target in origin form, or in absolute form, which overrides the Host header (RFC 9112, section 3.2). */
 static int http1_read_target(struct http1_message *message)
 {
-    struct word query = message->target, path = word_split(&query, '?'), host = message->values[HEADER_HOST];
+    struct word query = message->target;
+    struct word path = word_split(&query, '?');
+
+    /* Only HTTP/1.0 may omit the Host header. */
+    struct word host = message->values[HEADER_HOST];
     if (host.text == NULL && !message->request.takes_chunks) host = word_of("");
     if (host.text == NULL || !http1_host_is_valid(host))
         return http1_refuse(message, 400, "the header Host is missing or malformed");
+
     bool is_valid = memchr(message->target.text, '#', message->target.bytes) == NULL;
     if (path.text[0] != '/') {
         const struct word scheme = word_split(&path, ':');
@@ -181,6 +192,7 @@ static int http1_read_target(struct http1_message *message)
         is_valid &= host.bytes > 0 && http1_host_is_valid(host);
     }
     if (!is_valid) return http1_refuse(message, 400, "write the target as /PATH?QUERY, and a # in it as %23");
+
     message->request.path = path.text;
     message->request.path_bytes = path.bytes;
     message->request.query = query.text;
@@ -190,7 +202,7 @@ static int http1_read_target(struct http1_message *message)
     return 0;
 }
 
-/* llhttp also takes further spaces, and other protocols. */
+/* Reject extra spaces and other protocols, which llhttp would accept. */
 static int http1_check_request_line(struct http1_message *message)
 {
     const llhttp_t *parser = &message->parser;
@@ -206,11 +218,12 @@ static int http1_check_request_line(struct http1_message *message)
 
 static int http1_check_headers(struct http1_message *message)
 {
-    /* Sections 6.1 and 6.3: the length of such a body is not certain. */
+    /* An ambiguous body length would allow request smuggling (RFC 9112, sections 6.1 and 6.3). */
     if (message->values[HEADER_TRANSFER_ENCODING].text != NULL &&
         ((message->parser.flags & F_CHUNKED) == 0 || !message->request.takes_chunks ||
          message->values[HEADER_CONTENT_LENGTH].text != NULL))
         return http1_refuse(message, 400, "send the body with Content-Length, or in the chunks of HTTP/1.1");
+
     for (unsigned i = 0; i < HEADERS; i++) {
         const char *const *served = http1_headers[i].values;
         const struct word value = message->values[i];
@@ -226,15 +239,22 @@ static struct grpc_text http1_value(const struct http1_message *message, enum he
     return (struct grpc_text){message->values[header].text, message->values[header].bytes};
 }
 
+static enum http1_method http1_method_of(const llhttp_t *parser)
+{
+    switch (parser->method) {
+    case HTTP_GET: return HTTP1_GET;
+    case HTTP_HEAD: return HTTP1_HEAD;
+    case HTTP_POST: return HTTP1_POST;
+    default: return HTTP1_OTHER;
+    }
+}
+
 static int http1_on_head(llhttp_t *parser)
 {
     struct http1_message *message = parser->data;
     message->has_head = true;
     message->request = (struct http1_request){
-        .method = parser->method == HTTP_GET    ? HTTP1_GET
-                  : parser->method == HTTP_HEAD ? HTTP1_HEAD
-                  : parser->method == HTTP_POST ? HTTP1_POST
-                                                : HTTP1_OTHER,
+        .method = http1_method_of(parser),
         .body = (const uint8_t *)"",
         .idempotency_key = http1_value(message, HEADER_KEY),
         .grpc_timeout = http1_value(message, HEADER_TIMEOUT),
@@ -245,8 +265,11 @@ static int http1_on_head(llhttp_t *parser)
         .key_is_brief = http1_word_equals(message->values[HEADER_KEY_MINUTES], "1"),
         .takes_chunks = parser->http_minor > 0,
         .keep_alive = (parser->flags & F_CONNECTION_CLOSE) == 0 && llhttp_should_keep_alive(parser) != 0};
+
     if (http1_check_request_line(message) != 0 || http1_read_target(message) != 0 || http1_check_headers(message) != 0)
         return -1;
+
+    /* Reject an oversized body before inviting the client to send it. */
     if (parser->content_length > message->body_bytes_max) return http1_refuse(message, 413, "the body is too long");
     if ((parser->flags & F_CHUNKED) == 0) message->body_bytes_max = parser->content_length;
     if (message->request.takes_chunks && message->values[HEADER_EXPECT].bytes > 0) message->status = 100;
@@ -265,6 +288,7 @@ static int http1_on_data(llhttp_t *parser, const char *at, size_t bytes)
     if (message->previous != 0 && message->previous != '\n')
         return http1_refuse(message, 400, "the size of a chunk does not end with CR LF");
     if (bytes > message->body_bytes_max - before) return http1_refuse(message, 413, "the body is too long");
+
     if (before + bytes > message->body_capacity) {
         const size_t capacity = MIN(2 * (before + bytes), message->body_bytes_max);
         uint8_t *body = pool_resize(message->reader->budget, message->body, capacity);
@@ -274,6 +298,8 @@ static int http1_on_data(llhttp_t *parser, const char *at, size_t bytes)
     }
     memcpy(message->body + before, at, bytes);
     message->request.body_bytes += bytes;
+
+    /* Body data may contain any bytes, so the line check resumes after it. */
     message->unchecked = at + bytes;
     message->previous = 0;
     message->line_bytes = 0;
@@ -284,7 +310,7 @@ static int http1_on_end(llhttp_t *parser)
 {
     struct http1_message *message = parser->data;
     message->status = 200;
-    return HPE_PAUSED;
+    return HPE_PAUSED; /* keeps llhttp from parsing a pipelined request */
 }
 
 /* --- the reader --- */
@@ -303,6 +329,7 @@ static size_t http1_feed(struct http1_message *message, const char *bytes, size_
     message->unchecked = bytes;
     const llhttp_errno_t error = llhttp_execute(&message->parser, bytes, n);
     if (error == HPE_PAUSED) n = (size_t)(llhttp_get_error_pos(&message->parser) - bytes);
+
     if (message->parser.method == HTTP_PRI) /* the preface of HTTP/2 */
         (void)http1_refuse(message, 505, "use HTTP/1.1");
     else if (error == HPE_OK || error == HPE_PAUSED)
@@ -314,30 +341,41 @@ static size_t http1_feed(struct http1_message *message, const char *bytes, size_
     return n;
 }
 
-/* Make the reader's message once the head is complete. Returns 0, or the status of a refusal. */
+/* Create the reader's message once the head is complete. Returns 0, or an error status. */
 static int http1_read_head(struct http1_reader *reader, const char *bytes, size_t n, size_t *used)
 {
     struct word rest = {bytes, MIN(n, HTTP1_HEAD_BYTES_MAX)};
     while (word_take(&rest, "\r\n")) continue; /* section 2.2: some clients send an empty line after a body */
-    /* Refuse bytes that cannot be HTTP at once, before they fill the buffer. */
-    reader->why = "this is no request of HTTP/1.1, whose lines end with CR LF";
+
+    /* Reject input that cannot be HTTP immediately, instead of waiting for the buffer to fill. */
+    reader->why = "this is not an HTTP/1.1 request with lines that end in CR LF";
     if (rest.bytes > 0 && (rest.text[0] < 'A' || rest.text[0] > 'Z') && !word_is(rest, "\r")) return 400;
     const char *end = memmem(rest.text, rest.bytes, "\r\n\r\n", 4);
     if (end == NULL && memmem(rest.text, rest.bytes, "\n\n", 2) != NULL) return 400;
+
     reader->why = "the first line and the headers may have 8 KiB together";
-    if (end == NULL) return n < HTTP1_HEAD_BYTES_MAX ? 0 : memchr(rest.text, '\n', rest.bytes) == NULL ? 414 : 431;
+    if (end == NULL) {
+        if (n < HTTP1_HEAD_BYTES_MAX) return 0;
+        const bool has_request_line = memchr(rest.text, '\n', rest.bytes) != NULL;
+        return has_request_line ? 431 : 414;
+    }
+
+    /* Parse a copy, because the request points into the head and outlives the caller's buffer. */
     const size_t head_bytes = (size_t)(end + 4 - rest.text);
-    struct http1_message *message = reader->message = pool_take(reader->budget, sizeof *message + head_bytes + 1);
+    struct http1_message *message = pool_take(reader->budget, sizeof *message + head_bytes + 1);
+    reader->message = message;
     reader->why = "there is no memory for the request now; try again";
     if (message == NULL) return 503;
     *message = (struct http1_message){.reader = reader, .body_bytes_max = reader->body_bytes_max};
     memcpy(message->head, rest.text, head_bytes);
     message->head[head_bytes] = 0;
+
     llhttp_init(&message->parser, HTTP_REQUEST, &http1_settings);
     message->parser.data = message;
     message->parser.lenient_flags = LENIENT_VERSION; /* RFC 9110, section 2.5: HTTP/1.2 counts as HTTP/1.1 */
     if (http1_feed(message, message->head, head_bytes) < head_bytes || !message->has_head)
         (void)http1_refuse(message, 400, "the head is malformed");
+
     message->line_bytes = 0;
     message->previous = 0;
     *used = (size_t)(end + 4 - bytes);
@@ -348,13 +386,15 @@ int http1_read(struct http1_reader *reader, const uint8_t *bytes, size_t n, stru
 {
     *used = 0;
     *ret = (struct http1_request){0};
+
     int status = reader->message == NULL && n > 0 ? http1_read_head(reader, (const char *)bytes, n, used) : 0;
     struct http1_message *message = reader->message;
     if (message == NULL) return status;
+
     if (message->status < 200 && *used < n) *used += http1_feed(message, (const char *)bytes + *used, n - *used);
     *ret = message->request;
     status = message->status;
-    if (status == 100) message->status = 0;
+    if (status == 100) message->status = 0; /* 100 Continue is reported only once */
     return status;
 }
 
@@ -372,8 +412,10 @@ bool http1_host_is_public(const struct http1_request *request)
     const struct word name = word_split(&rest, ':'); /* of an IPv6 address, this leaves a part without a dot */
     const char *dot = memrchr(name.text, '.', name.bytes);
     if (dot == NULL) return false;
+
     const struct word last = word_between(dot + 1, name.text + name.bytes);
-    bool is_address = last.bytes > 0 && last.text[0] >= '0' && last.text[0] <= '9'; /* no top-level domain begins so */
+    bool is_address =
+        last.bytes > 0 && last.text[0] >= '0' && last.text[0] <= '9'; /* no top-level domain starts with a digit */
     return !is_address && !http1_word_equals(last, "localhost") && !http1_word_equals(last, "internal");
 }
 
@@ -418,6 +460,7 @@ size_t http1_response_head(char *to, int status, const char *content_type, const
     if (gmtime_r(&now, &utc) != NULL) (void)strftime(date, sizeof date, "%a, %d %b %Y %H:%M:%S GMT", &utc);
     if (body_bytes == HTTP1_CHUNKED) strcpy(length, "Transfer-Encoding: chunked\r\n");
     if (body_bytes < HTTP1_UNTIL_CLOSE) snprintf(length, sizeof length, "Content-Length: %zu\r\n", body_bytes);
+
     /* Without X-Accel-Buffering, nginx holds a stream back until its buffer is full. A client of HTTP/1.0 needs "keep-alive". */
     int used = snprintf(to, HTTP1_RESPONSE_HEAD_BYTES_MAX,
                         "HTTP/1.1 %d %s\r\nDate: %s\r\n%sContent-Type: %s\r\n%s%sConnection: %s\r\n\r\n", status,

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* http1.h - reads requests of HTTP/1.1 with llhttp, and writes the heads of responses. No I/O. Thread: that of the pool.
- * Requests that two parsers could understand differently (request smuggling) are refused, and the connection is
+ * Requests that two parsers could understand differently (request smuggling) are rejected, and the connection is
  * closed: a bare CR or LF, a folded line, white space before the colon, two Content-Length or Host lines, both
- * Content-Length and Transfer-Encoding. A known header is served or refused; unknown headers are ignored.
+ * Content-Length and Transfer-Encoding. A known header is honoured or rejected; unknown headers are ignored.
  * Source: RFC 9112, especially section 11.2. */
 #ifndef LOCKSTEP_PROTO_HTTP_HTTP1_H
 #define LOCKSTEP_PROTO_HTTP_HTTP1_H
@@ -26,7 +26,7 @@ enum { HTTP1_HEAD_BYTES_MAX = 8192, HTTP1_RESPONSE_HEAD_BYTES_MAX = 1024 };
 enum sniff { SNIFF_MORE, SNIFF_HTTP1, SNIFF_HTTP2 };
 
 /* Detect the protocol from the first bytes of a connection. SNIFF_MORE: the bytes could still become the 24-byte
- * preface of HTTP/2. All other bytes count as HTTP/1.1, whose parser refuses them with a text. */
+ * preface of HTTP/2. All other bytes count as HTTP/1.1, so that garbage gets a readable error. */
 enum sniff proto_sniff(const uint8_t *bytes, size_t n);
 
 enum http1_method { HTTP1_GET, HTTP1_HEAD, HTTP1_POST, HTTP1_OTHER };
@@ -56,17 +56,18 @@ struct http1_reader {
     struct pool_budget *budget; /* for a copy of the request */
     size_t body_bytes_max;
     struct http1_message *message; /* NULL: no head has been read */
-    const char *why;               /* a static sentence about the refusal */
+    const char *why;               /* static message for an error status */
 };
 
-/* Go on with the present request. Takes time linear in n, and no bytes of the next request.
+/* Continue parsing the current request. Takes time linear in n, and no bytes of the next request.
  * ret   the request as far as it is known
  * used  the caller passes the other bytes again. Only a head that is incomplete is left.
  * Returns 0: call again with more bytes. 100: the same, and the client waits for HTTP1_CONTINUE before it sends the body; this
  * comes once. 200: the request is complete, and further calls return the same. Any other value is the HTTP status of a
- * refusal: send it and close the connection, because the beginning of the next request is not known. */
+ * rejection: send it and close the connection, because the beginning of the next request is not known. */
 int http1_read(struct http1_reader *reader, const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used);
-/* Free the present request, if there is one. */
+
+/* Free the current request, if there is one. */
 void http1_reader_reset(struct http1_reader *reader);
 
 /* Whether the request's host is a name that somebody could own in the public DNS. Addresses, names without a dot, and

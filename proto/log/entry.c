@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entry.c - see entry.h.
- * Pure functions: no state, no allocation, any thread. Everything that is read here may come from a peer or a disk:
- * it is copied out, checked, and the copy is used.
- * Why the body's checksum is in the header, and the header has its own: a header can be judged before the body is
- * there, and header_crc alone names the entry with all its bytes. */
+/* entry.c - see entry.h. Pure functions; any thread.
+ * All input may come from a peer or a disk, so headers are copied before they are checked and used. The header has
+ * its own checksum, so that it can be validated before the body arrives. That checksum covers the body's checksum,
+ * and therefore identifies the whole entry. */
 #include "proto/log/entry.h"
 
 #include <string.h>
@@ -32,7 +31,9 @@ static uint32_t header_crc(const struct entry_header *header)
 size_t command_write(uint8_t *at, const struct command_header *header, const void *payload, const char *client)
 {
     lk_assert(header->bytes <= ENTRY_BYTES_MAX);
-    size_t used = header->bytes + header->client_bytes, bytes = command_bytes(used);
+    const size_t used = header->bytes + header->client_bytes;
+    const size_t bytes = command_bytes(used);
+
     memcpy(at, header, sizeof *header);
     if (header->bytes != 0) memcpy(at + sizeof *header, payload, header->bytes);
     if (header->client_bytes != 0) memcpy(at + sizeof *header + header->bytes, client, header->client_bytes);
@@ -45,6 +46,7 @@ bool command_client_is_valid(const void *client, size_t client_bytes)
     const uint8_t *name = client;
     if (client_bytes == 0) return true;
     if (client_bytes > COMMAND_CLIENT_BYTES_MAX) return false;
+
     for (size_t i = 0; i < client_bytes - 1; i++)
         if (name[i] <= ' ' || name[i] > '~') return false;
     return name[client_bytes - 1] == 0;
@@ -55,6 +57,7 @@ void entry_seal(uint8_t *entry, struct entry_header *header)
     lk_assert(header->bytes >= ENTRY_HEADER_BYTES);
     lk_assert(header->bytes <= ENTRY_BYTES_MAX);
     lk_assert(header->bytes % 8 == 0);
+
     header->magic = ENTRY_MAGIC;
     header->version = FORMAT_WRITTEN(ENTRY, FORMAT_LEVEL_MIN);
     header->body_crc = crc32c(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
@@ -65,10 +68,12 @@ void entry_seal(uint8_t *entry, struct entry_header *header)
 int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *ret)
 {
     if (capacity < ENTRY_HEADER_BYTES) return LOCKSTEP_EINVAL;
+
     struct entry_header header;
     memcpy(&header, at, sizeof header);
     if (header.magic != ENTRY_MAGIC) return LOCKSTEP_ECORRUPT;
     if (header.header_crc != header_crc(&header)) return LOCKSTEP_ECORRUPT;
+
     /* The version is checked after the checksum, so that a flipped bit counts as corruption and not as a newer
      * format. */
     if (header.version > ENTRY_VERSION) {
@@ -76,8 +81,10 @@ int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *r
         return LOCKSTEP_EVERSION;
     }
     if (header.version < FORMAT_LEVEL_FIRST) return LOCKSTEP_ECORRUPT;
+
     if (header.bytes < ENTRY_HEADER_BYTES || header.bytes > ENTRY_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (header.bytes % 8 != 0) return LOCKSTEP_ECORRUPT;
+
     *ret = header;
     return 0;
 }
@@ -89,14 +96,18 @@ static int commands_check(const uint8_t *at, size_t capacity, uint32_t count)
         if (capacity < COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
         struct command_header command;
         memcpy(&command, at, sizeof command);
+
         if (command.bytes > capacity - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
         size_t used = command.bytes + command.client_bytes; /* cannot overflow: command.bytes was checked above */
         size_t bytes = command_bytes(used);
         if (bytes > capacity) return LOCKSTEP_ECORRUPT;
         if (!command_client_is_valid(at + COMMAND_HEADER_BYTES + command.bytes, command.client_bytes))
             return LOCKSTEP_ECORRUPT;
+
+        /* The padding must be zero, so that each command has exactly one encoding. */
         for (size_t i = COMMAND_HEADER_BYTES + used; i < bytes; i++)
             if (at[i] != 0) return LOCKSTEP_ECORRUPT;
+
         at += bytes;
         capacity -= bytes;
     }
@@ -109,6 +120,7 @@ int entry_body_check(const uint8_t *entry, const struct entry_header *header)
     const uint8_t *body = entry + ENTRY_HEADER_BYTES;
     size_t body_bytes = header->bytes - ENTRY_HEADER_BYTES;
     if (crc32c(body, body_bytes) != header->body_crc) return LOCKSTEP_ECORRUPT;
+
     switch (header->type) {
     case ENTRY_COMMANDS: return commands_check(body, body_bytes, header->count);
     case ENTRY_SNAPSHOT:
@@ -151,6 +163,7 @@ struct call_view call_view_of(const uint8_t *payload, size_t payload_bytes)
 {
     const uint8_t *zero = payload_bytes > 0 ? memchr(payload, 0, payload_bytes) : NULL;
     if (zero == NULL) return (struct call_view){"", 0, (const uint8_t *)"", 0};
+
     size_t path_bytes = (size_t)(zero - payload);
     return (struct call_view){(const char *)payload, path_bytes, zero + 1, payload_bytes - path_bytes - 1};
 }

@@ -15,7 +15,7 @@
 #include "proto/log/entry.h"
 
 enum {
-    /* File system of memfds with normal pages. A memfd with huge pages is refused, because access to a hole may be a
+    /* File system of memfds with normal pages. A memfd with huge pages is rejected, because access to a hole may be a
      * SIGBUS. */
     FILESYSTEM_TMPFS = 0x01021994,
     LOOKS_MAX = 8, /* attempts while the epoch is odd or changes */
@@ -51,6 +51,7 @@ static int geometry_check(const struct ring_segment *segment, uint64_t file_byte
 {
     if (segment->magic != RING_SEGMENT_MAGIC) return LOCKSTEP_EINVAL;
     if (!FORMAT_IS_READ(RING_SEGMENT, segment->version)) return LOCKSTEP_EVERSION;
+
     uint64_t bytes = segment->bytes;
     if (bytes < RING_BYTES_MIN || bytes > RING_BYTES_MAX || (bytes & (bytes - 1)) != 0) return LOCKSTEP_EINVAL;
     if (segment->slot_count != ring_segment_slots(bytes)) return LOCKSTEP_EINVAL;
@@ -62,10 +63,12 @@ int ring_reader_open(int fd, struct ring_reader **ret)
 {
     int64_t file_bytes = sealed_bytes(fd, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_FUTURE_WRITE);
     if (file_bytes < 0) return LOCKSTEP_EINVAL;
+
     struct ring_segment segment; /* a copy, so that the checked values are the used values */
     if (pread(fd, &segment, sizeof segment, 0) != (ssize_t)sizeof segment) return LOCKSTEP_EINVAL;
     int rc = geometry_check(&segment, (uint64_t)file_bytes);
     if (rc != 0) return rc;
+
     struct ring_reader *reader = calloc(1, sizeof *reader);
     if (reader == NULL) return LOCKSTEP_ENOMEM;
     reader->mapping = ring_segment_map(fd, segment.bytes_at, segment.bytes, false);
@@ -73,6 +76,7 @@ int ring_reader_open(int fd, struct ring_reader **ret)
         free(reader);
         return LOCKSTEP_ENOMEM;
     }
+
     reader->mapping_bytes = ring_segment_map_bytes(segment.bytes_at, segment.bytes);
     reader->segment = (const struct ring_segment *)(const void *)reader->mapping;
     reader->slots = (const struct ring_map_slot *)(const void *)(reader->mapping + RING_SEGMENT_PAGE_BYTES);
@@ -84,6 +88,7 @@ int ring_reader_open(int fd, struct ring_reader **ret)
                                               .member_id = segment.member_id,
                                               .boot = segment.boot,
                                               .bytes = segment.bytes};
+
     *ret = reader;
     return 0;
 }
@@ -112,10 +117,12 @@ int ring_reader_look(const struct ring_reader *reader, struct ring_view *ret)
 {
     const struct ring_segment *segment = reader->segment;
     for (int tries = 0; tries < LOOKS_MAX; tries++) {
+        /* The epoch works like a seqlock: odd while the writer changes term or role, or truncates (S2, S3). */
         struct ring_view view = {.epoch = ring_word_load(&segment->epoch)};
         if (view.epoch % 2 == 1) continue;
         view.term = ring_word_load(&segment->term);
         view.leads = ring_word_load(&segment->leads) != 0;
+
         /* Loaded in the reverse order of the writer's stores, so that a later value is never older than an earlier
          * value. */
         view.beat = ring_word_load(&segment->beat);
@@ -124,6 +131,7 @@ int ring_reader_look(const struct ring_reader *reader, struct ring_view *ret)
         view.last_index = ring_word_load(&segment->last_index);
         view.head = ring_word_load(&segment->head);
         view.tail = ring_word_load(&segment->tail);
+
         if (ring_word_load(&segment->epoch) != view.epoch) continue;
         if (!view_is_sane(&view)) return LOCKSTEP_ECORRUPT;
         *ret = view;
@@ -153,16 +161,20 @@ static int ring_reader_locate(const struct ring_reader *reader, const struct rin
                               struct ring_slot *ret)
 {
     if (!ring_map_read(&reader->slots[index % reader->slot_count], index, ret)) return LOCKSTEP_ELAPPED;
+
     bool is_size = ret->bytes >= ENTRY_HEADER_BYTES && ret->bytes <= ENTRY_BYTES_MAX && ret->bytes % 8 == 0 &&
                    ret->bytes <= reader->bytes;
     bool is_place = ret->pos % 8 == 0 && ret->pos <= view->tail && ret->bytes <= view->tail - ret->pos;
     return is_size && is_place ? 0 : LOCKSTEP_ECORRUPT;
 }
 
-/* S1, S3: finish a read. Returns rc if the epoch is still view's and the bytes from `pos` on were not overwritten. */
+/* Validate a completed read. Returns rc if the epoch is unchanged (S3) and the bytes from `pos` on were not
+ * overwritten (S1). */
 static int ring_reader_recheck(const struct ring_reader *reader, const struct ring_view *view, ring_pos pos, int rc)
 {
     ring_pos head = ring_word_load(&reader->segment->head);
+
+    /* Check the epoch before rc: a read that overlaps a truncation can look like corruption. */
     if (ring_word_load(&reader->segment->epoch) != view->epoch) return LOCKSTEP_EUNAVAILABLE;
     if (rc != 0) return rc;
     return head <= pos ? 0 : LOCKSTEP_ELAPPED;
@@ -172,6 +184,7 @@ int ring_reader_find(const struct ring_reader *reader, const struct ring_view *v
                      struct ring_slot *ret)
 {
     if (index > view->last_index) return LOCKSTEP_ENOTFOUND;
+
     struct ring_slot slot = {.index = 0};
     int rc = ring_reader_locate(reader, view, index, &slot);
     rc = ring_reader_recheck(reader, view, slot.pos, rc);
@@ -189,8 +202,11 @@ int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *v
         ret->bytes = slot.bytes;
         return LOCKSTEP_ETOOBIG;
     }
+
     if (last > view->last_index) last = view->last_index;
     if (capacity > reader->bytes) capacity = (size_t)reader->bytes;
+
+    /* Extend the range while entries are adjacent, so that one copy suffices. */
     struct ring_entries entries = {
         .last = first, .last_term = slot.term, .bytes = slot.bytes, .end = slot.pos + slot.bytes};
     const ring_pos start = slot.pos;
@@ -201,6 +217,8 @@ int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *v
         entries.bytes += slot.bytes;
         entries.end += slot.bytes;
     }
+
+    /* The double mapping makes the range contiguous. The copy is valid only if the recheck succeeds. */
     ring_copy(to, reader->bytes_at + start % reader->bytes, entries.bytes);
     rc = ring_reader_recheck(reader, view, start, 0);
     if (rc == 0) *ret = entries;
@@ -213,12 +231,16 @@ int ring_reader_page_make(int *ret_fd, const struct ring_reader_page **ret)
 {
     int fd = ring_segment_make("lockstep-page", RING_SEGMENT_PAGE_BYTES);
     if (fd < 0) return LOCKSTEP_ENOMEM;
+
+    /* The seals keep the reader from shrinking the page, which would kill the node with SIGBUS. */
     if (fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) != 0) goto fail;
     void *at = mmap(NULL, RING_SEGMENT_PAGE_BYTES, PROT_READ, MAP_SHARED, fd, 0);
     if (at == MAP_FAILED) goto fail;
+
     *ret_fd = fd;
     *ret = at;
     return 0;
+
 fail:
     close(fd);
     return LOCKSTEP_ENOMEM;

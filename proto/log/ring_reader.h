@@ -26,7 +26,7 @@ struct ring_identity {
     uint64_t bytes;
 };
 
-/* Map the segment of fd. fd still belongs to the caller and may be closed at once. Allocates.
+/* Map the segment of fd. fd still belongs to the caller and may be closed immediately. Allocates.
  * EINVAL: fd is not a memfd with the seals SHRINK, GROW and FUTURE_WRITE, has holes, or its header contradicts its
  * size; EVERSION: a segment with another layout; ENOMEM. */
 int ring_reader_open(int fd, struct ring_reader **ret);
@@ -72,12 +72,14 @@ int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *v
 
 /* Whether the ring has changed since the view was taken. For a reader that is about to sleep. */
 bool ring_reader_moved(const struct ring_reader *reader, const struct ring_view *view);
+
 /* The sleep word of the ring's node, for ring_sleeps_look(). */
 const ring_word *ring_reader_writer_sleeps(const struct ring_reader *reader);
 
 /* Make the page in which a reader acknowledges entries. The ring's node calls this, keeps the read-only mapping and
  * sends the descriptor to the reader. The caller owns both. */
 int ring_reader_page_make(int *ret_fd, const struct ring_reader_page **ret); /* ENOMEM */
+
 /* Map the page, in the reader's process. EINVAL: fd is not a single page with the seals SHRINK and GROW; ENOMEM. fd
  * still belongs to the caller. */
 int ring_reader_page_map(int fd, struct ring_reader_page **ret);

@@ -14,7 +14,8 @@
 #define MFD_NOEXEC_SEAL 8u /* since Linux 6.3; a system may refuse memory that could be executed */
 #endif
 
-enum { RESERVE_BYTES = 256 << 10 }; /* reserved in a call; older kernels undo a call that is interrupted by a signal */
+/* Reserve memory in small steps, because older kernels undo the whole call when a signal interrupts it. */
+enum { RESERVE_BYTES = 256 << 10 };
 
 int ring_segment_make(const char *name, uint64_t bytes)
 {
@@ -22,6 +23,7 @@ int ring_segment_make(const char *name, uint64_t bytes)
     int fd = memfd_create(name, flags | MFD_NOEXEC_SEAL);
     if (fd < 0 && errno == EINVAL) fd = memfd_create(name, flags);
     if (fd < 0) return -1;
+
     int error = ftruncate(fd, (off_t)bytes) == 0 ? 0 : errno;
     for (uint64_t at = 0; at < bytes && error == 0;) {
         uint64_t count = bytes - at < RESERVE_BYTES ? bytes - at : RESERVE_BYTES;
@@ -29,6 +31,7 @@ int ring_segment_make(const char *name, uint64_t bytes)
         if (error == 0) at += count;
         if (error == EINTR) error = 0;
     }
+
     if (error == 0) return fd;
     close(fd);
     return -1;
@@ -43,8 +46,11 @@ uint8_t *ring_segment_map(int fd, uint64_t bytes_at, uint64_t bytes, bool write)
 {
     size_t all = ring_segment_map_bytes(bytes_at, bytes), once = (size_t)(bytes_at + bytes);
     int protection = write ? PROT_READ | PROT_WRITE : PROT_READ;
+
+    /* Reserve the whole address range first, so that the two fixed mappings cannot replace anything else. */
     void *at = mmap(NULL, all, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (at == MAP_FAILED) return NULL;
+
     uint8_t *mapping = at;
     if (mmap(mapping, once, protection, MAP_SHARED | MAP_FIXED, fd, 0) == MAP_FAILED ||
         mmap(mapping + once, (size_t)bytes, protection, MAP_SHARED | MAP_FIXED, fd, (off_t)bytes_at) == MAP_FAILED) {

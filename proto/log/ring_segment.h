@@ -116,10 +116,12 @@ struct ring_segment {
     uint64_t cluster_id; /* 0 = the writer does not know it */
     raft_member member_id;
     uint64_t boot;
+
     /* These belong together if two loads of the epoch are equal and even (S3). The epoch is never 0. */
     ring_word epoch;
     ring_word term;
     ring_word leads;
+
     /* These never decrease under the same epoch. The writer stores them in this order: map slot of last_index, tail,
      * last_index, commit. */
     ring_word head, tail;
@@ -172,6 +174,7 @@ static inline uint64_t ring_segment_bytes_at(uint32_t slot_count)
  * succeeds even without free memory, and a later access then ends in SIGBUS (T58). The caller closes the descriptor.
  * -1: not enough memory or descriptors. */
 int ring_segment_make(const char *name, uint64_t bytes);
+
 /* Map a segment. The entries are mapped twice in a row, so that every range of bytes is contiguous. NULL: no memory,
  * or fd does not allow the mapping. Unmap with munmap() and ring_segment_map_bytes(). */
 uint8_t *ring_segment_map(int fd, uint64_t bytes_at, uint64_t bytes, bool write);
@@ -195,9 +198,12 @@ static inline void ring_map_write(struct ring_map_slot *slot, const struct ring_
 static inline bool ring_map_read(const struct ring_map_slot *slot, raft_index index, struct ring_slot *ret)
 {
     if (index == 0 || ring_word_load(&slot->index) != index) return false;
-    uint64_t term = ring_word_load(&slot->term), pos = ring_word_load(&slot->pos);
+
+    uint64_t term = ring_word_load(&slot->term);
+    uint64_t pos = ring_word_load(&slot->pos);
     uint64_t bytes_crc = ring_word_load(&slot->bytes_crc);
     if (ring_word_load(&slot->index) != index) return false;
+
     *ret = (struct ring_slot){.index = index,
                               .term = term,
                               .pos = pos,
@@ -243,18 +249,22 @@ static inline void ring_ack_store(struct ring_reader_page *page, const struct ri
         ring_word_store(&page->round, 0);
         ring_word_store(&page->epoch, ack->epoch);
     }
+
     if (ack->epoch == 0) return;
     ring_word_store(&page->round, ack->round);
     ring_word_store(&page->validated_index, ack->validated);
     ring_word_store(&page->durable_index, ack->durable);
 }
 
-/* Called by the ring's node with its ring's present, even epoch. False: the reader does not follow under this epoch.
+/* Called by the ring's node with its ring's current, even epoch. False: the reader does not follow under this epoch.
  * The numbers come from another process; check them like an ack from the network. */
 static inline bool ring_ack_load(const struct ring_reader_page *page, uint64_t epoch, struct ring_ack *ret)
 {
     if (ring_word_load(&page->epoch) != epoch) return false;
-    uint64_t durable = ring_word_load(&page->durable_index), validated = ring_word_load(&page->validated_index);
+
+    /* Load in the reverse order of ring_ack_store(). */
+    uint64_t durable = ring_word_load(&page->durable_index);
+    uint64_t validated = ring_word_load(&page->validated_index);
     *ret = (struct ring_ack){
         .epoch = epoch, .durable = durable, .validated = validated, .round = ring_word_load(&page->round)};
     return true;

@@ -21,6 +21,7 @@ void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_
 {
     lk_assert(fields_bytes <= PEER_FIELDS_BYTES_MAX);
     lk_assert(body_bytes <= PEER_BODY_BYTES_MAX);
+
     struct peer_header header = {
         .magic = PEER_MAGIC,
         .version = FORMAT_WRITTEN(PEER_HEADER, FORMAT_LEVEL_MIN),
@@ -30,6 +31,7 @@ void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_
         .fields_bytes = (uint32_t)fields_bytes,
         .body_crc = body_crc,
     };
+
     memcpy(at, &header, sizeof header);
     header.crc = crc32c(at + CRC_FROM, PEER_HEADER_BYTES - CRC_FROM + fields_bytes);
     memcpy(at + offsetof(struct peer_header, crc), &header.crc, sizeof header.crc);
@@ -39,18 +41,23 @@ int peer_header_read(const uint8_t *at, size_t capacity, struct peer_header *ret
 {
     struct peer_header header = {0};
     memcpy(&header, at, capacity < sizeof header ? capacity : sizeof header);
-    /* The magic is checked first, so that invalid data is refused after four bytes. */
+
+    /* The magic is checked first, so that invalid data is rejected after four bytes. */
     if (capacity >= sizeof header.magic && header.magic != PEER_MAGIC) return LOCKSTEP_ECORRUPT;
     if (capacity < sizeof header) return LOCKSTEP_EINVAL;
     if (header.version > PEER_HEADER_VERSION) return LOCKSTEP_EVERSION;
     if (!FORMAT_IS_READ(PEER_HEADER, header.version)) return LOCKSTEP_ECORRUPT;
+
+    /* Bound the lengths before waiting for more bytes, because the checksum cannot be verified yet. */
     if (header.fields_bytes > PEER_FIELDS_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (header.bytes < PEER_HEADER_BYTES + header.fields_bytes) return LOCKSTEP_ECORRUPT;
     if (peer_body_bytes(&header) > PEER_BODY_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (capacity < PEER_HEADER_BYTES + header.fields_bytes) return LOCKSTEP_EINVAL;
+
     if (crc32c(at + CRC_FROM, PEER_HEADER_BYTES - CRC_FROM + header.fields_bytes) != header.crc)
         return LOCKSTEP_ECORRUPT;
     if (header.zero != 0) return LOCKSTEP_ECORRUPT;
+
     *ret = header;
     return 0;
 }

@@ -15,8 +15,11 @@ int local_dial(const struct local_handshake *handshake, int *ret_socket)
     socklen_t bytes = local_address(handshake->cluster_id, handshake->wanted_id, &address);
     int rc, fd = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) return LOCKSTEP_ENOMEM;
-    /* A Unix socket connects at once or fails. EAGAIN means that the backlog is full. */
+
+    /* A Unix socket connects immediately or fails. EAGAIN means that the backlog is full. */
     rc = connect(fd, (const struct sockaddr *)&address, bytes) == 0 ? 0 : LOCKSTEP_EUNREACHABLE;
+
+    /* Any user can bind an abstract name, so check the listener before sending anything. */
     if (rc == 0 && !fds_is_same_user(fd)) rc = LOCKSTEP_EFOREIGN;
     local_handshake_write(handshake, packet);
     if (rc == 0 && fds_send(fd, packet, sizeof packet, NULL, 0) != 0) rc = LOCKSTEP_ECLOSED;
@@ -24,6 +27,7 @@ int local_dial(const struct local_handshake *handshake, int *ret_socket)
         close(fd);
         return rc;
     }
+
     *ret_socket = fd;
     return 0;
 }
@@ -32,12 +36,14 @@ int local_greeted(int socket, struct local_reply *ret, int ret_fds[LOCAL_FDS])
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     struct local_reply reply;
-    /* A refusal brings no descriptors, so the packet must be examined before the descriptors are received. */
+
+    /* A rejection brings no descriptors, so the packet must be examined before the descriptors are received. */
     ssize_t there = recv(socket, packet, sizeof packet, MSG_PEEK | MSG_DONTWAIT);
     if (there < 0 && (errno == EAGAIN || errno == EINTR)) return LOCKSTEP_EUNAVAILABLE;
     if (there <= 0) return LOCKSTEP_ECLOSED;
     int rc = local_reply_read(packet, (size_t)there, &reply);
     if (rc != 0) return rc;
+
     ssize_t got = fds_receive(socket, packet, sizeof packet, ret_fds, reply.error == 0 ? LOCAL_FDS : 0);
     if (got < 0) return got == LOCKSTEP_ENOMEM ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
     *ret = reply;

@@ -53,6 +53,7 @@ socklen_t local_address(uint64_t cluster_id, raft_member member_id, struct socka
 {
     memset(ret, 0, sizeof *ret);
     ret->sun_family = AF_UNIX;
+
     /* sun_path[0] stays 0: the name is abstract */
     int length = snprintf(ret->sun_path + 1, sizeof ret->sun_path - 1, "lockstep/%016llx/%016llx",
                           (unsigned long long)cluster_id, (unsigned long long)member_id);
@@ -75,8 +76,11 @@ static int local_packet_copy(const uint8_t *at, size_t bytes, uint32_t magic, vo
     if (bytes < sizeof head) return LOCKSTEP_EPROTO;
     memcpy(head, at, sizeof head);
     if (head[0] != magic) return LOCKSTEP_EPROTO;
+
+    /* Check the version before the size, because another version may have a different size. */
     if (!FORMAT_IS_READ(LOCAL_PACKET, head[1])) return LOCKSTEP_EVERSION;
     if (bytes != whole_bytes) return LOCKSTEP_EPROTO;
+
     memcpy(ret, at, whole_bytes);
     return 0;
 }
@@ -86,6 +90,7 @@ int local_handshake_read(const uint8_t *at, size_t bytes, struct local_handshake
     struct handshake_packet p;
     int rc = local_packet_copy(at, bytes, HANDSHAKE_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
+
     if (p.is.kind != LOCAL_FOLLOWER && p.is.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
     if (p.zero != 0) return LOCKSTEP_EPROTO;
     *ret = p.is;
@@ -112,10 +117,12 @@ int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret)
     struct reply_packet p;
     int rc = local_packet_copy(at, bytes, REPLY_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
+
     size_t length = strnlen(p.why, sizeof p.why);
     if (p.zero != 0 || p.error > 0 || length == sizeof p.why) return LOCKSTEP_EPROTO;
     for (size_t i = 0; i < length; i++) /* the text goes into logs */
         if ((unsigned char)p.why[i] < 0x20 || p.why[i] == 0x7f) return LOCKSTEP_EPROTO;
+
     *ret = (struct local_reply){
         .error = p.error, .group = p.group, .cluster_id = p.cluster_id, .member_id = p.member_id, .boot = p.boot};
     memcpy(ret->why, p.why, length);
@@ -134,6 +141,7 @@ int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret)
     struct ask_packet p;
     int rc = local_packet_copy(at, bytes, ASK_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
+
     bool by_position = p.is.position != 0 && p.is.index == 0 && p.is.offset == 0;
     bool by_index = p.is.position == 0 && p.is.index != 0;
     if (p.is.zero != 0 || !(by_position || by_index)) return LOCKSTEP_EPROTO;
@@ -154,7 +162,9 @@ int local_answer_read(const uint8_t *at, size_t bytes, struct local_answer *ret)
     if (bytes > LOCAL_ANSWER_BYTES_MAX) return LOCKSTEP_EPROTO;
     int rc = local_packet_copy(at, bytes < sizeof p ? bytes : sizeof p, ANSWER_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
-    if (p.zero != 0 || p.is.error > 0 || (p.is.error == 0) != (bytes > sizeof p)) return LOCKSTEP_EPROTO;
+
+    const bool has_entries = bytes > sizeof p;
+    if (p.zero != 0 || p.is.error > 0 || (p.is.error == 0) != has_entries) return LOCKSTEP_EPROTO;
     *ret = p.is;
     return 0;
 }

@@ -4,7 +4,7 @@
  *
  *   dialler                                     node
  *   handshake {sender, receiver, group} ------->
- *            <------------ reply {node} + two descriptors: the node's ring, and a page for the dialler; or a refusal
+ *            <------------ reply {node} + two descriptors: the node's ring, and a page for the dialler; or a rejection
  *   doorbell <---------------------------------> doorbell     a single byte: look at the shared memory
  *   ask {entries that have left the ring} ----->              only observers, with a single open question
  *                        <------------ answer {entries of the log, or a part of an entry}
@@ -55,10 +55,10 @@ struct local_reply {
     uint64_t cluster_id;
     raft_member member_id;
     uint64_t boot;
-    char why[LOCAL_WHY_BYTES_MAX]; /* reason of a refusal, for people */
+    char why[LOCAL_WHY_BYTES_MAX]; /* message for a rejection */
 };
 
-/* A question for entries, starting either at the entry that holds `position`, or at byte `offset` of entry `index`. */
+/* A request for entries, starting either at the entry that holds `position`, or at byte `offset` of entry `index`. */
 struct local_ask {
     uint64_t number;       /* repeated in the answer */
     log_position position; /* 0 = use index and offset */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* certificate.c - reads certificates and keys, and puts the faults of a certificate into words. Any thread.
- * A certificate is input, even with a good signature: names are checked or made printable before they leave this file. */
+/* certificate.c - reads certificates and keys, and explains verification errors. Any thread.
+ * Even a validly signed certificate is untrusted input, so names are validated or sanitized before they leave this
+ * file. */
 #include "proto/tls/certificate.h"
 
 #include <arpa/inet.h>
@@ -53,12 +54,16 @@ struct holder holder_parse(const void *uri, size_t bytes)
 {
     struct holder ret = {0};
     char text[3 * CERTIFICATE_NAME_BYTES_MAX] = "";
+
+    /* An embedded NUL could make a longer name pass for its prefix. */
     if (!uri_is_ours(uri, bytes) || bytes >= sizeof text || memchr(uri, 0, bytes) != NULL) return ret;
     memcpy(text, uri, bytes);
+
     char *rest = text + strlen(scheme);
     const char *cluster = strsep(&rest, "/");
     const char *kind_name = strsep(&rest, "/");
     if (rest == NULL || !text_is_name(cluster) || !text_is_name(rest)) return ret;
+
     for (enum holder_kind kind = HOLDER_NODE; kind < HOLDER_KINDS; kind++) {
         if (strcmp(kind_name, holder_kind_name(kind)) != 0) continue;
         ret.kind = kind;
@@ -68,11 +73,13 @@ struct holder holder_parse(const void *uri, size_t bytes)
     return ret;
 }
 
-/* TL1: a certificate with two lockstep names has no holder. */
+/* The holder named by the lockstep:// URI. A certificate with several such URIs is ambiguous, and has no holder
+ * (TL1). */
 static struct holder x509_holder(const X509 *x509)
 {
     struct holder holder = {0};
     unsigned count = 0;
+
     GENERAL_NAMES *names = X509_get_ext_d2i(x509, NID_subject_alt_name, NULL, NULL);
     for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
         const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
@@ -88,6 +95,7 @@ static void x509_hosts(const X509 *x509, char ret[CERTIFICATE_HOSTS_BYTES_MAX])
 {
     GENERAL_NAMES *names = X509_get_ext_d2i(x509, NID_subject_alt_name, NULL, NULL);
     ret[0] = 0;
+
     for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
         const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
         char host[256] = "";
@@ -161,6 +169,7 @@ static int x509_explain_fault(X509_STORE_CTX *store, char *why)
     const struct certificate bad = x509_describe(faulty != NULL ? faulty : X509_STORE_CTX_get0_cert(store));
     const struct certificate leaf = x509_describe(X509_STORE_CTX_get0_cert(store));
     int fault = X509_STORE_CTX_get_error(store);
+
     switch (fault) {
     case X509_V_ERR_CERT_HAS_EXPIRED: return x509_explain_expired(&bad, why);
     case X509_V_ERR_CERT_NOT_YET_VALID:
@@ -189,6 +198,8 @@ static int x509_explain_fault(X509_STORE_CTX *store, char *why)
 int x509_verify(X509_STORE_CTX *store, int64_t *ret_ca_expires_s, char *why)
 {
     if (X509_verify_cert(store) != 1) return x509_explain_fault(store, why);
+
+    /* The chain is valid only until the first of its CAs expires. Index 0 is the leaf. */
     const STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(store);
     *ret_ca_expires_s = INT64_MAX;
     for (int i = 1; i < sk_X509_num(chain); i++)
@@ -198,26 +209,30 @@ int x509_verify(X509_STORE_CTX *store, int64_t *ret_ca_expires_s, char *why)
 
 /* --- files --- */
 
-/* O_NONBLOCK keeps a named pipe from stopping the caller. */
+/* O_NONBLOCK keeps a named pipe from blocking the caller. */
 FILE *pem_open(const char *path, bool is_secret, char *why)
 {
     struct stat about;
     char start[2];
     FILE *file = NULL;
+
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0 || fstat(fd, &about) != 0)
         tls_explain(why, 0, "%s cannot be read: %s; %s", path, strerror(errno),
                     errno == ENOENT ? "check the path, or make the file with 'lockstep cert'"
                                     : "check the file's owner and mode");
     else if (!S_ISREG(about.st_mode) || about.st_size > PEM_BYTES_MAX)
-        tls_explain(why, 0, "%s is no regular file of at most 1 MiB; name a PEM file", path);
+        tls_explain(why, 0, "%s is not a regular file of at most 1 MiB; name a PEM file", path);
     else if (is_secret && (about.st_mode & (S_IROTH | S_IWOTH)) != 0 && !volume_is_secret(path))
         tls_explain(why, 0, "the key %s is open to other users; give its volume the mode 0440, or run: chmod 600 %s",
                     path, path);
     else if (pread(fd, start, sizeof start, 0) == sizeof start && text_is_utf16(start, sizeof start))
         tls_explain(why, 0, "%s: " TEXT_UTF16_ERROR, path);
-    else if ((file = fdopen(fd, "r")) == NULL)
-        tls_explain(why, 0, "%s cannot be read: %s", path, strerror(errno));
+    else {
+        file = fdopen(fd, "r");
+        if (file == NULL) tls_explain(why, 0, "%s cannot be read: %s", path, strerror(errno));
+    }
+
     if (file == NULL && fd >= 0) close(fd);
     return file;
 }
@@ -229,20 +244,27 @@ int x509_list_read(const char *path, struct x509_list *list, char *why)
 {
     FILE *file = pem_open(path, false, why);
     if (file == NULL) return LOCKSTEP_EINVAL;
-    X509 *x509;
-    while ((x509 = PEM_read_X509(file, NULL, NULL, no_passphrase)) != NULL && list->count < CERTIFICATES_MAX)
+
+    X509 *x509 = PEM_read_X509(file, NULL, NULL, no_passphrase);
+    while (x509 != NULL && list->count < CERTIFICATES_MAX) {
         list->at[list->count++] = x509;
+        x509 = PEM_read_X509(file, NULL, NULL, no_passphrase);
+    }
     (void)fclose(file);
+
     if (x509 != NULL) {
         X509_free(x509);
         return tls_explain(why, LOCKSTEP_EINVAL, "%s has more than %d certificates; keep only those of this cluster",
                            path, CERTIFICATES_MAX);
     }
+
+    /* OpenSSL reports a clean end of file as "no start line". Any other error means a bad certificate. */
     if (ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE)
         return tls_explain(why, LOCKSTEP_EINVAL, "%s has a corrupt or incomplete certificate; copy the file again",
                            path);
     if (list->count == 0)
         return tls_explain(why, LOCKSTEP_EINVAL, "%s has no certificate; name a PEM file with BEGIN CERTIFICATE", path);
+
     ERR_clear_error();
     return 0;
 }
@@ -256,6 +278,7 @@ int x509_key_read(const char *path, bool may_be_open, EVP_PKEY **ret, char *why)
 {
     FILE *file = pem_open(path, !may_be_open, why);
     if (file == NULL) return LOCKSTEP_EINVAL;
+
     *ret = PEM_read_PrivateKey(file, NULL, NULL, no_passphrase);
     (void)fclose(file);
     if (*ret != NULL) return 0;

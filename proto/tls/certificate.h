@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* certificate.h - the names in certificates; reads and makes the files of certificates and keys (PEM).
- * Any thread. Functions with a path or a folder block and allocate. Times are seconds since 1970. */
+/* certificate.h - the names in certificates; reads and creates PEM files of certificates and keys.
+ * Any thread. Functions with a path block and allocate. Times are seconds since 1970. */
 #ifndef LOCKSTEP_PROTO_TLS_CERTIFICATE_H
 #define LOCKSTEP_PROTO_TLS_CERTIFICATE_H
 
@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 enum {
-    TLS_WHY_BYTES_MAX = 640, /* a sentence for people: `problem; advice` */
+    TLS_WHY_BYTES_MAX = 640, /* an error message: `problem; advice` */
     CERTIFICATE_NAME_BYTES_MAX = 64,
     CERTIFICATE_HOSTS_BYTES_MAX = 2048,
     CERTIFICATES_MAX = 64, /* in one file */
@@ -37,15 +37,18 @@ struct certificate_text {
 
 /* Any other form of URI gives HOLDER_NOBODY. */
 struct holder holder_parse(const void *uri, size_t bytes);
+
 /* "node", "client", "ca" or "nobody". */
 const char *holder_kind_name(enum holder_kind kind);
+
 /* "node n1 of cluster demo", or the subject in quotes if the certificate has no lockstep name. */
 struct certificate_text certificate_title(const struct certificate *certificate);
+
 /* "2031-05-17 09:30:00 UTC" */
 struct certificate_text certificate_date(int64_t time_s);
 
-/* F9: from when on a certificate's end is worth a warning: for the last sixth of its lifetime, and at most for 14 days.
- * Programs that renew certificates do so with a half or a third of the lifetime left. */
+/* When to start warning about expiry: in the last sixth of the lifetime, and at most 14 days ahead (F9). Automatic
+ * issuers renew with a half or a third of the lifetime left, and so trigger no warning. */
 int64_t certificate_warn_s(int64_t begins_s, int64_t expires_s);
 
 struct certificate_file {
@@ -71,7 +74,7 @@ struct certificate_request {
     bool new_key;
 };
 
-/* Make a CA and the folder, or make or renew a certificate. Each file is replaced atomically. Keys are P-256.
+/* Create a CA and its directory, or issue or renew a certificate. Each file is replaced atomically. Keys are P-256.
  * Errors  EEXIST: the files belong to a CA or to another holder; EINVAL; EIO */
 int certificate_make(const struct certificate_request *request, char why[TLS_WHY_BYTES_MAX]);
 
@@ -82,12 +85,12 @@ struct revocation_request {
     bool keeps_key;     /* with `name`: spare the certificates of the key of `path` */
 };
 
-/* TL6: add certificates to the folder's revocation lists. The file is replaced atomically.
+/* Add certificates to the directory's revocation lists (TL6). The file is replaced atomically.
  * ret_count  how many certificates were not revoked before
  * Errors     EINVAL, EIO */
 int certificate_revoke(const struct revocation_request *request, unsigned *ret_count, char why[TLS_WHY_BYTES_MAX]);
 
-/* Remove all CAs from the folder's ca.pem except the CA of ca.key. Errors: EINVAL, EIO. */
+/* Remove all CAs from the directory's ca.pem except the CA of ca.key. Errors: EINVAL, EIO. */
 int certificate_retire(const char *folder, char why[TLS_WHY_BYTES_MAX]);
 
 #endif

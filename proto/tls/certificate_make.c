@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* certificate_make.c - a small certificate authority in a folder: ca.pem, ca.key, and NAME.pem, NAME.key for each holder.
- * Any thread.
- * 1  ca.pem may hold several CAs. The CA that matches ca.key signs.
- * 2  A renewal keeps the key unless a new key is asked for. Then a single file changes, and no reader can find a
- *    certificate beside the wrong key.
- * 3  So a stolen key may have several certificates. ca.issued has a copy of each, and a revocation finds them there.
- * 4  Only a certificate's own CA can revoke it. So a rotation keeps the old key, as ca.key.ID, until the CA is retired.
+/* certificate_make.c - a small certificate authority in a directory: ca.pem and ca.key, plus NAME.pem and NAME.key
+ * for each holder. Any thread.
+ *
+ * ca.pem may hold several CAs; the one that matches ca.key signs. Only the issuing CA can revoke a certificate, so a
+ * rotation keeps the old key as ca.key.ID until that CA is retired.
+ *
+ * A renewal keeps the key by default. Only one file changes then, and no reader can see a mismatched pair. As a
+ * result, a stolen key may have several certificates, so ca.issued records all of them for revocation.
+ *
  * Source: RFC 5280, 4.2.1 (extensions), 5 (revocation lists). */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -20,7 +22,8 @@
 
 enum { BACKDATE_S = 3600, YEAR_S = 365 * CERTIFICATE_DAY_S, SERIAL_BITS = 127, FOLDER_BYTES_MAX = 3900 };
 
-/* The extensions of each kind. TL1: without serverAuth, no gRPC library takes a client for a node. */
+/* The extensions for each kind. Client certificates lack serverAuth, so no gRPC library accepts one as a node's
+ * (TL1). */
 static const struct profile {
     const char *constraints, *usage, *purposes;
     int64_t valid_s;
@@ -79,7 +82,7 @@ struct pem_content {
     const EVP_PKEY *key; /* not NULL: only the owner may read the file */
 };
 
-/* Replace a file. */
+/* Replace a file atomically, so that a running node never reloads a partial file. */
 static int pem_write(const char *path, struct pem_content content, char *why)
 {
     const EVP_PKEY *key = content.key;
@@ -88,21 +91,25 @@ static int pem_write(const char *path, struct pem_content content, char *why)
     int fd = mkostemp(temporary, O_CLOEXEC);
     BIO *file = fd >= 0 ? BIO_new_fd(fd, BIO_NOCLOSE) : NULL;
     bool good = file != NULL && fchmod(fd, key != NULL ? 0600 : 0644) == 0;
-    struct stat before; /* root may renew the files of the user that runs the node */
+
+    /* Preserve the owner, because root may renew the files of the user that runs the node. */
+    struct stat before;
     if (good && stat(path, &before) == 0) (void)!fchown(fd, before.st_uid, before.st_gid);
+
     for (unsigned i = 0; good && i < content.certificates.count; i++)
         good = PEM_write_bio_X509(file, content.certificates.at[i]);
     for (unsigned i = 0; good && i < content.crls.count; i++) good = PEM_write_bio_X509_CRL(file, content.crls.at[i]);
     if (good && key != NULL) good = PEM_write_bio_PrivateKey(file, key, NULL, NULL, 0, NULL, NULL);
     good = good && fsync(fd) == 0 && rename(temporary, path) == 0;
     int rc = good ? 0 : tls_explain(why, LOCKSTEP_EIO, "%s cannot be written: %s", path, strerror(errno));
+
     BIO_free(file);
     if (fd >= 0) close(fd);
     if (fd >= 0 && !good) (void)unlink(temporary);
     return rc;
 }
 
-/* The line break ends the last line of an earlier entry that a full disk has truncated. */
+/* Record a certificate in ca.issued. The leading newline terminates an earlier entry that a full disk has truncated. */
 static int issued_append(const char *folder, const X509 *x509, char *why)
 {
     const struct folder_path path = folder_path_of(folder, "ca.issued");
@@ -120,9 +127,11 @@ static int authority_read(struct pem_pair *ca, char *why)
         return tls_explain(why, LOCKSTEP_EINVAL,
                            "there is no %s; run this where the CA's key is, or make a CA with 'lockstep cert ca'",
                            ca->key_path);
+
     int rc = x509_list_read(ca->list_path, &ca->list, why);
     if (rc == 0) rc = x509_key_read(ca->key_path, false, &ca->key, why);
     if (rc != 0) return rc;
+
     for (unsigned i = 0; i < ca->list.count; i++)
         if (EVP_PKEY_eq(X509_get0_pubkey(ca->list.at[i]), ca->key) == 1) ca->certificate = ca->list.at[i];
     if (ca->certificate != NULL) return 0;
@@ -136,16 +145,21 @@ static int authority_read(struct pem_pair *ca, char *why)
 static int alternative_names_add(char names[CERTIFICATE_HOSTS_BYTES_MAX], const char *hosts, char *why)
 {
     static const char letters[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.*";
-    while (hosts != NULL && *(hosts += strspn(hosts, ",")) != 0) {
+    if (hosts == NULL) return 0;
+
+    for (hosts += strspn(hosts, ","); *hosts != 0; hosts += strspn(hosts, ",")) {
         char host[256] = "", entry[sizeof host + 8] = "";
         struct in6_addr address;
         size_t bytes = strcspn(hosts, ",");
         text_printable(host, sizeof host, hosts, bytes);
         hosts += bytes;
+
+        /* Restricting the characters also keeps a host from injecting OpenSSL's configuration syntax. */
         bool is_address = inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1;
         if (!is_address && strspn(host, letters) != bytes)
             return tls_explain(why, LOCKSTEP_EINVAL,
-                               "'%s' is no host; give a DNS name or an IP address, without a port", host);
+                               "'%s' is not a valid host; give a DNS name or an IP address, without a port", host);
+
         text_append(entry, sizeof entry, "%s:%s,", is_address ? "IP" : "DNS", host);
         if (strstr(names, entry) != NULL) continue;
         if (strlen(names) + strlen(entry) >= CERTIFICATE_HOSTS_BYTES_MAX - sizeof host) /* leaves space for the URI */
@@ -197,12 +211,20 @@ static bool x509_fill(X509 *x509, X509 *issuer, const struct certificate_request
     const struct profile *profile = &profiles[request->kind];
     time_t begins = request->begins_s != 0 ? request->begins_s : time(NULL) - BACKDATE_S;
     time_t expires = request->expires_s != 0 ? request->expires_s : time(NULL) + profile->valid_s;
-    return X509_set_version(x509, X509_VERSION_3) && x509_serial_choose(x509) &&
-           ASN1_TIME_set(X509_getm_notBefore(x509), begins) && ASN1_TIME_set(X509_getm_notAfter(x509), expires) &&
-           x509_subject_add(x509, "O", request->cluster) &&
-           x509_subject_add(x509, "OU", holder_kind_name(request->kind)) &&
-           x509_subject_add(x509, "CN", request->name) && X509_set_issuer_name(x509, X509_get_subject_name(issuer)) &&
-           x509_extend(x509, issuer, NID_basic_constraints, profile->constraints) &&
+
+    const bool has_fields = X509_set_version(x509, X509_VERSION_3) && x509_serial_choose(x509) &&
+                            ASN1_TIME_set(X509_getm_notBefore(x509), begins) &&
+                            ASN1_TIME_set(X509_getm_notAfter(x509), expires);
+    if (!has_fields) return false;
+
+    /* A CA is its own issuer, so the subject must be set before the issuer name, and likewise for the key ids below. */
+    const bool has_names = x509_subject_add(x509, "O", request->cluster) &&
+                           x509_subject_add(x509, "OU", holder_kind_name(request->kind)) &&
+                           x509_subject_add(x509, "CN", request->name) &&
+                           X509_set_issuer_name(x509, X509_get_subject_name(issuer));
+    if (!has_names) return false;
+
+    return x509_extend(x509, issuer, NID_basic_constraints, profile->constraints) &&
            x509_extend(x509, issuer, NID_key_usage, profile->usage) &&
            x509_extend(x509, issuer, NID_ext_key_usage, profile->purposes) &&
            x509_extend(x509, issuer, NID_subject_key_identifier, "hash") &&
@@ -217,32 +239,43 @@ static int pem_pair_issue(struct pem_pair *pair, const struct pem_pair *ca, cons
     char names[CERTIFICATE_HOSTS_BYTES_MAX] = "";
     if (request->cluster == NULL || request->cluster[0] == 0)
         return tls_explain(why, LOCKSTEP_EINVAL,
-                           "the cluster's name is not known; say --cluster NAME or --config FILE");
+                           "the cluster's name is not known; pass --cluster NAME or --config FILE");
     int rc = alternative_names_write(request, names, why);
     if (rc != 0) return rc;
+
     bool key_is_new = pair->key == NULL;
     if (key_is_new) pair->key = EVP_PKEY_Q_keygen(NULL, NULL, "EC", "P-256");
-    X509 *x509 = pair->certificate = pair->list.at[pair->list.count++] = X509_new();
+
+    X509 *x509 = X509_new();
+    pair->certificate = x509;
+    pair->list.at[pair->list.count++] = x509;
     if (x509 == NULL || pair->key == NULL || !X509_set_pubkey(x509, pair->key) ||
         !x509_fill(x509, ca->certificate, request, names) || X509_sign(x509, ca->key, EVP_sha256()) <= 0)
         return tls_explain(why, LOCKSTEP_EIO, "OpenSSL cannot make the certificate: %s", tls_library_reason());
+
+    /* Record the certificate before handing it out, so that a revocation can always find it. */
     (void)mkdir(request->folder, 0755); /* pem_write() reports a failure */
-    if (request->kind != HOLDER_CA && (rc = issued_append(request->folder, x509, why)) != 0) return rc;
-    /* The key is last: if a rotation ends between the two files, the old CA still signs. */
+    if (request->kind != HOLDER_CA) rc = issued_append(request->folder, x509, why);
+    if (rc != 0) return rc;
+
+    /* Write the key last: if a rotation is interrupted between the two files, the old CA still signs. */
     rc = pem_write(pair->list_path, (struct pem_content){.certificates = pair->list}, why);
     return rc == 0 && key_is_new ? pem_write(pair->key_path, (struct pem_content){.key = pair->key}, why) : rc;
 }
 
 /* --- requests --- */
 
-/* A CA whose key is lost can be rotated, too. */
+/* Save the current CA key before a rotation. An unreadable key is not an error, so that a lost key can be rotated
+ * out. */
 static int old_key_keep(const char *folder, char *why)
 {
     struct pem_pair ca;
     pem_pair_open(&ca, folder, "ca");
-    int rc = authority_read(&ca, why) != 0
-                 ? 0
-                 : pem_write(old_key_path(folder, ca.certificate).text, (struct pem_content){.key = ca.key}, why);
+
+    int rc = 0;
+    if (authority_read(&ca, why) == 0)
+        rc = pem_write(old_key_path(folder, ca.certificate).text, (struct pem_content){.key = ca.key}, why);
+
     pem_pair_close(&ca);
     return rc;
 }
@@ -261,17 +294,19 @@ static int authority_make(struct pem_pair *ca, struct certificate_request reques
     }
     if (ca->list.count == CERTIFICATES_MAX)
         return tls_explain(why, LOCKSTEP_EINVAL, "%s is full; drop the old CAs with --retire", ca->list_path);
+
     /* The name tells the CAs of a cluster apart, for people and for libraries that look a CA up by name. */
     char name[CERTIFICATE_NAME_BYTES_MAX] = "";
     uint32_t id = 0;
     (void)!getentropy(&id, sizeof id);
     text_append(name, sizeof name, "%08x", id);
+
     request.name = name;
     if (request.cluster == NULL) request.cluster = before.cluster;
     return pem_pair_issue(ca, ca, &request, why);
 }
 
-/* Nodes, clients and the CA share the folder, so a name may be taken by another kind. */
+/* Nodes, clients and the CA share the directory, so a name may be taken by another kind. */
 static int renewal_check(const char *path, enum holder_kind kind, char *why)
 {
     struct certificate_file file;
@@ -287,13 +322,14 @@ static int folder_crls_read(const char *folder, struct crl_list *crls, char *why
     return access(path.text, F_OK) != 0 && errno == ENOENT ? 0 : crl_list_read(path.text, crls, why);
 }
 
-/* The key of a revoked certificate gets no other certificate. */
+/* Force a new key if the previous certificate is revoked, because the old key may be compromised. */
 static int renewal_avoid_revoked_key(const char *path, struct certificate_request *request, char *why)
 {
     struct x509_list previous = {0};
     struct crl_list crls = {0};
     int rc = x509_list_read(path, &previous, why) == 0 ? folder_crls_read(request->folder, &crls, why) : 0;
     for (unsigned i = 0; i < crls.count; i++) request->new_key |= crl_names_certificate(crls.at[i], previous.at[0]);
+
     crl_list_close(&crls);
     x509_list_close(&previous);
     return rc;
@@ -303,11 +339,13 @@ static int authority_sign(struct pem_pair *ca, struct certificate_request reques
 {
     int rc = authority_read(ca, why);
     if (rc != 0) return rc;
+
     const struct certificate signer = x509_describe(ca->certificate);
     if (signer.expires_s <= time(NULL))
         return tls_explain(why, LOCKSTEP_EINVAL, "the CA in %s expired on %s; run 'lockstep cert ca --rotate'",
                            ca->list_path, certificate_date(signer.expires_s).text);
     if (request.cluster == NULL) request.cluster = signer.holder.cluster;
+
     struct pem_pair pair;
     pem_pair_open(&pair, request.folder, request.name);
     rc = renewal_check(pair.list_path, request.kind, why);
@@ -315,6 +353,7 @@ static int authority_sign(struct pem_pair *ca, struct certificate_request reques
     if (rc == 0 && !request.new_key && access(pair.key_path, F_OK) == 0)
         rc = x509_key_read(pair.key_path, false, &pair.key, why);
     if (rc == 0) rc = pem_pair_issue(&pair, ca, &request, why);
+
     pem_pair_close(&pair);
     return rc;
 }
@@ -324,9 +363,10 @@ int certificate_make(const struct certificate_request *request, char why[TLS_WHY
     const char *const names[] = {request->cluster, request->name};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (names[i] != NULL && !text_is_name(names[i]))
-            return tls_explain(why, LOCKSTEP_EINVAL, "'%.80s' is no name; " TEXT_NAME_FORM, names[i]);
+            return tls_explain(why, LOCKSTEP_EINVAL, "'%.80s' is not a valid name; " TEXT_NAME_FORM, names[i]);
     if (request->folder[0] == 0 || strlen(request->folder) > FOLDER_BYTES_MAX)
-        return tls_explain(why, LOCKSTEP_EINVAL, "the folder's path is empty or too long; choose another folder");
+        return tls_explain(why, LOCKSTEP_EINVAL, "the directory's path is empty or too long; choose another directory");
+
     struct pem_pair ca;
     pem_pair_open(&ca, request->folder, "ca");
     int rc = request->kind == HOLDER_CA ? authority_make(&ca, *request, why) : authority_sign(&ca, *request, why);
@@ -363,6 +403,7 @@ static bool crl_sign(X509_CRL *crl, X509 *ca, EVP_PKEY *key)
     X509_EXTENSION *key_id = X509V3_EXT_conf_nid(NULL, &context, NID_authority_key_identifier, "keyid");
     ASN1_TIME *now = ASN1_TIME_set(NULL, time(NULL) - BACKDATE_S);
     ASN1_INTEGER *number = ASN1_INTEGER_new();
+
     bool good =
         key_id != NULL && now != NULL && number != NULL && X509_CRL_set_version(crl, X509_CRL_VERSION_2) &&
         X509_CRL_set_issuer_name(crl, X509_get_subject_name(ca)) && X509_CRL_set1_lastUpdate(crl, now) &&
@@ -371,6 +412,7 @@ static bool crl_sign(X509_CRL *crl, X509 *ca, EVP_PKEY *key)
         ASN1_INTEGER_set(number, sk_X509_REVOKED_num(X509_CRL_get_REVOKED(crl))) &&
         X509_CRL_add1_ext_i2d(crl, NID_crl_number, number, 0, X509V3_ADD_REPLACE) && X509_CRL_sort(crl) &&
         X509_CRL_sign(crl, key, EVP_sha256()) > 0;
+
     ASN1_INTEGER_free(number);
     ASN1_TIME_free(now);
     X509_EXTENSION_free(key_id);
@@ -405,6 +447,7 @@ static void revocation_prune(struct revocation *r)
         while (at < r->crls.count && !crl_is_signed_by(r->crls.at[at], r->ca.list.at[i])) at++;
         if (at < r->crls.count && X509_CRL_up_ref(r->crls.at[at])) kept.at[kept.count++] = r->crls.at[at];
     }
+
     crl_list_close(&r->crls);
     r->crls = kept;
 }
@@ -415,13 +458,17 @@ static bool revocation_selects(const struct revocation *r, const X509 *x509)
     return r->request->name != NULL && strcmp(x509_describe(x509).holder.name, r->request->name) == 0;
 }
 
+/* If the request selects this certificate, add it to the issuing CA's list, and sign that list again. */
 static int revocation_consider(struct revocation *r, X509 *x509, char *why)
 {
     X509 *ca = revocation_issuer(r, x509);
     if (ca == NULL || !revocation_selects(r, x509)) return 0;
+
     unsigned at = 0;
     while (at < r->crls.count && !crl_is_signed_by(r->crls.at[at], ca)) at++;
     if (at < r->crls.count && crl_names_certificate(r->crls.at[at], x509)) return 0;
+
+    /* A certificate from before a rotation must be revoked with the old CA's key. */
     EVP_PKEY *old_key = NULL;
     const struct folder_path path = old_key_path(r->request->folder, ca);
     if (ca != r->ca.certificate && x509_key_read(path.text, false, &old_key, why) != 0)
@@ -429,6 +476,7 @@ static int revocation_consider(struct revocation *r, X509 *x509, char *why)
                            "an earlier CA has signed the certificate, and its key %s cannot be read; end the rotation "
                            "with 'lockstep cert ca --retire' instead",
                            path.text);
+
     if (at == r->crls.count) r->crls.at[r->crls.count++] = X509_CRL_new();
     X509_CRL *crl = r->crls.at[at];
     bool good = crl != NULL && crl_entry_add(crl, x509) && crl_sign(crl, ca, old_key != NULL ? old_key : r->ca.key);
@@ -437,21 +485,25 @@ static int revocation_consider(struct revocation *r, X509 *x509, char *why)
     return good ? 0 : tls_explain(why, LOCKSTEP_EIO, "OpenSSL cannot make the list: %s", tls_library_reason());
 }
 
-/* A truncated entry belongs to a certificate that was never handed out, and is skipped. */
+/* Consider every certificate in ca.issued. Entries are parsed one by one, so that a truncated entry, which was never
+ * handed out, does not hide later ones. */
 static int revocation_search(struct revocation *r, FILE *issued, char *why)
 {
     int rc = revocation_consider(r, r->given.at[0], why);
+
     char text[PEM_BUFSIZE * 8] = "", line[128];
     while (rc == 0 && fgets(line, sizeof line, issued) != NULL) {
         if (strncmp(line, "-----BEGIN", strlen("-----BEGIN")) == 0) text[0] = 0;
         text_append(text, sizeof text, "%s", line);
         if (strncmp(line, "-----END", strlen("-----END")) != 0) continue;
+
         BIO *entry = BIO_new_mem_buf(text, -1);
         X509 *x509 = entry != NULL ? PEM_read_bio_X509(entry, NULL, NULL, (char[]){""}) : NULL;
         if (x509 != NULL) rc = revocation_consider(r, x509, why);
         X509_free(x509);
         BIO_free(entry);
     }
+
     ERR_clear_error();
     return rc == 0 && ferror(issued) ? tls_explain(why, LOCKSTEP_EIO, "ca.issued cannot be read: %s", strerror(errno))
                                      : rc;
@@ -467,16 +519,20 @@ static int revocation_run(struct revocation *r, char *why)
     if (ca == NULL)
         return tls_explain(why, LOCKSTEP_EINVAL, "no CA in %s has signed %s; revoke the certificate at its own CA",
                            r->ca.list_path, r->request->path);
+
     const struct folder_path path = folder_path_of(folder, "ca.issued");
     FILE *issued = fopen(path.text, "a+e");
+
     /* With the lock, two revocations at the same time both reach the list. */
     bool is_locked = issued != NULL && flock(fileno(issued), LOCK_EX) == 0 && fseek(issued, 0, SEEK_SET) == 0;
     int rc = is_locked ? folder_crls_read(folder, &r->crls, why)
                        : tls_explain(why, LOCKSTEP_EIO, "%s cannot be opened: %s", path.text, strerror(errno));
+
     revocation_prune(r);
     if (rc == 0) rc = revocation_search(r, issued, why);
     if (rc == 0 && r->count > 0)
         rc = pem_write(folder_path_of(folder, "ca.crl").text, (struct pem_content){.crls = r->crls}, why);
+
     if (issued != NULL) (void)fclose(issued);
     return rc;
 }
@@ -485,10 +541,12 @@ int certificate_revoke(const struct revocation_request *request, unsigned *ret_c
 {
     struct revocation r = {.request = request};
     pem_pair_open(&r.ca, request->folder, "ca");
+
     int rc = authority_read(&r.ca, why);
     if (rc == 0) rc = x509_list_read(request->path, &r.given, why);
     if (rc == 0) rc = revocation_run(&r, why);
     if (rc == 0) *ret_count = r.count;
+
     crl_list_close(&r.crls);
     x509_list_close(&r.given);
     pem_pair_close(&r.ca);

@@ -10,19 +10,24 @@ enum { CHAIN_BYTES_MAX = 16384, INTERMEDIATES_MAX = 3 };
 
 static bool tls_context_configure(struct tls_context *context)
 {
-    SSL_CTX *ssl = context->ssl = SSL_CTX_new(TLS_method());
+    SSL_CTX *ssl = SSL_CTX_new(TLS_method());
+    context->ssl = ssl;
     context->wire = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "lockstep");
     if (ssl == NULL || context->wire == NULL) return false;
+
     tls_callbacks_install(context);
     SSL_CTX_set_options(ssl, SSL_OP_NO_TICKET | SSL_OP_CIPHER_SERVER_PREFERENCE);
     SSL_CTX_set_session_cache_mode(ssl, SSL_SESS_CACHE_OFF);
     SSL_CTX_set_mode(ssl, SSL_MODE_RELEASE_BUFFERS | SSL_MODE_NO_AUTO_CHAIN);
     SSL_CTX_set_max_cert_list(ssl, CHAIN_BYTES_MAX);
     SSL_CTX_set_verify_depth(ssl, INTERMEDIATES_MAX);
+
     X509_STORE *store = SSL_CTX_get_cert_store(ssl);
     for (unsigned i = 0; i < context->authorities.count; i++)
         if (!X509_STORE_add_cert(store, context->authorities.at[i])) return false;
-    /* The CA file may hold an intermediate CA. TL3: an attacker cannot choose a group that is slow to compute. */
+
+    /* PARTIAL_CHAIN lets the CA file hold an intermediate CA. The groups are restricted so that an attacker cannot
+     * choose an expensive one (TL3). */
     return X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN) && SSL_CTX_set_num_tickets(ssl, 0) &&
            SSL_CTX_set_min_proto_version(ssl, TLS1_3_VERSION) && SSL_CTX_set1_groups_list(ssl, "X25519:P-256") &&
            SSL_CTX_set_ciphersuites(ssl, "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256");
@@ -36,6 +41,7 @@ static int tls_context_use(struct tls_context *context, const struct tls_files *
         return tls_explain(why, LOCKSTEP_EINVAL,
                            "the key %s does not belong to the certificate %s (%s); copy both files together",
                            files->key, files->certificate, certificate_title(&context->own).text);
+
     bool good = SSL_CTX_use_certificate(context->ssl, chain->at[0]) && SSL_CTX_use_PrivateKey(context->ssl, key);
     for (unsigned i = 1; good && i < chain->count; i++) good = SSL_CTX_add1_chain_cert(context->ssl, chain->at[i]);
     if (good) return 0;
@@ -49,11 +55,13 @@ static int tls_context_read(struct tls_context *context, const struct tls_files 
     if (rc != 0) return rc;
     for (unsigned i = 0; i < context->authorities.count; i++)
         if (X509_check_ca(context->authorities.at[i]) == 0)
-            return tls_explain(why, LOCKSTEP_EINVAL, "%s has a certificate that is no CA; name the cluster's ca.pem",
+            return tls_explain(why, LOCKSTEP_EINVAL, "%s has a certificate that is not a CA; name the cluster's ca.pem",
                                files->ca);
+
     if (!tls_context_configure(context))
         return tls_explain(why, LOCKSTEP_ENOMEM, "OpenSSL cannot be set up: %s", tls_library_reason());
     if (files->certificate == NULL) return 0;
+
     EVP_PKEY *key = NULL;
     rc = x509_list_read(files->certificate, &context->chain, why);
     if (rc == 0) rc = x509_key_read(files->key, files->key_may_be_open, &key, why);
@@ -67,9 +75,11 @@ int tls_context_open(const struct tls_files *files, struct tls_context **ret, ch
     if (files->ca == NULL) return tls_explain(why, LOCKSTEP_EINVAL, "TLS needs a CA file; name the cluster's ca.pem");
     if ((files->certificate == NULL) != (files->key == NULL))
         return tls_explain(why, LOCKSTEP_EINVAL, "a certificate and its key go together; name both files");
+
     struct tls_context *context = calloc(1, sizeof *context);
     if (context == NULL) return tls_explain(why, LOCKSTEP_ENOMEM, "out of memory");
     context->references = 1;
+
     int rc = tls_context_read(context, files, why);
     if (rc == 0) rc = crl_list_load(context, files->crl, why);
     if (rc == 0)
@@ -90,6 +100,7 @@ void tls_context_accept_1_2(struct tls_context *context)
 void tls_context_close(struct tls_context *context)
 {
     if (context == NULL || --context->references > 0) return;
+
     crl_list_close(&context->crls);
     x509_list_close(&context->chain);
     BIO_meth_free(context->wire);
@@ -114,6 +125,8 @@ uint64_t tls_context_digest_cas(const struct tls_context *context)
     uint64_t sum = 0;
     for (unsigned i = 0; i < cas->count; i++) {
         uint64_t words[EVP_MAX_MD_SIZE / sizeof sum] = {0};
+
+        /* Count each CA once, so that neither duplicates nor order affect the digest. */
         unsigned first = 0;
         while (X509_cmp(cas->at[first], cas->at[i]) != 0) first++;
         if (first == i && X509_digest(cas->at[i], EVP_sha256(), (uint8_t *)words, NULL)) sum += words[0];
@@ -126,11 +139,13 @@ void tls_context_use_secret(struct tls_context *context, const void *secret, siz
     static const char purpose[] = "lockstep peer pass";
     uint8_t digest[EVP_MAX_MD_SIZE];
     if (context->pass[0] != 0) return; /* the secret never changes */
+
     if (EVP_Q_mac(NULL, "HMAC", NULL, "SHA256", NULL, secret, bytes, (const uint8_t *)purpose, sizeof purpose, digest,
                   sizeof digest, NULL) == NULL) {
         ERR_clear_error();
         return;
     }
+
     *text_write_hex(stpcpy(context->pass, "pass/"), digest, 12) = 0;
 }
 
@@ -160,6 +175,7 @@ static int tls_context_verify(const struct tls_context *context, int purpose, in
     bool good = store != NULL &&
                 X509_STORE_CTX_init(store, SSL_CTX_get_cert_store(context->ssl), context->chain.at[0], intermediates) &&
                 X509_STORE_CTX_set_purpose(store, purpose);
+
     int rc = good ? x509_verify(store, ret_ca_expires_s, why) : tls_explain(why, LOCKSTEP_EHANDSHAKE, "out of memory");
     if (rc == 0) rc = crl_chain_check(context, X509_STORE_CTX_get0_chain(store), why);
     X509_STORE_CTX_free(store);
@@ -189,13 +205,16 @@ int tls_context_check_map(const struct tls_context *context, const struct certif
 {
     struct certificate own = {0};
     char names[CERTIFICATE_HOSTS_BYTES_MAX] = "";
+
     if (context->chain.count > 0) {
         if (x509_identify(context->chain.at[0], map, &own, why) != 0) return LOCKSTEP_EHANDSHAKE;
         x509_names_write(context->chain.at[0], names);
     }
+
     const struct holder *holder = &own.holder;
     if (holder->kind == HOLDER_NODE && strcmp(holder->cluster, cluster) == 0 && strcmp(holder->name, node) == 0)
         return 0;
+
     if (holder->kind == HOLDER_NOBODY)
         return tls_explain(why, LOCKSTEP_EHANDSHAKE,
                            "this certificate has no name that stands for node %s (it has %.300s); write one of them as "
@@ -211,6 +230,8 @@ int tls_context_check_node(const struct tls_context *context, const char *cluste
                            int64_t *ret_ca_expires_s, char why[TLS_WHY_BYTES_MAX])
 {
     int rc = tls_context_check_map(context, context->map, cluster, node, why);
+
+    /* A node both accepts and opens connections, so the certificate must be valid for both purposes. */
     if (rc == 0) rc = tls_context_verify(context, X509_PURPOSE_SSL_SERVER, ret_ca_expires_s, why);
     return rc != 0 ? rc : tls_context_verify(context, X509_PURPOSE_SSL_CLIENT, ret_ca_expires_s, why);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crl.c - TL6: reads certificate revocation lists (CRLs), and looks certificates up in them. Any thread.
- * OpenSSL's own check refuses every certificate of a CA whose list is missing or outdated, which would stop a cluster
- * on a date. Here a list only ever takes away the certificates that it names.
+/* crl.c - reads certificate revocation lists (CRLs), and checks certificates against them (TL6). Any thread.
+ * OpenSSL's own check rejects all of a CA's certificates if the list is missing or outdated, which would take a
+ * cluster down on a fixed date. Here, a list affects only the certificates that it names.
  * Source: RFC 5280, section 5. */
 #include <sys/param.h>
 
@@ -12,13 +12,22 @@ int crl_list_read(const char *path, struct crl_list *list, char *why)
 {
     FILE *file = pem_open(path, false, why);
     if (file == NULL) return LOCKSTEP_EINVAL;
-    X509_CRL *crl;
-    while ((crl = PEM_read_X509_CRL(file, NULL, NULL, (char[]){""})) != NULL && list->count < CERTIFICATES_MAX)
+
+    char no_passphrase[] = "";
+    X509_CRL *crl = PEM_read_X509_CRL(file, NULL, NULL, no_passphrase);
+    while (crl != NULL && list->count < CERTIFICATES_MAX) {
         list->at[list->count++] = crl;
+        crl = PEM_read_X509_CRL(file, NULL, NULL, no_passphrase);
+    }
+
+    /* OpenSSL reports a clean end of file as "no start line". If there was no PEM data at all, try DER. */
     bool is_whole = ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE;
-    if (list->count == 0 && fseek(file, 0, SEEK_SET) == 0 && (list->at[0] = d2i_X509_CRL_fp(file, NULL)) != NULL)
-        list->count = 1;
+    if (list->count == 0 && fseek(file, 0, SEEK_SET) == 0) {
+        list->at[0] = d2i_X509_CRL_fp(file, NULL);
+        if (list->at[0] != NULL) list->count = 1;
+    }
     (void)fclose(file);
+
     if (crl != NULL) {
         X509_CRL_free(crl);
         return tls_explain(why, LOCKSTEP_EINVAL, "%s has more than %d revocation lists; keep one for each CA", path,
@@ -26,9 +35,10 @@ int crl_list_read(const char *path, struct crl_list *list, char *why)
     }
     if (!is_whole || list->count == 0)
         return tls_explain(why, LOCKSTEP_EINVAL,
-                           "%s is no complete revocation list; copy the file again, or make it with 'lockstep cert "
+                           "%s is not a complete revocation list; copy the file again, or make it with 'lockstep cert "
                            "revoke'",
                            path);
+
     ERR_clear_error();
     return 0;
 }
@@ -68,16 +78,21 @@ static bool crl_names_key(const X509_CRL *crl, X509 *ca)
     return is_named;
 }
 
-/* 1: a CA of the CA file or of our own chain has signed the list. -1: the list has the name and key id of such a CA, which
- * has not signed. 0: the issuer is a retired CA, or an intermediate CA that only the other end's chain will show. */
-static int crl_signature_judge(const struct tls_context *context, X509_CRL *crl)
+enum crl_signature {
+    CRL_VERIFIED,       /* signed by a CA in the CA file or in our own chain */
+    CRL_FORGED,         /* claims the name and key id of such a CA, but the signature is invalid */
+    CRL_UNKNOWN_ISSUER, /* from a retired CA, or an intermediate CA that only a peer's chain contains */
+};
+
+static enum crl_signature crl_signature_judge(const struct tls_context *context, X509_CRL *crl)
 {
     const struct x509_list *const known[] = {&context->authorities, &context->chain};
-    int result = 0;
+    enum crl_signature result = CRL_UNKNOWN_ISSUER;
+
     for (unsigned k = 0; k < 2; k++) {
         for (unsigned i = 0; i < known[k]->count; i++) {
-            if (crl_is_signed_by(crl, known[k]->at[i])) return 1;
-            if (crl_names_issuer(crl, known[k]->at[i]) && crl_names_key(crl, known[k]->at[i])) result = -1;
+            if (crl_is_signed_by(crl, known[k]->at[i])) return CRL_VERIFIED;
+            if (crl_names_issuer(crl, known[k]->at[i]) && crl_names_key(crl, known[k]->at[i])) result = CRL_FORGED;
         }
     }
     return result;
@@ -87,15 +102,19 @@ int crl_list_load(struct tls_context *context, const char *path, char *why)
 {
     struct tls_revocations *summary = &context->revocations;
     *summary = (struct tls_revocations){.outdated_s = INT64_MAX};
+
     int rc = path != NULL ? crl_list_read(path, &context->crls, why) : 0;
     for (unsigned i = 0; rc == 0 && i < context->crls.count; i++) {
         X509_CRL *crl = context->crls.at[i];
-        int result = crl_signature_judge(context, crl);
-        if (result < 0)
+        enum crl_signature result = crl_signature_judge(context, crl);
+        if (result == CRL_FORGED)
             return tls_explain(why, LOCKSTEP_EINVAL, "%s has a list that its CA has not signed; get the file again",
                                path);
+
+        /* Only verified lists can be reported as outdated. A retired CA's list is never renewed. */
         const ASN1_TIME *next = X509_CRL_get0_nextUpdate(crl);
-        if (next != NULL && result > 0) summary->outdated_s = MIN(summary->outdated_s, x509_seconds(next));
+        if (next != NULL && result == CRL_VERIFIED) summary->outdated_s = MIN(summary->outdated_s, x509_seconds(next));
+
         const STACK_OF(X509_REVOKED) *entries = X509_CRL_get_REVOKED(crl);
         for (int k = 0; k < sk_X509_REVOKED_num(entries); k++) {
             const ASN1_INTEGER *serial = X509_REVOKED_get0_serialNumber(sk_X509_REVOKED_value(entries, k));
@@ -103,6 +122,7 @@ int crl_list_load(struct tls_context *context, const char *path, char *why)
             summary->count++;
         }
     }
+
     summary->has_file = path != NULL;
     return rc;
 }
@@ -128,8 +148,12 @@ int crl_chain_check(const struct tls_context *context, const STACK_OF(X509) * ch
         X509_CRL *crl = context->crls.at[k];
         for (int i = 0; i < sk_X509_num(chain); i++) {
             if (!crl_names_certificate(crl, sk_X509_value(chain, i))) continue;
+
+            /* The list counts only if signed by the certificate's issuer, or by a CA that we know. */
             const X509 *issuer = sk_X509_value(chain, i + 1); /* NULL after the last certificate */
-            if (!(issuer != NULL && crl_is_signed_by(crl, issuer)) && crl_signature_judge(context, crl) <= 0) continue;
+            const bool is_from_issuer = issuer != NULL && crl_is_signed_by(crl, issuer);
+            if (!is_from_issuer && crl_signature_judge(context, crl) != CRL_VERIFIED) continue;
+
             const struct certificate revoked = x509_describe(sk_X509_value(chain, i));
             return tls_explain(why, LOCKSTEP_EHANDSHAKE,
                                "the certificate of %s is revoked; its holder needs a new key and certificate",

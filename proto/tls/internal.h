@@ -29,7 +29,7 @@ struct tls_context {
     struct x509_list authorities;
     struct x509_list chain; /* our certificate, then intermediate CAs; empty = we have no certificate */
     struct certificate own;
-    char pass[32]; /* P3; "" = none */
+    char pass[32]; /* marks members in ALPN (P3); "" = none */
     struct crl_list crls;
     struct tls_revocations revocations;
     const struct certificate_map *map; /* NULL = only lockstep names count */
@@ -37,7 +37,8 @@ struct tls_context {
 
 /* Fill `why` and clear OpenSSL's queue of errors. Returns `error`. */
 int tls_explain(char *why, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
-/* OpenSSL's words for the newest error. */
+
+/* OpenSSL's text for the latest error. */
 const char *tls_library_reason(void);
 
 /* Open a regular file for reading. Returns NULL after filling `why`. */
@@ -51,13 +52,16 @@ void x509_list_close(struct x509_list *list);
 struct certificate x509_describe(const X509 *x509);
 bool uri_is_ours(const void *uri, size_t bytes);
 
-/* TL7: describe a certificate, with the holder that the map gives it. map  may be NULL
- * Returns 0, also for nobody, or LOCKSTEP_EHANDSHAKE: the map forbids the certificate. */
+/* Describe a certificate, taking the holder from `map`, which may be NULL (TL7). Returns 0, even if there is no
+ * holder, or LOCKSTEP_EHANDSHAKE if the map forbids the certificate. */
 int x509_identify(const X509 *x509, const struct certificate_map *map, struct certificate *ret, char *why);
+
 /* For people: the names that a map could have for this certificate. */
 void x509_names_write(const X509 *x509, char ret[CERTIFICATE_HOSTS_BYTES_MAX]);
-/* uris  with commas */
+
+/* Whether the certificate has one of these comma-separated URIs. */
 bool x509_has_uri(const X509 *x509, const char *uris);
+
 /* As gRPC checks a DNS name or an IP address: the common name counts only without alternative names. */
 bool x509_has_host(X509 *x509, const char *host);
 
@@ -68,12 +72,14 @@ int x509_explain_expired(const struct certificate *certificate, char *why);
 
 /* Read lists in PEM form, or one list in DER form. Returns 0 or LOCKSTEP_EINVAL; close the list in both cases. */
 int crl_list_read(const char *path, struct crl_list *list, char *why);
+
 /* Read and check the lists of a context that has its certificates. path  NULL = no lists. Returns 0 or EINVAL. */
 int crl_list_load(struct tls_context *context, const char *path, char *why);
 void crl_list_close(struct crl_list *list);
 bool crl_list_equals(const struct crl_list *one, const struct crl_list *other);
 bool crl_names_certificate(X509_CRL *crl, X509 *x509);
 bool crl_is_signed_by(X509_CRL *crl, const X509 *ca);
+
 /* Returns 0, or LOCKSTEP_EHANDSHAKE: the context's lists revoke a certificate of this verified chain. */
 int crl_chain_check(const struct tls_context *context, const STACK_OF(X509) * chain, char *why);
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* socket.c - moves records between a socket and the TLS codec, many in each system call. Thread: the owner's.
- * No goodbye is sent on closing: peer messages and HTTP/2 frames have lengths, so a truncated stream is noticed. */
+ * No close_notify is sent: peer messages and HTTP/2 frames have lengths, so a truncated stream is noticed. */
 #include "proto/tls/socket.h"
 
 #include <errno.h>
@@ -33,6 +33,7 @@ static int tls_socket_open(struct tls_socket *socket, int fd, struct tls_context
 {
     *socket = (struct tls_socket){.fd = fd};
     if (context == NULL) return 0;
+
     socket->buffers = malloc(sizeof *socket->buffers);
     int rc = socket->buffers != NULL ? tls_open(context, role, node, &socket->tls) : LOCKSTEP_ENOMEM;
     if (rc != 0) tls_socket_close(socket);
@@ -76,9 +77,10 @@ static size_t tls_socket_encrypt(struct tls_socket *socket, const struct iovec *
 static bool tls_socket_write(struct tls_socket *socket)
 {
     while (tls_socket_has_output(socket)) {
-        if (socket->out.left == 0) (void)tls_socket_encrypt(socket, NULL, 0);
+        if (socket->out.left == 0) (void)tls_socket_encrypt(socket, NULL, 0); /* fetch handshake messages and alerts */
         ssize_t sent = send(socket->fd, socket->out.at, socket->out.left, MSG_NOSIGNAL);
         if (sent < 0) return errno == EAGAIN || errno == EINTR || errno == ENOBUFS;
+
         socket->out.at += sent;
         socket->out.left -= (size_t)sent;
         if (socket->out.left > 0) break;
@@ -86,7 +88,8 @@ static bool tls_socket_write(struct tls_socket *socket)
     return true;
 }
 
-/* A write has failed. If the other end refused us and closed, the reason still waits in the socket. */
+/* Handle a failed write. If the other end rejected us and closed, the reason is still in the socket, and is more
+ * useful than EPIPE. */
 static int tls_socket_broke(struct tls_socket *socket)
 {
     int error = errno;
@@ -105,14 +108,24 @@ static ssize_t tls_socket_send_records(struct tls_socket *socket, const struct i
 {
     size_t total = 0, offset = 0; /* offset: bytes of parts[0] that are taken */
     if (tls_socket_flush(socket) != 0) return -1;
+
+    /* Encrypt one buffer at a time, and stop when the socket is full. */
     while (count > 0 && tls_is_ready(socket->tls) && !tls_socket_has_output(socket)) {
         struct iovec rest = *parts;
         if (offset > 0) rest = (struct iovec){(uint8_t *)rest.iov_base + offset, rest.iov_len - offset};
         size_t taken = offset > 0 ? tls_socket_encrypt(socket, &rest, 1) : tls_socket_encrypt(socket, parts, count);
         total += taken;
-        for (offset += taken; count > 0 && offset >= parts->iov_len; parts++, count--) offset -= parts->iov_len;
+
+        offset += taken;
+        while (count > 0 && offset >= parts->iov_len) {
+            offset -= parts->iov_len;
+            parts++;
+            count--;
+        }
+
         if (tls_socket_flush(socket) != 0) return -1;
     }
+
     if (tls_why(socket->tls) != NULL) return tls_socket_fail(EPROTO);
     return total > 0 || count == 0 ? (ssize_t)total : tls_socket_fail(EAGAIN);
 }
@@ -120,6 +133,7 @@ static ssize_t tls_socket_send_records(struct tls_socket *socket, const struct i
 ssize_t tls_socket_send(struct tls_socket *socket, const struct iovec *parts, size_t count)
 {
     if (socket->tls != NULL) return tls_socket_send_records(socket, parts, count);
+
     const struct msghdr message = {.msg_iov = (struct iovec *)parts, .msg_iovlen = count};
     ssize_t sent = sendmsg(socket->fd, &message, MSG_NOSIGNAL);
     return sent >= 0 ? sent : tls_socket_broke(socket);
@@ -133,9 +147,10 @@ static ssize_t tls_socket_decide(struct tls_socket *socket)
     uint8_t first;
     ssize_t got = recv(socket->fd, &first, 1, MSG_PEEK);
     if (got <= 0) return got;
+
     socket->undecided = false;
     if (first != TLS_FIRST_BYTE) {
-        tls_socket_close(socket);
+        tls_socket_close(socket); /* drops only the codec; the connection continues in plaintext */
     } else if (socket->tls == NULL) {
         (void)send(socket->fd, PLAIN_ANSWER_TO_TLS, sizeof PLAIN_ANSWER_TO_TLS - 1, MSG_NOSIGNAL);
         socket->why = TLS_WHY_TLS_CAME;
@@ -149,6 +164,8 @@ static ssize_t tls_socket_receive_plain(struct tls_socket *socket, void *to, siz
     const size_t answer_bytes = sizeof TLS_ANSWER_TO_PLAIN - 1;
     ssize_t got = recv(socket->fd, to, capacity, 0);
     if (socket->heard || got != (ssize_t)answer_bytes || memcmp(to, TLS_ANSWER_TO_PLAIN, answer_bytes) != 0) return got;
+
+    /* The first bytes were exactly the alert that a TLS port sends to a plaintext client. */
     socket->why = "the other end requires TLS, but we sent plain text; connect with the cluster's CA and a certificate";
     return tls_socket_fail(EPROTO);
 }
@@ -162,9 +179,11 @@ static ssize_t tls_socket_receive_records(struct tls_socket *socket, void *to, s
         if (got <= 0) return got;
         socket->in = (struct tls_input){socket->buffers->in, (size_t)got};
     }
+
     size_t bytes;
     int rc = tls_decrypt(socket->tls, &socket->in, to, capacity, &bytes);
     if (tls_has_output(socket->tls)) (void)tls_socket_write(socket); /* a broken socket fails in the next read */
+
     if (rc == LOCKSTEP_ECLOSED) return (ssize_t)bytes;
     if (rc != 0) return tls_socket_fail(EPROTO);
     return bytes > 0 ? (ssize_t)bytes : tls_socket_fail(EAGAIN);
@@ -175,13 +194,14 @@ ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t capacity)
     if (tls_socket_why(socket) != NULL) return tls_socket_fail(EPROTO);
     ssize_t got = socket->undecided ? tls_socket_decide(socket) : 1;
     if (got <= 0) return got;
+
     got = socket->tls != NULL ? tls_socket_receive_records(socket, to, capacity)
                               : tls_socket_receive_plain(socket, to, capacity);
     socket->heard |= got > 0;
     return got;
 }
 
-/* --- questions --- */
+/* --- accessors --- */
 
 bool tls_socket_is_ready(const struct tls_socket *socket)
 {

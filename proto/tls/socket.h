@@ -33,22 +33,27 @@ struct tls_socket {
  * Returns 0 or LOCKSTEP_ENOMEM. */
 int tls_socket_dial(struct tls_socket *socket, int fd, struct tls_context *context, enum tls_role role,
                     const char *node);
+
 /* Begin on an accepted socket of the peer port. policy  NULL = plain text only. Returns 0 or LOCKSTEP_ENOMEM. */
 int tls_socket_accept(struct tls_socket *socket, int fd, const struct tls_policy *policy);
+
 /* Drops unsent output. Takes a zeroed or closed struct. */
 void tls_socket_close(struct tls_socket *socket);
 
 /* Like recv(), with one read from the socket. errno EPROTO: TLS failed, see tls_socket_error(). */
 ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t capacity);
+
 /* Like sendmsg() with MSG_NOSIGNAL. The bytes that count as sent are copied. A short count means a full socket. */
 ssize_t tls_socket_send(struct tls_socket *socket, const struct iovec *parts, size_t count);
+
 /* Send waiting output. Returns 0, also if the socket is full, or -1 with errno. */
 int tls_socket_flush(struct tls_socket *socket);
 
 bool tls_socket_is_ready(const struct tls_socket *socket);
 bool tls_socket_has_input(const struct tls_socket *socket);
 bool tls_socket_has_output(const struct tls_socket *socket);
-/* Like strerror(), but the sentence about TLS if TLS failed. Valid until tls_socket_close(). */
+
+/* Like strerror(), but returns the TLS error message if TLS failed. Valid until tls_socket_close(). */
 const char *tls_socket_error(const struct tls_socket *socket, int error);
 
 #endif

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tls.c - one TLS connection. Thread: the owner's. Owns: OpenSSL's state, and a reference to the context.
- * 1  OpenSSL reads and writes the caller's memory through our own BIO, the "wire". A BIO pair would cost another copy,
- *    and two buffers for each idle connection.
- * 2  The wire never refuses a write: output without a place waits in `output`. So no call of OpenSSL is repeated.
- * 3  The first failure is final and keeps the sentence.
- * Source: RFC 8446; section 6.2 has the alerts. */
+ *
+ * OpenSSL reads and writes the caller's memory through a custom BIO, the "wire". A BIO pair would cost an extra
+ * copy, and two buffers per idle connection. The wire never asks for a write to be retried: output that does not fit
+ * waits in `output`. The first failure is final, and its message is kept.
+ *
+ * Source: RFC 8446; section 6.2 lists the alerts. */
 #include "proto/tls/tls.h"
 
 #include <string.h>
@@ -14,7 +15,7 @@
 #include "base/text.h"
 #include "proto/tls/internal.h"
 
-/* TL3: a key update is short to send and slow to compute, so the other end earns updates by traffic. */
+/* A key update is cheap to send but expensive to process, so the other end must earn updates with traffic (TL3). */
 enum { LATE_MESSAGES_FREE = 16, LATE_MESSAGE_PRICE_BYTES = 1 << 20 };
 
 static const struct role {
@@ -62,7 +63,7 @@ static void tls_fail(struct tls *tls, int error, const char *why)
     if (tls->error == 0) tls->error = tls_explain(tls->why, error, "%s", why);
 }
 
-/* An alert is only a number. The facts in the sentence come from our own certificate. */
+/* Explain a received alert. An alert is only a number, so the details come from our own certificate. */
 static int tls_explain_alert(const struct certificate *own, int alert, char *why)
 {
     const int error = LOCKSTEP_EHANDSHAKE;
@@ -72,6 +73,7 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
         return tls_explain(why, error,
                            "the other end refused our certificate (%s), which is not valid before %s; check the clocks",
                            title.text, certificate_date(own->begins_s).text);
+
     switch (alert) {
     case SSL_AD_UNKNOWN_CA:
         return tls_explain(why, error,
@@ -118,6 +120,7 @@ static int tls_explain_library(struct tls *tls)
     int reason = ERR_GET_REASON(ERR_peek_last_error());
     if (reason > SSL_AD_REASON_OFFSET && reason <= SSL_AD_REASON_OFFSET + UINT8_MAX)
         return tls_explain_alert(&tls->context->own, reason - SSL_AD_REASON_OFFSET, tls->why);
+
     if (tls->established)
         return tls_explain(tls->why, LOCKSTEP_EPROTO, "a TLS record is corrupt or forged (%s); check the network",
                            tls_library_reason());
@@ -149,12 +152,15 @@ static int tls_wire_read(BIO *wire, char *to, size_t capacity, size_t *ret)
     if (!tls->established && tls->received_bytes + bytes > TLS_HANDSHAKE_BYTES_MAX)
         tls_fail(tls, LOCKSTEP_EHANDSHAKE,
                  "the other end's handshake is over 32 KiB; use fewer or smaller certificates");
+
+    /* "Retry" makes OpenSSL return WANT_READ instead of treating the lack of input as end of file. */
     BIO_clear_retry_flags(wire);
     if (bytes == 0 || tls->error != 0) {
         BIO_set_retry_read(wire);
         *ret = 0;
         return 0;
     }
+
     memcpy(to, tls->input.at, bytes);
     tls->input.at += bytes;
     tls->input.left -= bytes;
@@ -175,6 +181,8 @@ static int tls_wire_write(BIO *wire, const char *bytes, size_t count, size_t *re
 {
     struct tls *tls = BIO_get_data(wire);
     *ret = count;
+
+    /* New output must not overtake buffered output. */
     if (tls_has_output(tls) || count > tls->capacity) return buffer_append(&tls->output, bytes, count);
     tls_emit(tls, bytes, count);
     return 1;
@@ -186,10 +194,12 @@ static long tls_wire_control(BIO *wire, int command, long number, void *pointer)
     return command == BIO_CTRL_FLUSH;
 }
 
+/* Count the handshake messages that arrive after the handshake, to limit key updates. */
 static void tls_on_message(int is_ours, int version, int type, const void *bytes, size_t count, SSL *ssl, void *unused)
 {
     (void)version, (void)bytes, (void)count, (void)unused;
     if (is_ours || type != SSL3_RT_HANDSHAKE) return;
+
     struct tls *tls = SSL_get_app_data(ssl);
     uint64_t earned = (tls->received_bytes + tls->sent_bytes) / LATE_MESSAGE_PRICE_BYTES;
     if (tls->established && ++tls->late_messages > LATE_MESSAGES_FREE + earned)
@@ -205,18 +215,21 @@ static int tls_on_protocols(SSL *ssl, const uint8_t **ret, uint8_t *ret_bytes, c
     if (SSL_select_next_proto((uint8_t **)ret, ret_bytes, (const uint8_t *)ours, (unsigned)strlen(ours), offered,
                               bytes) == OPENSSL_NPN_NEGOTIATED)
         return SSL_TLSEXT_ERR_OK;
+
     tls_fail(tls, LOCKSTEP_EHANDSHAKE, WHY_WRONG_PORT);
     return SSL_TLSEXT_ERR_ALERT_FATAL;
 }
 
-/* K5: a client has no map. Unless both ends have the cluster's name, only the host or a given URI shows that the other
- * end is the node that was meant, and not another service of the same CA. */
+/* Verify a node on the client side, where there is no map (K5). Unless both certificates name the cluster, only the
+ * host or a configured URI distinguishes the intended node from another service with the same CA. */
 static int tls_server_check(struct tls *tls, X509 *x509)
 {
     char names[CERTIFICATE_HOSTS_BYTES_MAX];
     bool is_uri = strstr(tls->node, "://") != NULL;
     bool is_ours = tls->context->own.holder.kind != HOLDER_NOBODY && tls->other.holder.kind == HOLDER_NODE;
-    if (is_uri ? x509_has_uri(x509, tls->node) : is_ours || x509_has_host(x509, tls->node)) return X509_V_OK;
+    bool matches = is_uri ? x509_has_uri(x509, tls->node) : (is_ours || x509_has_host(x509, tls->node));
+    if (matches) return X509_V_OK;
+
     x509_names_write(x509, names);
     return tls_explain(tls->why, X509_V_ERR_HOSTNAME_MISMATCH,
                        "name mismatch: the other end's certificate (%.250s) is not for %.200s; dial a host that the "
@@ -224,16 +237,19 @@ static int tls_server_check(struct tls *tls, X509 *x509)
                        names, tls->node);
 }
 
-/* TL1: check the other end's name. The result selects the alert: INVALID_PURPOSE sends unsupported_certificate, and
+/* Check the other end's name (TL1). The result selects the alert: INVALID_PURPOSE sends unsupported_certificate, and
  * APPLICATION_VERIFICATION sends handshake_failure. */
 static int tls_holder_check(struct tls *tls, X509 *x509)
 {
     const struct certificate_map *map = tls->context->map;
     if (map != NULL) tls->map_generation = map->generation;
     if (x509_identify(x509, map, &tls->other, tls->why) != 0) return X509_V_ERR_INVALID_PURPOSE;
+
     bool checks_host = tls->role == &roles[TLS_CLIENT_DIALS] && tls->node[0] != 0;
     const struct holder *own = &tls->context->own.holder, *other = &tls->other.holder;
     const struct certificate_text title = certificate_title(&tls->other);
+
+    /* A certificate from another issuer has no lockstep name, so a client can check only the host or URI. */
     if (checks_host && other->kind == HOLDER_NOBODY) return tls_server_check(tls, x509);
     if (other->kind != HOLDER_NODE && other->kind != HOLDER_CLIENT) {
         char names[CERTIFICATE_HOSTS_BYTES_MAX];
@@ -244,6 +260,7 @@ static int tls_holder_check(struct tls *tls, X509 *x509)
             "one as certificate_name under [access.NAME] or [node.NAME], or use 'lockstep cert'",
             title.text, names);
     }
+
     if (own->kind != HOLDER_NOBODY && strcmp(own->cluster, other->cluster) != 0)
         return tls_explain(tls->why, X509_V_ERR_APPLICATION_VERIFICATION,
                            "the other end is %s, but our certificate is for cluster %s; check the address and the "
@@ -253,6 +270,7 @@ static int tls_holder_check(struct tls *tls, X509 *x509)
         return tls_explain(tls->why, X509_V_ERR_INVALID_PURPOSE,
                            "the other end is %s, not a node; a node needs a certificate from 'lockstep cert node'",
                            title.text);
+
     if (checks_host) return tls_server_check(tls, x509);
     if (tls->node[0] != 0 && strcmp(tls->node, other->name) != 0)
         return tls_explain(tls->why, X509_V_ERR_APPLICATION_VERIFICATION,
@@ -274,9 +292,12 @@ static int tls_on_certificate(X509_STORE_CTX *store, void *unused)
     struct tls *tls = SSL_get_app_data(X509_STORE_CTX_get_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx()));
     tls->error = x509_verify(store, &tls->ca_expires_s, tls->why);
     if (tls->error != 0) return 0;
+
+    /* Remember the trust anchor, so that tls_is_valid() notices when a reload removes it. */
     const STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(store);
     for (int i = 0; i < sk_X509_num(chain) && tls->authority == NULL; i++)
         tls->authority = tls_authority_find(tls->context, sk_X509_value(chain, i));
+
     int fault = crl_chain_check(tls->context, chain, tls->why) != 0
                     ? X509_V_ERR_CERT_REVOKED
                     : tls_holder_check(tls, X509_STORE_CTX_get0_cert(store));
@@ -312,10 +333,13 @@ static void tls_plain_refuse(struct tls *tls)
 static void tls_handshake(struct tls *tls)
 {
     const struct tls_input *input = &tls->input;
+
+    /* Detect plaintext before OpenSSL does, to give a clear message. */
     if (tls->received_bytes == 0 && input->left > 0 && *input->at != TLS_FIRST_BYTE && *input->at != SSL3_RT_ALERT) {
         tls_plain_refuse(tls);
         return;
     }
+
     int result = SSL_do_handshake(tls->ssl);
     tls->established = result == 1;
     if (tls->established)
@@ -330,13 +354,17 @@ static bool tls_begin(struct tls *tls)
     tls->ssl = SSL_new(tls->context->ssl);
     BIO *wire = tls->ssl != NULL && SSL_set_app_data(tls->ssl, tls) ? BIO_new(tls->context->wire) : NULL;
     if (wire == NULL) return false;
+
     BIO_set_data(wire, tls);
     SSL_set_bio(tls->ssl, wire, wire);
+
+    /* The client port accepts connections without a certificate, which get no permissions. */
     SSL_set_verify(tls->ssl, SSL_VERIFY_PEER | (role->needs_node ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0), NULL);
     if (!role->dials) {
         SSL_set_accept_state(tls->ssl);
         return true;
     }
+
     SSL_set_connect_state(tls->ssl);
     const char *pass = tls->context->pass;
     char offered[64] = "";
@@ -344,6 +372,7 @@ static bool tls_begin(struct tls *tls)
     if (role == &roles[TLS_PEER_DIALS] && pass[0] != 0)
         text_append(offered, sizeof offered, "%c%s", (int)strlen(pass), pass);
     if (SSL_set_alpn_protos(tls->ssl, (const uint8_t *)offered, (unsigned)strlen(offered)) != 0) return false;
+
     tls_handshake(tls);
     return tls->error == 0;
 }
@@ -353,11 +382,13 @@ int tls_open(struct tls_context *context, enum tls_role role, const char *node, 
     size_t node_bytes = node != NULL ? strlen(node) : 0;
     struct tls *tls = calloc(1, sizeof *tls + node_bytes + 1);
     if (tls == NULL) return LOCKSTEP_ENOMEM;
+
     context->references++;
     tls->context = context;
     tls->role = &roles[role];
     if (node != NULL) memcpy(tls->node, node, node_bytes);
     buffer_open(&tls->output, TLS_HANDSHAKE_BYTES_MAX);
+
     if (!tls_begin(tls)) {
         tls_close(tls);
         return LOCKSTEP_ENOMEM;
@@ -381,8 +412,11 @@ int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t ca
 {
     size_t filled = 0, bytes;
     tls->input = *input;
-    if (ERR_peek_error() != 0) ERR_clear_error(); /* an error of the application would count as ours */
+
+    /* OpenSSL's error queue is per thread, and an embedding application may have left errors there. */
+    if (ERR_peek_error() != 0) ERR_clear_error();
     if (!tls->established && tls->error == 0) tls_handshake(tls);
+
     while (tls_is_ready(tls) && filled < capacity && (tls->input.left > 0 || tls_has_input(tls))) {
         if (!SSL_read_ex(tls->ssl, to + filled, capacity - filled, &bytes)) {
             tls_stalled(tls, 0);
@@ -390,6 +424,7 @@ int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t ca
         }
         filled += bytes;
     }
+
     *input = tls->input;
     tls->input = (struct tls_input){0};
     *ret_bytes = filled;
@@ -403,6 +438,8 @@ static void tls_output_emit(struct tls *tls)
     tls_emit(tls, buffer_bytes(&tls->output), bytes);
     buffer_consume(&tls->output, bytes);
     if (tls_has_output(tls)) return;
+
+    /* Free the buffer's memory, which an idle connection does not need. */
     buffer_close(&tls->output);
     buffer_open(&tls->output, TLS_HANDSHAKE_BYTES_MAX);
 }
@@ -423,6 +460,7 @@ static struct iovec tls_gather(struct gather *rest, uint8_t *joined, size_t capa
         rest->offset += bytes;
         if (rest->offset == part->iov_len) *rest = (struct gather){part + 1, rest->count - 1, 0};
         if (bytes == 0) continue;
+
         uint8_t *from = (uint8_t *)part->iov_base + offset;
         if (filled == 0 && (bytes == capacity || rest->count == 0)) return (struct iovec){from, bytes};
         memcpy(joined + filled, from, bytes);
@@ -436,9 +474,11 @@ size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uin
 {
     uint8_t joined[TLS_RECORD_BYTES];
     struct gather rest = {parts, count, 0};
+
     tls->to = to;
     tls->capacity = capacity;
     *ret_taken = 0;
+
     tls_output_emit(tls);
     while (tls_is_ready(tls) && !tls_has_output(tls) && tls->capacity > TLS_RECORD_OVERHEAD_BYTES) {
         struct iovec record = tls_gather(&rest, joined, MIN(sizeof joined, tls->capacity - TLS_RECORD_OVERHEAD_BYTES));
@@ -448,6 +488,8 @@ size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uin
         else
             tls->error = tls_explain(tls->why, LOCKSTEP_EPROTO, "OpenSSL cannot encrypt: %s", tls_library_reason());
     }
+
+    /* With zero capacity, later output from OpenSSL is buffered instead of written to the caller's stale pointer. */
     size_t written = capacity - tls->capacity;
     tls->capacity = 0;
     return written;
@@ -458,7 +500,7 @@ void tls_shutdown(struct tls *tls)
     if (tls_is_ready(tls) && SSL_shutdown(tls->ssl) < 0) ERR_clear_error();
 }
 
-/* --- questions --- */
+/* --- accessors --- */
 
 bool tls_is_ready(const struct tls *tls)
 {
@@ -485,15 +527,17 @@ bool tls_met_plain(const struct tls *tls)
     return tls->met_plain;
 }
 
-/* TL7: whether the present map gives the other end's certificate another holder than the handshake did, or none. */
+/* Whether a reloaded map has changed or removed the other end's holder (TL7). Cached per generation of the map. */
 static bool tls_has_lost_holder(struct tls *tls)
 {
     const struct certificate_map *map = tls->context->map;
     if (map == NULL || map->generation == tls->map_generation || !tls->established) return tls->lost_holder;
+
     const X509 *x509 = SSL_get0_peer_certificate(tls->ssl);
     const struct holder *before = &tls->other.holder;
     struct certificate now;
     char why[TLS_WHY_BYTES_MAX];
+
     tls->map_generation = map->generation;
     tls->lost_holder = x509 != NULL && (x509_identify(x509, map, &now, why) != 0 || now.holder.kind != before->kind ||
                                         strcmp(now.holder.name, before->name) != 0);
@@ -519,7 +563,8 @@ bool tls_is_old(const struct tls *tls, const struct tls_context *current)
 bool tls_is_valid(struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX])
 {
     const struct certificate *other = &tls->other;
-    if (tls->authority == NULL) return true;
+    if (tls->authority == NULL) return true; /* no certificate was presented */
+
     if (now_s >= other->expires_s)
         x509_explain_expired(other, why);
     else if (now_s >= tls->ca_expires_s)

@@ -6,7 +6,7 @@
  *
  * The handshake runs inside tls_decrypt(), and reads the system's clock. The codec's own output (handshake, alerts)
  * leaves through tls_encrypt(), so ask tls_has_output() after tls_open() and after each tls_decrypt(), also a failed
- * one. In TLS 1.3 the dialler is ready first: a refusal of the dialler's certificate arrives afterwards. */
+ * one. In TLS 1.3 the dialler is ready first: a rejection of the dialler's certificate arrives afterwards. */
 #ifndef LOCKSTEP_PROTO_TLS_TLS_H
 #define LOCKSTEP_PROTO_TLS_TLS_H
 
@@ -21,10 +21,10 @@ enum {
     TLS_HANDSHAKE_BYTES_MAX = 32768, /* in each direction */
 };
 
-/* A port's answer to the wrong kind of connection, before closing. A tls_socket turns each into a sentence. */
+/* A port's answer to the wrong kind of connection, before closing. A tls_socket turns each into an error message. */
 #define TLS_ANSWER_TO_PLAIN "\x15\x03\x03\x00\x02\x02\x46" /* the alert protocol_version; contains a 0 */
 #define PLAIN_ANSWER_TO_TLS "this port does not use TLS\n"
-/* The sentences for the port's own log. */
+/* The messages for the port's own log. */
 #define TLS_WHY_PLAIN_CAME "the other end sent plain text, but this port requires TLS; give the other end a certificate"
 #define TLS_WHY_TLS_CAME   "the other end began TLS, but this node has no [tls]; turn TLS on at both ends or at neither"
 
@@ -39,7 +39,7 @@ struct tls_files {
     bool key_may_be_open;          /* accept a key whose mode lets other users read it */
 };
 
-/* TL6: a summary of a context's revocation lists. */
+/* A summary of a context's revocation lists (TL6). */
 struct tls_revocations {
     bool has_file;
     uint32_t count;     /* of revoked certificates */
@@ -49,36 +49,48 @@ struct tls_revocations {
 
 /* Read the files, and check that the key is private and matches. Blocks. Errors: EINVAL, ENOMEM. */
 int tls_context_open(const struct tls_files *files, struct tls_context **ret, char why[TLS_WHY_BYTES_MAX]);
+
 /* Drop the caller's reference. Each connection has a reference, too. Takes NULL. */
 void tls_context_close(struct tls_context *context);
-/* TL2: also accept TLS 1.2, and certificates with larger curves. Only for dialling a server that is no lockstep node. Call
- * before the first connection. */
+
+/* Also accept TLS 1.2, and certificates with larger curves. Only for connecting to servers other than lockstep
+ * (TL2). Call before the first connection. */
 void tls_context_accept_1_2(struct tls_context *context);
+
 /* Let the map name the holders of our certificate and of the other ends (TL7). Call before the first connection. The
  * map must outlive the context's connections. Its owner may change it at any time. */
 void tls_context_use_map(struct tls_context *context, const struct certificate_map *map);
-/* TL6: use the revocation lists of an earlier context. Call before the first connection. */
+
+/* Reuse an earlier context's revocation lists (TL6). Call before the first connection. */
 void tls_context_keep_revocations(struct tls_context *context, const struct tls_context *previous);
+
 /* Check that our certificate would be this node's by another map. Returns 0 or EHANDSHAKE. */
 int tls_context_check_map(const struct tls_context *context, const struct certificate_map *map, const char *cluster,
                           const char *node, char why[TLS_WHY_BYTES_MAX]);
+
 /* certificate_warn_s() of our certificate or CA that expires at this time. */
 int64_t tls_context_warn_s(const struct tls_context *context, int64_t expires_s);
+
 /* Our certificate; zeros if there is none. */
 const struct certificate *tls_context_certificate(const struct tls_context *context);
 const struct tls_revocations *tls_context_revocations(const struct tls_context *context);
+
 /* A digest of the set of trusted CAs. */
 uint64_t tls_context_digest_cas(const struct tls_context *context);
+
 /* Whether both have the same CAs, the same certificate and the same revocation lists. */
 bool tls_context_equals(const struct tls_context *one, const struct tls_context *other);
+
 /* Check that an end with the same CAs would now accept our certificate as this node. Returns 0 or EHANDSHAKE.
  * ret_ca_expires_s  when the CA that signed our certificate expires */
 int tls_context_check_node(const struct tls_context *context, const char *cluster, const char *node,
                            int64_t *ret_ca_expires_s, char why[TLS_WHY_BYTES_MAX]);
 
-/* P3: the pass is a one-way digest of the cluster's secret, which a dialling peer offers as a second ALPN protocol. So the
- * first packet tells a member from a flood, before any costly work. The pass proves no name and allows nothing. */
+/* Derive the pass: a one-way digest of the cluster secret, which a connecting peer offers as a second ALPN protocol
+ * (P3). The first packet then distinguishes a member from a flood, before any expensive work. The pass authenticates
+ * nothing. */
 void tls_context_use_secret(struct tls_context *context, const void *secret, size_t bytes);
+
 /* Whether the first bytes of a connection contain the pass. False without a secret. */
 bool tls_context_finds_pass(const struct tls_context *context, const void *first, size_t bytes);
 
@@ -90,7 +102,7 @@ struct tls_policy {
     struct tls_context *context;
     enum tls_mode peers, clients;
     int64_t expires_s, ca_expires_s;       /* of the node's certificate, and of the CA that signed the certificate */
-    int64_t warn_s, ca_warn_s;             /* F9: from when on these dates are near */
+    int64_t warn_s, ca_warn_s;             /* when to start warning about these dates (F9) */
     int64_t relay_expires_s, relay_warn_s; /* of the certificate for a shard's relay; 0 = there is none */
 };
 
@@ -115,13 +127,14 @@ struct tls_input {
  *       For TLS_CLIENT_DIALS (K5): the dialled host, or URIs with commas, of which the other end must have one.
  * Returns 0 or LOCKSTEP_ENOMEM. */
 int tls_open(struct tls_context *context, enum tls_role role, const char *node, struct tls **ret);
+
 /* Takes NULL. */
 void tls_close(struct tls *tls);
 
 /* Take input until the input is used up or `to` is full. An incomplete record is kept inside. With a capacity of
  * input->left + TLS_RECORD_BYTES, neither input nor plain text is left over.
  * ret_bytes  plain text written to `to`; also set on an error, and these bytes are authentic
- * Errors     EHANDSHAKE: a refusal by either end; EPROTO: a corrupt record; ECLOSED: the other end has said goodbye,
+ * Errors     EHANDSHAKE: rejected by either end; EPROTO: a corrupt record; ECLOSED: the other end has sent close_notify,
  *            but may still read. Later calls return the same error. */
 int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t capacity, size_t *ret_bytes);
 
@@ -134,26 +147,32 @@ size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uin
 #define TLS_ENCRYPTED_BYTES(plain_bytes)                                                                               \
     ((plain_bytes) + ((plain_bytes) / TLS_RECORD_BYTES + 1) * TLS_RECORD_OVERHEAD_BYTES + TLS_HANDSHAKE_BYTES_MAX)
 
-/* Say goodbye (close_notify) with the next tls_encrypt(). No plain text may follow. */
+/* Send close_notify with the next tls_encrypt(). No plain text may follow. */
 void tls_shutdown(struct tls *tls);
 
 /* Whether the handshake is complete at this end, and nothing has failed. */
 bool tls_is_ready(const struct tls *tls);
 bool tls_has_output(const struct tls *tls);
+
 /* Whether decrypted bytes wait because `to` was full. */
 bool tls_has_input(const struct tls *tls);
-/* The sentence for the failure; NULL = nothing has failed. */
+
+/* The error message; NULL = nothing has failed. */
 const char *tls_why(const struct tls *tls);
+
 /* Whether the failure is that the other end does not speak TLS. */
 bool tls_met_plain(const struct tls *tls);
 
 /* The holder of the other end's certificate. HOLDER_NOBODY until the handshake is complete, and while the map no longer
  * gives the certificate the holder that it had then. Looks at the certificate once after each change of the map. */
 const struct holder *tls_other(struct tls *tls);
+
 /* When the other end's certificate or a CA of that certificate expires; INT64_MAX for nobody. */
 int64_t tls_expires_s(const struct tls *tls);
+
 /* Whether the connection was opened with another context than `current`. */
 bool tls_is_old(const struct tls *tls, const struct tls_context *current);
+
 /* Whether the other end's certificate has not expired and keeps its holder, and `current` has that certificate's CA and
  * does not revoke it. If not, fills `why`; the connection stays usable. All connections may be asked every second. */
 bool tls_is_valid(struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX]);

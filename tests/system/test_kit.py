@@ -806,7 +806,7 @@ class Services(KitCase):
         for row in [
             ("unchecked", "crashes", "Deposit() ended with signal 11", 1),
             ("code", "responses", "Deposit rejects with the code 17", 1),
-            ("text", "responses", "no valid my_shop.v1.AccountBalance", 1),
+            ("text", "responses", "not a valid my_shop.v1.AccountBalance", 1),
             ("put", "queries", "() calls lockstep_put()", 2),
             ("address", "processes", "the response differs", 1),
         ]:

@@ -300,9 +300,9 @@ TEST(each_wrong_file_has_a_sentence)
 {
     const struct tls_files f = certificates_files(&made, HOLDER_NODE, "n1");
     files_fail("/nowhere", NULL, NULL, "/nowhere cannot be read");
-    files_fail(made.folder, NULL, NULL, "no regular file");
+    files_fail(made.folder, NULL, NULL, "not a regular file");
     files_fail(f.key, NULL, NULL, "n1.key has no certificate");
-    files_fail(f.certificate, NULL, NULL, "is no CA");
+    files_fail(f.certificate, NULL, NULL, "is not a CA");
     files_fail(f.ca, f.certificate, NULL, "name both files");
     files_fail(f.ca, f.ca, f.key, "n1.key does not belong to");
     ck_assert_int_eq(truncate(f.key, 100), 0);

@@ -46,7 +46,7 @@ static bool library_parses(struct word message)
     (void)transcode_module_1.to_json(transcoder, (struct transcode_bytes){(const uint8_t *)TREE, strlen(TREE)},
                                      (struct transcode_bytes){(const uint8_t *)message.text, message.bytes}, 1 << 20,
                                      &(struct transcode_bytes){0}, why);
-    return strstr(why, "no valid " TREE) == NULL; /* the printer has limits of its own */
+    return strstr(why, "not a valid " TREE) == NULL; /* the printer has limits of its own */
 }
 
 static const struct {
