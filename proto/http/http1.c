@@ -414,8 +414,7 @@ bool http1_host_is_public(const struct http1_request *request)
     if (dot == NULL) return false;
 
     const struct word last = word_between(dot + 1, name.text + name.bytes);
-    bool is_address =
-        last.bytes > 0 && last.text[0] >= '0' && last.text[0] <= '9'; /* no top-level domain starts with a digit */
+    bool is_address = last.bytes > 0 && last.text[0] >= '0' && last.text[0] <= '9'; /* no TLD starts with a digit */
     return !is_address && !http1_word_equals(last, "localhost") && !http1_word_equals(last, "internal");
 }
 

@@ -292,8 +292,7 @@ static int json_process_prepare(struct json_process *process, size_t input_bytes
 
     struct transcode_bytes none = {NULL, 0}, descriptors = {process->descriptors, process->descriptors_bytes};
     int rc = json_process_ask(process, (struct json_order){.kind = ORDER_OPEN}, none, descriptors, &none, why);
-    if (rc != 0 && process->pid == 0)
-        return LOCKSTEP_ENOMEM; /* a child that did not answer proves nothing about the descriptors */
+    if (rc != 0 && process->pid == 0) return LOCKSTEP_ENOMEM; /* no answer: the descriptors may be fine */
     if (rc != 0) json_process_end(process);
     return rc;
 }

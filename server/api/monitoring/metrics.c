@@ -424,7 +424,7 @@ static void client_metrics(struct api *api, struct buffer *to)
             c->protocol_errors);
     counter(to, "client_silent_closed_total", "Client connections closed because no complete request arrived in time.",
             c->closed_silent);
-    counter(to, "client_idle_closed_total", "gRPC connections closed by the idle timeout.", c->closed_idle);
+    counter(to, "client_idle_closed_total", "Idle gRPC connections closed after a timeout.", c->closed_idle);
     counter(to, "client_deaf_closed_total",
             "Stalled client connections closed, with unread responses or an unfinished request.", c->closed_deaf);
     counter(to, "client_calls_total", "Calls received, over gRPC or HTTP.", c->calls);
