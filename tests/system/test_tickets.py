@@ -131,7 +131,7 @@ class Tickets(Case):
 
     def race_while_the_leader_dies(self):
         """Returns the winner. The leader hangs until both visitors have asked, so it dies with their requests."""
-        leader, pid = self.printed(r"and (n\d) leads"), int(self.printed(r"kill -9 (\d+)"))
+        leader, pid = self.printed(r"and (n\d) is the leader"), int(self.printed(r"kill -9 (\d+)"))
         until(
             lambda: "already the leader" in self.run_lockstep("leader", "transfer", leader)[2],
             settings.timeout(60),
