@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call.h - makes any unary RPC of proto/rpc.h, so that a command of the program needs no function in the public
- * library. Thread: the client's owner. */
+/* call.h - internal functions of the client for the lockstep binary, such as calling any unary RPC of proto/rpc.h.
+ * This header is not installed. Thread: the client's owner. */
 #ifndef LOCKSTEP_CLIENTS_C_CALL_H
 #define LOCKSTEP_CLIENTS_C_CALL_H
 
@@ -16,8 +16,10 @@
  * or ECLOSED. */
 int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
                 lockstep_result_callback *callback, void *context);
-/* The same for a unary method of a machine's service, or of another gRPC server. A second copy of the request must do no
- * harm. The result's error is attempt_error() of the status, and ENOTFOUND for an unknown method. path  static text */
+
+/* Like client_call(), for a unary method of a state machine's service or of another gRPC server. The method must be
+ * idempotent, and `path` must be a static string. The result's error is attempt_error() of the status, or ENOTFOUND
+ * for an unknown method. */
 int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
                      lockstep_result_callback *callback, void *context);
 
@@ -34,35 +36,41 @@ struct method_request {
     const char *idempotency_key; /* NULL = none; at most 128 bytes */
     bool key_is_brief;           /* the key may be forgotten after a minute */
     bool leaves_reply;           /* a pending answer is the result */
-    uint32_t
-        deadline_ms_max; /* C11: the deadline is extended up to this while a node works on the request; 0 = never */
+    /* While a node is working on the request, the deadline is extended up to this limit (C11). 0 = never. */
+    uint32_t deadline_ms_max;
 };
+
 /* Start a proposal or a linearizable query, whichever the method is. The second function also waits. */
 int client_request(struct lockstep_client *client, const struct method_request *request,
                    lockstep_result_callback *callback, void *context);
 int client_request_wait(struct lockstep_client *client, const struct method_request *request,
                         struct lockstep_result *ret);
 
-/* SH14: from now on, a node refuses this client's calls unless it is a member of the shard with this cluster id. */
+/* Send this cluster id with every call, so that nodes of any other shard reject the call (SH14). */
 void client_expect_shard(struct lockstep_client *client, uint64_t cluster_id);
-/* F12: from now on, this client works for the client with this name. The name must stay valid. */
+
+/* Act on behalf of the client with this name on new connections (F12). The name must stay valid. */
 void client_work_for(struct lockstep_client *client, const char *name);
-/* Let the deadline of a watch at one shard hold for each response, and not only for the first. */
+
+/* Apply the deadline of a single-shard watch to every response instead of only the first. */
 void watch_end_in_silence(struct lockstep_watch *watch);
-/* Ask for the map of shards, unless it has come lately. Returns the map that the client has now; NULL = it has none. */
+
+/* Request the shard map unless it was fetched recently. Returns the current map, or NULL if there is none yet. */
 const struct shard_map *client_refresh_map(struct lockstep_client *client);
-/* Whether the client has no map, because a node has just answered that its cluster is fenced, or is no shard. */
+
+/* Whether the client has no map, because a node has just answered that its cluster is fenced, or is not a shard. */
 bool client_map_is_refused(const struct lockstep_client *client);
 
-/* TL2: from now on, also accept TLS 1.2. Only for a server that is no lockstep node. */
+/* Also accept TLS 1.2 on new connections. Only for servers other than lockstep (TL2). */
 void client_accept_tls_1_2(struct lockstep_client *client);
 
-/* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP.
- * For root in a client without TLS, that user is the owner of the node's TCP port. */
+/* Connect to this user's nodes on this host through their Unix sockets, and to other nodes by TCP (U8). For root
+ * without TLS, the user is the owner of the node's TCP port. */
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
 
 /* Add a member's address, to be used when the listed endpoints fail. A bad address is ignored. */
 void client_endpoint_learn(struct lockstep_client *client, const char *address);
+
 /* Send the next calls to the next endpoint that works. Returns the number of endpoints. */
 uint32_t client_endpoint_leave(struct lockstep_client *client);
 

@@ -2,7 +2,7 @@
 /* endpoint.c - addresses and connections. Each endpoint has at most one connection, dialled when an operation needs it.
  * Thread: the owner's. Owns: sockets, codecs, send buffers.
  * 1  A connection accepts calls only after the server's settings have arrived. So a port that belongs to another
- *    program is recognised before a command is sent there, and the command is certainly not appended. A refusal of our
+ *    program is recognised before a command is sent there, and the command is certainly not appended. A rejection of our
  *    certificate also arrives before the settings (K1).
  * 2  If a dial takes long, the next endpoint is dialled as well. The first endpoint that is ready gets the calls.
  * 3  A connection that owes answers is pinged while it is silent (C11). After a second without a successful ping, it is
@@ -31,11 +31,13 @@
 
 static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_SPACE_BYTES, "a read leaves no decrypted bytes behind");
 
+enum { DOUBLINGS_MAX = 8 }; /* bounds the shift in an exponential back-off */
+
 /* --- addresses --- */
 
 /* The unused learnt endpoint that was dialled longest ago, or NULL. The last named leader is never chosen, even if
  * unreachable: client_may_be_forwarded() needs its failure count. */
-static struct endpoint *least_used(struct lockstep_client *client)
+static struct endpoint *endpoint_least_used(struct lockstep_client *client)
 {
     struct endpoint *ret = NULL;
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
@@ -55,6 +57,7 @@ static void endpoint_forget(struct endpoint *endpoint)
         if (client->heap[i]->at == endpoint) client->heap[i]->at = NULL;
     for (struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link))
         if (s->at == endpoint) s->at = NULL;
+
     if (endpoint->lookup == NULL) return;
     (void)epoll_ctl(client->epoll_fd, EPOLL_CTL_DEL, lookup_fd(endpoint->lookup), NULL);
     lookup_drop(endpoint->lookup);
@@ -68,27 +71,31 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
         strtol(added.port, NULL, 10) == 0)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401", address);
+
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         if (strcmp(client->endpoints[i].address, address) != 0) continue;
         *ret = &client->endpoints[i];
         return 0;
     }
+
     struct endpoint *endpoint;
     if (client->endpoint_count < LOCKSTEP_ENDPOINTS_MAX) {
         endpoint = &client->endpoints[client->endpoint_count++];
-    } else if ((endpoint = least_used(client)) != NULL) {
-        endpoint_forget(endpoint);
     } else {
-        return text_fail(listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL, why, why_capacity,
-                         "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
+        endpoint = endpoint_least_used(client);
+        if (endpoint == NULL)
+            return text_fail(listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL, why, why_capacity,
+                             "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
+        endpoint_forget(endpoint);
     }
+
     *endpoint = added;
     snprintf(endpoint->address, sizeof endpoint->address, "%s", address);
     *ret = endpoint;
     return 0;
 }
 
-/* --- pings (C11) --- */
+/* --- pings, which distinguish a slow node from a dead one (C11) --- */
 
 static void ping_call_end(void *owner, struct endpoint *endpoint, const struct grpc_client_result *result)
 {
@@ -156,7 +163,7 @@ void endpoint_drain(struct endpoint *endpoint)
     snprintf(endpoint->cause, sizeof endpoint->cause, "connection: the node is going away");
 }
 
-static void draining(void *owner)
+static void codec_draining(void *owner)
 {
     endpoint_drain(owner);
 }
@@ -164,7 +171,7 @@ static void draining(void *owner)
 static const struct grpc_client_ops codec_ops = {
     .call_message = call_message,
     .call_end = call_end,
-    .draining = draining,
+    .draining = codec_draining,
 };
 
 /* --- connections --- */
@@ -185,12 +192,14 @@ void endpoint_close(struct endpoint *endpoint)
     endpoint->state = ENDPOINT_IDLE;
     endpoint->draining = false;
     endpoint->locate = LOCATE_NONE;
+
     tls_socket_close(&endpoint->socket);
     if (endpoint->socket.fd >= 0) close(endpoint->socket.fd); /* close() also removes the socket from the epoll set */
     endpoint->socket.fd = -1;
     free(endpoint->out);
     endpoint->out = NULL;
     endpoint->out_at = endpoint->out_end = 0;
+
     /* last: this ends the calls, and their callbacks must see an endpoint without a connection */
     grpc_client_close(codec);
 }
@@ -200,13 +209,16 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
     bool dialled = endpoint->state != ENDPOINT_READY;
     snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.1000s", phase, cause);
     endpoint->handshake_failed = false;
+
+    /* Only failed dials back off. An established connection that breaks may be dialled again immediately. */
     if (dialled) {
-        uint64_t pause_ms = (uint64_t)CLIENT_DIAL_BACKOFF_MS_MIN << (endpoint->failures < 8 ? endpoint->failures : 8);
+        uint64_t pause_ms = (uint64_t)CLIENT_DIAL_BACKOFF_MS_MIN << MIN(endpoint->failures, DOUBLINGS_MAX);
         if (pause_ms > CLIENT_DIAL_BACKOFF_MS_MAX) pause_ms = CLIENT_DIAL_BACKOFF_MS_MAX;
         endpoint->failures++;
         endpoint->failed_ns = now_ns;
         endpoint->retry_ns = now_ns + pause_ms * CLIENT_MS_NS;
     }
+
     endpoint_close(endpoint);
     struct lockstep_client *client = endpoint->client;
     if (&client->endpoints[client->current] == endpoint) endpoint_pass(endpoint, (struct grpc_text){NULL, 0});
@@ -215,15 +227,22 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
 /* Reading or writing has failed with this errno. */
 static void endpoint_broke(struct endpoint *endpoint, int error, uint64_t now_ns)
 {
-    const char *cause = tls_socket_error(&endpoint->socket, error), *files = endpoint->client->identity.why;
-    bool greeting = endpoint->state == ENDPOINT_GREETING, by_tls = error == EPROTO;
-    endpoint_fail(endpoint, by_tls ? "TLS" : greeting ? "connect" : "connection", cause, now_ns);
+    const char *cause = tls_socket_error(&endpoint->socket, error);
+    const char *files = endpoint->client->identity.why;
+    bool greeting = endpoint->state == ENDPOINT_GREETING;
+    bool by_tls = error == EPROTO;
+
+    const char *phase = greeting ? "connect" : "connection";
+    endpoint_fail(endpoint, by_tls ? "TLS" : phase, cause, now_ns);
+
+    /* If the renewed files are unusable, the handshake used the old certificate, which may explain the failure. */
     endpoint->handshake_failed = greeting && by_tls;
     if (endpoint->handshake_failed && files[0] != 0)
         text_append(endpoint->cause, sizeof endpoint->cause, "; our files have changed, but %s", files);
 }
 
-static void greet(struct endpoint *endpoint, uint64_t now_ns)
+/* DIALLING -> GREETING. The socket is connected: start TLS and HTTP/2. */
+static void endpoint_start_handshake(struct endpoint *endpoint, uint64_t now_ns)
 {
     static const struct grpc_client_limits limits = {
         .message_bytes_max = LOCKSTEP_MESSAGE_BYTES_MAX + 65536, /* the largest reply, and the fields around it */
@@ -231,20 +250,29 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
         .call_send_bytes_max = 8 << 20,
         .messages_bytes_max = 128 << 20,
     };
+
     endpoint->out = malloc(CLIENT_IO_BYTES);
-    int rc = endpoint->out == NULL ? LOCKSTEP_ENOMEM
-                                   : grpc_client_open(&endpoint->client->pool, &limits, &codec_ops, endpoint,
-                                                      endpoint->address, &endpoint->codec);
+    int rc = LOCKSTEP_ENOMEM;
+    if (endpoint->out != NULL)
+        rc = grpc_client_open(&endpoint->client->pool, &limits, &codec_ops, endpoint, endpoint->address,
+                              &endpoint->codec);
+
+    /* Pick up renewed certificates. If the files are only half replaced, the previous context stays in use (K3). */
     struct client_identity *identity = &endpoint->client->identity;
-    (void)client_identity_read(identity); /* K3: the files may have been renewed */
-    if (rc == 0)
-        rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, endpoint->is_own_socket ? NULL : identity->context,
-                             TLS_CLIENT_DIALS, identity->node_uris[0] != 0 ? identity->node_uris : endpoint->host);
+    (void)client_identity_read(identity);
+
+    struct tls_context *context = endpoint->is_own_socket ? NULL : identity->context;
+    const char *expected_name = identity->node_uris[0] != 0 ? identity->node_uris : endpoint->host;
+    if (rc == 0) rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, context, TLS_CLIENT_DIALS, expected_name);
+
     if (rc != 0) {
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;
     }
+
     endpoint->state = ENDPOINT_GREETING;
+
+    /* A relay names the client it acts for in a line before the HTTP/2 preface (F12). */
     const char *works_for = client_root(endpoint->client)->works_for;
     if (works_for != NULL && identity->context != NULL)
         endpoint->out_end = (size_t)sprintf((char *)endpoint->out, RPC_WORKS_FOR "%s\n", works_for);
@@ -259,7 +287,7 @@ void client_accept_tls_1_2(struct lockstep_client *client)
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user)
 {
     client->prefers_own_sockets = true;
-    /* Plain text believes the owner of the TCP port anyway. TLS does not, so there the node must name its user. */
+    /* Without TLS, the client trusts the owner of the TCP port anyway. With TLS, the user must be given explicitly. */
     client->own_user = user == 0 && client->identity.context == NULL ? OWN_SOCKET_PORT_OWNER : user;
 }
 
@@ -280,27 +308,31 @@ static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, u
     for (const struct addrinfo *a = list; a != NULL; a = a->ai_next) count++;
     const struct addrinfo *to = list;
     for (uint32_t skip = endpoint->failures % count; skip > 0; skip--) to = to->ai_next;
+
     endpoint->state = ENDPOINT_DIALLING;
     if (connect_to_own_socket(endpoint, list)) return;
+
     endpoint->socket.fd = socket(to->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     int rc = endpoint->socket.fd < 0 ? -1 : dial_begin(endpoint->socket.fd, to->ai_addr, to->ai_addrlen);
     if (rc != 0) {
         endpoint_fail(endpoint, "connect", strerror(errno), now_ns);
         return;
     }
+
     int on = 1;
     (void)setsockopt(endpoint->socket.fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     endpoint_watch(endpoint, EPOLL_CTL_ADD, true);
 }
 
 /* The lookup is done, and the endpoint is waiting for the result. */
-static void resolved(struct endpoint *endpoint, uint64_t now_ns)
+static void endpoint_resolved(struct endpoint *endpoint, uint64_t now_ns)
 {
     struct lookup *lookup = endpoint->lookup;
     const struct addrinfo *list;
     int rc = lookup_result(lookup, &list);
     endpoint->lookup = NULL;
     (void)epoll_ctl(endpoint->client->epoll_fd, EPOLL_CTL_DEL, lookup_fd(lookup), NULL);
+
     if (rc != 0)
         endpoint_fail(endpoint, "resolve", gai_strerror(rc), now_ns);
     else
@@ -314,16 +346,20 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
     endpoint->state = ENDPOINT_RESOLVING;
     endpoint->dialled_ns = endpoint->looked_ns = now_ns;
     endpoint->waited_ns = 0;
+
     if (endpoint->lookup != NULL) { /* started by an earlier dial that timed out */
-        if (lookup_done(endpoint->lookup)) resolved(endpoint, now_ns);
+        if (lookup_done(endpoint->lookup)) endpoint_resolved(endpoint, now_ns);
         return;
     }
+
+    /* A numeric address needs no resolver thread. */
     struct addrinfo *numeric = resolve_numeric(endpoint->host, endpoint->port);
     if (numeric != NULL) {
         connect_to(endpoint, numeric, now_ns);
         freeaddrinfo(numeric);
         return;
     }
+
     int rc = lookup_start(endpoint->host, endpoint->port, &endpoint->lookup);
     if (rc != 0) {
         endpoint_fail(endpoint, "resolve", strerror(rc), now_ns);
@@ -334,7 +370,7 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
     lk_assert(rc == 0 || errno == ENOMEM || errno == ENOSPC);
 }
 
-static void connected(struct endpoint *endpoint, uint64_t now_ns)
+static void endpoint_connected(struct endpoint *endpoint, uint64_t now_ns)
 {
     int cause = 0;
     socklen_t bytes = sizeof cause;
@@ -342,7 +378,7 @@ static void connected(struct endpoint *endpoint, uint64_t now_ns)
     if (cause != 0)
         endpoint_fail(endpoint, "connect", strerror(cause), now_ns);
     else
-        greet(endpoint, now_ns);
+        endpoint_start_handshake(endpoint, now_ns);
 }
 
 /* The codec has finished with this connection: close it. */
@@ -365,6 +401,7 @@ static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
     if (n < 0) endpoint_broke(endpoint, errno, now_ns);
     if (n == 0) endpoint_fail(endpoint, greeting ? "connect" : "connection", "closed by the other side", now_ns);
     if (n <= 0) return;
+
     endpoint->heard_ns = now_ns;
     int rc = grpc_client_receive(endpoint->codec, client->in, (size_t)n);
     if (rc != 0) {
@@ -403,6 +440,7 @@ void endpoint_write(struct endpoint *endpoint)
         endpoint_broke(endpoint, errno, client_now_ns());
         return;
     }
+
     bool blocked = endpoint->out_at < endpoint->out_end || tls_socket_has_output(&endpoint->socket);
     if (blocked != endpoint->watched_for_writing) endpoint_watch(endpoint, EPOLL_CTL_MOD, blocked);
 }
@@ -410,15 +448,18 @@ void endpoint_write(struct endpoint *endpoint)
 void endpoint_ready(struct endpoint *endpoint, uint32_t events)
 {
     if (endpoint->state == ENDPOINT_RESOLVING && lookup_done(endpoint->lookup)) {
-        resolved(endpoint, client_now_ns());
+        endpoint_resolved(endpoint, client_now_ns());
         return;
     }
+
     if (endpoint->socket.fd < 0) return; /* a callback of an earlier event has closed the connection */
     uint64_t now_ns = client_now_ns();
     if (endpoint->state == ENDPOINT_DIALLING) {
-        if ((events & ~(uint32_t)EPOLLIN) != 0) connected(endpoint, now_ns);
+        /* EPOLLIN alone does not mean that connect() has finished. */
+        if ((events & ~(uint32_t)EPOLLIN) != 0) endpoint_connected(endpoint, now_ns);
         return;
     }
+
     if ((events & EPOLLOUT) != 0) endpoint_write(endpoint);
     if (endpoint->socket.fd >= 0 && (events & (EPOLLIN | EPOLLERR | EPOLLHUP)) != 0) read_socket(endpoint, now_ns);
 }
@@ -430,6 +471,7 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
     struct lockstep_client *client = endpoint->client;
     uint32_t self = (uint32_t)(endpoint - client->endpoints);
     char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
+
     if (leader.bytes > 0 && leader.bytes < sizeof address) {
         memcpy(address, leader.at, leader.bytes);
         address[leader.bytes] = 0;
@@ -442,11 +484,14 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
             return;
         }
     }
+
+    /* Many calls can fail at the same endpoint. Only the first failure advances to the next endpoint. */
     if (client->current == self) client->current = (self + 1) % client->endpoint_count;
 }
 
 void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns)
 {
+    /* An idle connection is not suspect: silence counts from the first outstanding request. */
     if (endpoint->owed++ == 0) endpoint->heard_ns = endpoint->answered_ns = now_ns;
 }
 
@@ -458,6 +503,7 @@ void endpoint_paid(struct endpoint *endpoint, uint32_t count)
 
 uint64_t endpoint_alive_ns(const struct endpoint *endpoint)
 {
+    /* The response to a failed ping also updates heard_ns, so in that case only real answers count. */
     uint64_t heard_ns = ping_has_failed(endpoint) ? endpoint->answered_ns : endpoint->heard_ns;
     return MAX(heard_ns, endpoint->ping.trusted_ns);
 }
@@ -467,18 +513,22 @@ bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_
     return endpoint->owed > 0 && now_ns > endpoint_alive_ns(endpoint) + quiet_ms * CLIENT_MS_NS;
 }
 
+/* Endpoints are tried in order from the current one. A dial has a head start of CLIENT_DIAL_NEXT_MS over later
+ * endpoints, and a quiet connection is the last resort. */
 struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns)
 {
     struct endpoint *quiet = NULL;
     bool dialling = false;                  /* an endpoint is being dialled, and CLIENT_DIAL_NEXT_MS have not passed */
     uint64_t again_ns = UINT64_MAX;         /* when the choice may change without a socket event */
     const uint32_t first = client->current; /* endpoint_dial() may change client->current */
+
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         uint32_t at = (first + i) % client->endpoint_count;
         struct endpoint *endpoint = &client->endpoints[at];
         if (endpoint->state == ENDPOINT_IDLE && !dialling && now_ns >= endpoint->retry_ns)
             endpoint_dial(endpoint, now_ns);
-        uint64_t young_ns = endpoint->dialled_ns + CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS;
+
+        uint64_t head_start_end_ns = endpoint->dialled_ns + CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS;
         switch (endpoint->state) {
         case ENDPOINT_READY:
             /* Read first: the server may have closed an idle connection or sent GOAWAY, and a command sent
@@ -490,6 +540,7 @@ struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns
                 if (quiet == NULL) quiet = endpoint;
                 break;
             }
+
             /* A better endpoint comes earlier in the order and will soon be ready: wait for it. */
             if (dialling) break;
             client->current = at;
@@ -501,12 +552,13 @@ struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns
         case ENDPOINT_RESOLVING:
         case ENDPOINT_DIALLING:
         case ENDPOINT_GREETING:
-            if (now_ns >= young_ns) break;
+            if (now_ns >= head_start_end_ns) break;
             dialling = true;
-            if (young_ns < again_ns) again_ns = young_ns;
+            if (head_start_end_ns < again_ns) again_ns = head_start_end_ns;
             break;
         }
     }
+
     client->choose_again_ns = again_ns;
     return dialling ? NULL : quiet;
 }
@@ -543,16 +595,16 @@ int endpoint_all_failed_error(const struct lockstep_client *client)
     return LOCKSTEP_EUNREACHABLE;
 }
 
-/* C4: a flooded node lets new connections wait in a queue, and each dial begins at the end of that queue. So the time for
- * a greeting doubles whenever it was too short. */
+/* The timeout of a dial. An overloaded node queues new connections, and each new dial starts at the end of that
+ * queue, so the handshake timeout doubles whenever it expires (C4). */
 static uint64_t endpoint_dial_ns(const struct endpoint *endpoint)
 {
     uint32_t doublings = endpoint->state == ENDPOINT_GREETING ? endpoint->late_greetings : 0;
-    uint64_t dial_ms = (uint64_t)endpoint->client->dial_ms << (doublings < 8 ? doublings : 8);
+    uint64_t dial_ms = (uint64_t)endpoint->client->dial_ms << MIN(doublings, DOUBLINGS_MAX);
     return MIN(dial_ms, CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
 }
 
-/* C4: a dial's time passes in short steps, so that a stall of this process is not blamed on the node. */
+/* A dial's time is counted in short steps, so that a stall of this process is not blamed on the node (C4). */
 static uint64_t endpoint_dial_step_ns(const struct endpoint *endpoint)
 {
     return MIN(endpoint_dial_ns(endpoint) - endpoint->waited_ns, CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS);
@@ -564,14 +616,16 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
         endpoint->waited_ns += endpoint_dial_step_ns(endpoint);
         endpoint->looked_ns = now_ns;
     }
+
     if (is_dialling(endpoint) && endpoint->waited_ns >= endpoint_dial_ns(endpoint)) {
-        endpoint->late_greetings += endpoint->state == ENDPOINT_GREETING;
-        if (endpoint->state == ENDPOINT_GREETING)
+        if (endpoint->state == ENDPOINT_GREETING) {
+            endpoint->late_greetings++;
             endpoint_fail(endpoint, "protocol",
                           "connected, but no greeting in time: the node hangs, or this is no lockstep server", now_ns);
-        else
+        } else {
             endpoint_fail(endpoint, endpoint->state == ENDPOINT_RESOLVING ? "resolve" : "connect", "no answer in time",
                           now_ns);
+        }
     }
 
     /* The answer to a ping may have arrived while the application did not poll. */
@@ -644,6 +698,8 @@ const char *lockstep_client_trouble(struct lockstep_client *client)
 {
     const char *previous = "";
     client->trouble[0] = 0;
+
+    /* The root also reports the endpoints of its shards. */
     for (const struct lockstep_client *c = client; c != NULL; c = client->root == NULL ? c->next_shard : NULL)
         for (uint32_t i = 0; i < c->endpoint_count; i++) {
             const struct endpoint *e = &c->endpoints[i];
@@ -674,11 +730,13 @@ int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t t
     struct grpc_client_call *call;
     int rc = endpoint_start_call(endpoint, path, timeout_ns, pairs, pair_count, owner, &call);
     if (rc != 0) return rc;
+
     rc = grpc_client_message(call, (const uint8_t *)request.text, request.bytes);
     if (rc != 0) {
         grpc_client_cancel(call);
         return rc;
     }
+
     grpc_client_half_close(call);
     *ret = call;
     return 0;

@@ -26,10 +26,10 @@ int client_identity_open(struct client_identity *identity, struct tls_files give
                                          .key = identity_path_copy(given.key, "LOCKSTEP_KEY"),
                                          .crl = identity_path_copy(given.crl, "LOCKSTEP_CRL"),
                                          .node_uris = identity_path_copy(node_uris, "LOCKSTEP_NODE_URIS")};
-    return identity->ca != NULL && identity->certificate != NULL && identity->key != NULL && identity->crl != NULL &&
-                   identity->node_uris != NULL
-               ? 0
-               : LOCKSTEP_ENOMEM;
+
+    if (identity->ca == NULL || identity->certificate == NULL || identity->key == NULL) return LOCKSTEP_ENOMEM;
+    if (identity->crl == NULL || identity->node_uris == NULL) return LOCKSTEP_ENOMEM;
+    return 0;
 }
 
 int client_identity_read(struct client_identity *identity)
@@ -38,12 +38,16 @@ int client_identity_read(struct client_identity *identity)
                                     identity_path_or_null(identity->key), identity_path_or_null(identity->crl), false};
     struct tls_context *context;
     const char *uris = identity->node_uris;
+
+    /* Any TLS setting turns TLS on, so an incomplete configuration cannot fall back to plain text. */
     if (files.ca == NULL && files.certificate == NULL && files.key == NULL && files.crl == NULL && uris[0] == 0)
         return 0;
     if (uris[0] != 0 && strstr(uris, "://") == NULL)
         return text_fail(LOCKSTEP_EHANDSHAKE, identity->why, sizeof identity->why,
                          "\"%.200s\" is no URI; list the nodes' URIs with commas, such as spiffe://example.org/n1",
                          uris);
+
+    /* Replace the context only after the new files have proved usable. */
     if (tls_context_open(&files, &context, identity->why) != 0) return LOCKSTEP_EHANDSHAKE;
     if (identity->accepts_1_2) tls_context_accept_1_2(context);
     tls_context_close(identity->context);

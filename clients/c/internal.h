@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* internal.h - declarations that the files of the client library share. This header is not installed.
- * open.c       makes and frees a client
+ * open.c       creates and frees a client
  * client.c     poll and close; the descriptor and the timeout
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
  * identity.c   the files for TLS
@@ -11,7 +11,7 @@
  * heap.c       the operations by their due times
  * shards.c     the map of shards, and a client for each
  * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
- * watch.c      events on a long call, which goes on at another member
+ * watch.c      events on a long call, which resumes at another member
  * message.c    writes and reads the messages of the data path
  * status.c     who a node is, and where the leader is
  * wait.c       the functions that end in _wait
@@ -51,14 +51,15 @@ enum {
     CLIENT_FORWARD_FAILURES = 6, /* after so many failed dials of the leader (about 600 ms), a follower may forward */
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after so many late greetings, which take as long as six timeouts */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
-    CLIENT_SEARCH_MS = 200,       /* C8: by default, no election ends sooner after a leader has frozen */
-    CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
-    CLIENT_PINGS_PER_QUIET = 3,   /* C11: how often such a connection is pinged in that time */
+    CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner (C8) */
+    CLIENT_QUIET_MS = 1000, /* a connection that owes answers and is silent for so long is avoided */
+    CLIENT_PINGS_PER_QUIET = 3, /* how often such a connection is pinged in that time (C11) */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
     CLIENT_WINDOW_MAX = 1024,
-    /* C7: a call waits at a node for a deferred reply for so long, and is then made again. So a hanging node is noticed. */
+    /* The duration of one long poll for a deferred reply. It is bounded so that a hung node is noticed (C7). */
     CLIENT_AWAIT_MS = 3000,
-    /* So many such calls and watches leave half of a connection's calls to commands. Further replies are polled. */
+    /* Long polls and watches may use half of a connection's streams; the rest are for commands. Further deferred
+     * replies are polled. */
     CLIENT_AWAITING_MAX = 512,
     CLIENT_POLL_MS_MAX = 1000,
     CLIENT_KEY_MS = 30000,    /* half of the minute for which even a full cluster keeps an idempotency key */
@@ -72,14 +73,14 @@ enum {
 enum endpoint_state {
     ENDPOINT_IDLE,      /* -> RESOLVING [endpoint_dial] */
     ENDPOINT_RESOLVING, /* looks up a name -> DIALLING [connect_to] · IDLE [endpoint_fail] */
-    ENDPOINT_DIALLING,  /* connect() runs -> GREETING [connected] · IDLE [endpoint_fail] */
+    ENDPOINT_DIALLING,  /* connect() runs -> GREETING [endpoint_connected] · IDLE [endpoint_fail] */
     ENDPOINT_GREETING,  /* the handshake, and the server's settings -> READY [read_socket] · IDLE [endpoint_fail] */
     ENDPOINT_READY,     /* accepts calls -> IDLE [endpoint_fail] */
 };
 
 enum locate_state { LOCATE_NONE, LOCATE_WANTED, LOCATE_SENT };
 
-/* C11: the last Ping call of an endpoint. */
+/* The last Ping call of an endpoint (C11). */
 struct endpoint_ping {
     bool is_running;
     uint64_t sent_ns;
@@ -96,10 +97,11 @@ struct endpoint {
     bool watched_for_writing;  /* epoll reports when the socket can be written */
     bool draining;             /* the server sent GOAWAY and accepts no new calls */
     bool handshake_failed;     /* the last dial failed because of TLS */
-    bool is_own_socket;        /* U8: the connection uses the node's Unix socket, and no TLS */
+    bool is_own_socket;        /* the connection uses the node's Unix socket, without TLS (U8) */
     struct tls_socket socket;  /* fd -1 = none */
     struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
     struct grpc_client *codec; /* in states GREETING and READY */
+
     uint64_t dialled_ns;
     uint64_t waited_ns, looked_ns; /* how much of the dial's time has passed, and when that was last counted */
     uint32_t owed;                 /* how many answers the server owes, for calls and stream messages */
@@ -107,13 +109,15 @@ struct endpoint {
     uint64_t heard_ns;             /* when bytes last arrived, or when the first owed answer was requested */
     uint64_t answered_ns;          /* like heard_ns, but only for complete answers other than those to pings */
     struct endpoint_ping ping;
+
     uint64_t failed_ns;       /* when the last dial failed; 0 = never */
     uint64_t retry_ns;        /* no dial before this time */
     uint32_t failures;        /* failed dials in a row */
     uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
     enum locate_state locate; /* the search's call */
     uint64_t member_id;       /* from the last answer to that call; 0 = not known */
-    uint8_t *out;             /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
+
+    uint8_t *out; /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };
@@ -132,7 +136,7 @@ struct leader_search {
     struct endpoint *presumed; /* the leader, as far as this client knows; NULL = none yet */
     uint64_t next_ns;          /* the next endpoint is not asked before this time */
     uint32_t turn;             /* selects that endpoint */
-    bool may_follow;           /* a named leader is asked at once, but once in a pause: nodes may name each other */
+    bool may_follow;           /* ask a named leader immediately, but only once per pause: nodes may name each other */
 };
 
 /* --- operations --- */
@@ -153,17 +157,20 @@ struct operation {
     const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
     bool raw;         /* the result's reply is the encoded response */
     bool internal;    /* the library needs it for work that it has accepted, so the limits for new work do not apply */
-    bool is_for_leader; /* C8: the request follows the leader */
+    bool is_for_leader; /* the request moves when the search finds a new leader (C8) */
+
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
     uint64_t deadline_ns_max; /* see struct method_request; no effect unless it is after deadline_ns */
     uint64_t due_ns;          /* the key in client->heap: when operation_step() must look at this operation next */
     uint32_t heap_at;
     uint32_t deadline_ms;
+
     uint32_t attempts, redirects, pause_ms;
     uint32_t losses;     /* how many connections ended during an attempt */
     struct endpoint *at; /* the endpoint of the last attempt; NULL = there was none */
     struct grpc_client_call *call;
+
     uint8_t *request; /* the encoded request, kept for further attempts */
     uint32_t request_bytes;
     uint64_t session, seq; /* of a proposal; 0 = none, or not numbered yet */
@@ -171,13 +178,15 @@ struct operation {
     bool may_be_applied;   /* an earlier attempt may have appended the command */
     uint64_t sent_ns;      /* when the first such attempt began; if there is none, the last attempt */
     uint32_t quiet_ms;     /* give up an attempt after this much silence on the connection; 0 = never */
-    uint8_t *answer;       /* the encoded answer; points to `small` if the answer fits there */
+
+    uint8_t *answer; /* the encoded answer; points to `small` if the answer fits there */
     uint32_t answer_bytes;
     bool answered;
     bool broken;    /* the server sent a second answer, or there was no memory for the answer */
     int last_error; /* of the last attempt; 0 = none failed yet */
     uint32_t retry_after_ms;
-    /* C7: the first answer was pending, and `request` is now the query for the reply. */
+
+    /* The entity has deferred its reply, and `request` is now the query for that reply (C7). */
     bool is_pending;
     bool awaits; /* the running call counts in at->awaiting, and not in at->owed */
     struct {
@@ -185,7 +194,8 @@ struct operation {
         enum lockstep_durability durability;
     } first;
     uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
-    /* C9 */
+
+    /* Routing between shards (C9). */
     uint32_t kind;     /* of a proposal or a query */
     bool is_routed;    /* the operation may go to another shard */
     bool awaits_map;   /* in state SLEEPING: until the next request for the map has ended */
@@ -193,6 +203,7 @@ struct operation {
     bool key_is_brief;
     struct operation *next_to_reroute;
     uint32_t hops, detours; /* redirects in a row; and how often the operation has awaited the map after a failure */
+
     union {
         lockstep_result_callback *result;
         lockstep_status_callback *status;
@@ -229,9 +240,9 @@ struct client_session {
 
 enum stream_state {
     STREAM_SEEKING, /* looks for the leader -> ASKING [stream_step] */
-    STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [found] */
+    STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [stream_located] */
     STREAM_OPEN,    /* a ProposeStream call is running -> SEEKING [stream_call_end] */
-    STREAM_DENIED,  /* the client lacks the permission; final [lose] */
+    STREAM_DENIED,  /* the client lacks the permission; final [stream_lose_call] */
     STREAM_ROUTED,  /* `routed` does all work; final [stream_step] */
 };
 
@@ -256,9 +267,11 @@ struct lockstep_stream {
     struct grpc_client_call *call;
     uint64_t seek_ns; /* do not look for the leader before this time */
     uint32_t pause_ms;
+
     bool in_session;
     struct client_session session;
-    void (*refused)(struct lockstep_stream *stream, int error, const char *text); /* the cluster opens no session */
+    void (*refused)(struct lockstep_stream *stream, int error, const char *text); /* OpenSession has failed */
+
     uint32_t message_first, message_count; /* the unanswered messages, in the ring `messages` */
     uint32_t sent_count;                   /* how many of them were sent on the current call */
     uint32_t command_count;                /* how many commands they hold in total */
@@ -289,24 +302,28 @@ struct lockstep_client {
     uint32_t shard;                     /* 0 for a root */
     char cluster_id[17];                /* that each call names, in hex; "" = none */
     const char *works_for;              /* only of a root; NULL = nobody */
+
     struct client_identity identity;
     int epoll_fd;
-    bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
+    bool polling; /* to assert that no callback calls lockstep_client_poll() */
     bool closing; /* accepts no new operations */
     bool fresh;   /* an operation was queued, or a connection began to drain, since the last iteration */
-    bool has_met; /* C4: a node has greeted this client */
+    bool has_met; /* a connection has been established at least once (C4) */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
     uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow computers use longer times */
+
     struct pool pool;
     struct pool_budget requests; /* memory for copies of requests and answers */
+
     uint32_t endpoint_count;
     uint32_t current;                   /* index of the endpoint for the next call */
     uint64_t choose_again_ns;           /* while operations wait: when endpoint_choose() should run again */
     const struct endpoint *leader_hint; /* the leader that a redirect named last; NULL = none yet */
     struct leader_search search;
-    bool prefers_own_sockets; /* U8: of the nodes that own_user runs */
+    bool prefers_own_sockets; /* use the Unix sockets of the nodes that own_user runs (U8) */
     uid_t own_user;
     struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
+
     struct client_session session; /* for proposals outside of streams */
     struct operation_list waiting, unnumbered, free_operations;
     struct operation **heap; /* all running operations, ordered by due_ns */
@@ -316,6 +333,7 @@ struct lockstep_client {
     LIST_HEAD(, lockstep_stream) streams;
     struct lockstep_watch *watches;
     uint32_t watch_count;
+
     uint8_t *in; /* CLIENT_IO_BYTES */
     char trouble[CLIENT_WHY_BYTES_MAX * 4];
     struct {
@@ -342,25 +360,34 @@ static inline struct lockstep_client *client_root(struct lockstep_client *client
 /* Open a client with the root's options and epoll set. */
 int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret);
 void client_free(struct lockstep_client *client); /* no operation, stream or watch is left */
+
 /* Add those of the endpoints that are new, as far as there is space. */
 void client_learn_endpoints(struct lockstep_client *client, const char *endpoints);
-/* lockstep_propose(). is_of_stream: a pending answer is the result, and the stream's limits hold instead of the client's */
+
+/* Like lockstep_propose(). With is_of_stream, a deferred reply is not awaited, and the stream's limits apply instead
+ * of the client's. */
 int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
                    lockstep_result_callback *callback, void *context, struct operation **ret);
 
-/* The root's routes, which the first call makes. NULL = out of memory, or the root is closing. */
+/* The root's routes, which the first call allocates. NULL = out of memory, or the root is closing. */
 struct shard_routes *shards_routes(struct lockstep_client *root);
+
 /* The client of a shard. NULL = the map lacks the shard, or the client cannot be opened. */
 struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number);
+
 /* The client for a request. NULL = the request must wait for the map. */
 struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct word request);
 bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id);
+
 /* Whether the first request for the map has not ended yet. */
 bool shards_await_map(const struct lockstep_client *root);
+
 /* Take the map from an answer to GetMap. false = the answer has no map that may be used. */
 bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result);
+
 /* Let shards_step() ask for the map, once. */
 void shards_want_map(struct lockstep_client *root);
+
 /* If the answer is a redirect, note the bucket's owner, and return true. */
 bool shards_take_redirect(struct lockstep_client *root, uint32_t kind, const struct lockstep_result *result,
                           struct pb_moved *ret);
@@ -375,43 +402,59 @@ bool client_has_memory(const struct lockstep_client *client);
  * Errors  LOCKSTEP_EINVAL, with why unless why_capacity is 0; LOCKSTEP_EFULL: all endpoints are listed or in use. */
 int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
                  size_t why_capacity);
+
 /* Choose a READY endpoint for the next call; dial endpoints if necessary. NULL = wait. */
 struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns);
+
 /* Begin to connect. The endpoint is IDLE. */
 void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns);
+
 /* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
  * use the next endpoint. */
 void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
+
 /* Close the connection, if there is one, and remember the cause. All calls on the connection end. */
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns);
+
 /* Start no new calls on this connection. */
 void endpoint_drain(struct endpoint *endpoint);
+
 /* grpc_client_start(), with the metadata that all calls of the client have. The second function also sends the only request. */
 int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,
                         size_t pair_count, void *owner, struct grpc_client_call **ret);
 int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t timeout_ns,
                          const struct grpc_pair *pairs, size_t pair_count, struct word request, void *owner,
                          struct grpc_client_call **ret);
+
 /* Handle the events that epoll reported. */
 void endpoint_ready(struct endpoint *endpoint, uint32_t events);
+
 /* Send the bytes that the codec has ready. */
 void endpoint_write(struct endpoint *endpoint);
+
 /* Count owed answers: endpoint_owe() when a request was sent, endpoint_paid() when `count` answers have arrived or are
  * no longer expected. */
 void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns);
 void endpoint_paid(struct endpoint *endpoint, uint32_t count);
+
 /* The last sign that the server works on the answers that it owes. A failed ping is no such sign. */
 uint64_t endpoint_alive_ns(const struct endpoint *endpoint);
+
 /* Whether the server owes answers and has given no such sign for quiet_ms. */
 bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_t quiet_ms);
+
 /* Whether any endpoint is connected or being dialled. */
 bool endpoint_any_hope(const struct lockstep_client *client);
+
 /* All listed endpoints have failed a dial since this time; 0 = some endpoint has not failed yet. */
 uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);
+
 /* The error if no endpoint works: EHANDSHAKE if TLS is a cause, otherwise EUNREACHABLE. */
 int endpoint_all_failed_error(const struct lockstep_client *client);
+
 /* Give up a dial that takes too long, ping a silent server, and close a connection that has finished. */
 void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
+
 /* When endpoint_step() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);
 void endpoint_close(struct endpoint *endpoint);
@@ -419,7 +462,8 @@ void endpoint_close(struct endpoint *endpoint);
 /* Since when the presumed leader has owed something in silence; and from when on a search looks for another leader. */
 uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client);
 uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client);
-/* This endpoint gets a request for the leader, or was named as leader. A running search goes on regardless, because
+
+/* This endpoint gets a request for the leader, or was named as leader. A running search continues regardless, because
  * requests still wait for its result. */
 void endpoint_presume_leader(struct endpoint *leader);
 
@@ -432,15 +476,17 @@ struct attempt {
     int error;
     bool not_appended; /* the server's trailer says that nothing was appended */
     bool is_pending;   /* the server's trailer says that the entity has not replied yet */
-    bool is_foreign;   /* the node is no member of the shard that the call has named */
+    bool is_foreign;   /* the node is not a member of the shard that the call has named */
     uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
     struct grpc_text leader; /* the leader's address from the trailer; empty = none */
     char text[LOCKSTEP_TEXT_BYTES_MAX];
 };
+
 /* The error code for a gRPC status. */
 int attempt_error(enum grpc_status status);
 void attempt_read(const struct grpc_client_result *result, struct attempt *ret);
+
 /* Whether a follower may forward this client's requests: yes, once the leader that the cluster named has been
  * unreachable for a while. */
 bool client_may_be_forwarded(const struct lockstep_client *client);
@@ -454,59 +500,78 @@ int due_heap_grow(struct lockstep_client *client); /* Errors  ENOMEM */
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                     bool internal, struct operation **ret);
+
 /* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor (K4). */
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret);
-/* Start a query at this very client. internal: as in struct operation */
+
+/* Start a query on this client without routing it. For `internal`, see struct operation. */
 int operation_query(struct lockstep_client *client, struct pb_query_request query, uint32_t deadline_ms, bool internal,
                     lockstep_result_callback *callback, void *context, struct operation **ret);
+
 /* End the operation without calling its callback. */
 void operation_drop(struct operation *operation);
+
 /* Send the waiting operations on the chosen endpoint. */
 void operation_place(struct lockstep_client *client, uint64_t now_ns);
+
 /* A request for the map has ended: wake the operations that await it, and move the unsent ones that are at the wrong shard. */
 void operations_reroute(struct lockstep_client *root);
+
 /* Handle the ends of pauses and deadlines. */
 void operation_step(struct lockstep_client *client, uint64_t now_ns);
-/* C8: end the pauses of requests for the leader, and repeat those that wait at other endpoints, if that is safe. */
+
+/* Wake the requests that need the leader, and resend those that wait at other endpoints if that is safe (C8). */
 void operation_leader_found(const struct endpoint *leader, uint64_t now_ns);
+
 /* Number the waiting proposals, as far as the session's window allows. */
 void operation_number(struct lockstep_client *client);
-/* The cluster refused to open a session. End the proposals that began before started_ns, unless
+
+/* The cluster failed to open a session. End the proposals that began before started_ns, unless
  * another try may succeed. */
 void operation_fail_unnumbered(struct lockstep_client *client, uint64_t started_ns, int error, const char *text);
+
 /* operation_close_all() ends all operations with ECLOSED; afterwards operation_free_all() frees their memory. */
 void operation_close_all(struct lockstep_client *client);
 void operation_free_all(struct lockstep_client *client);
 
 void session_init(struct client_session *session, struct lockstep_client *client, struct lockstep_stream *stream);
+
 /* Open the session if it is wanted; keep an open session alive. */
 void session_step(struct client_session *session, bool wanted, uint64_t now_ns);
 uint64_t session_deadline_ns(const struct client_session *session, bool wanted);
+
 /* Call session_touched() when the cluster has answered something in session `id`, and session_ended() when the cluster
  * says that this session does not exist. */
 void session_touched(struct client_session *session, uint64_t id);
 void session_ended(struct client_session *session, uint64_t id);
+
 /* Tell the cluster that the session is no longer needed, without waiting for the answer. */
 void session_close(struct client_session *session);
+
 /* Take the next seq, until session_seq_ended(). false = there is no session, or the window is full. */
 bool session_next_seq(struct client_session *session, uint64_t *ret);
 void session_seq_ended(struct client_session *session, uint64_t id, uint64_t seq);
 
 void stream_step(struct lockstep_stream *stream, uint64_t now_ns);
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream);
-/* C8: go on at this leader, unless that would leave the outcome of a message unknown. */
+
+/* Move the stream to this leader, unless that would leave the outcome of a message unknown (C8). */
 void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *leader);
 
 struct routed_stream *routed_open(struct lockstep_stream *stream); /* NULL = out of memory */
+
 /* Take over a message that the stream's own call has answered. false = out of memory. */
 bool routed_adopt(struct routed_stream *routed, const struct stream_message *answered,
                   const struct lockstep_result *results);
+
 /* The stream's own call has no message left: begin to send. */
 void routed_start(struct routed_stream *routed);
+
 /* How many messages of so many commands routed_send() would take. */
 uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count);
 int routed_send(struct routed_stream *routed, const struct lockstep_proposal *proposals, uint32_t count, uint64_t tag);
+
 /* When routed_step() has a message to answer, or commands to send. */
 uint64_t routed_deadline_ns(const struct routed_stream *routed);
 void routed_step(struct routed_stream *routed);
@@ -518,25 +583,30 @@ uint64_t watches_deadline_ns(const struct lockstep_client *client);
 /* --- messages --- */
 
 struct pb_propose_request message_of_proposal(const struct lockstep_proposal *proposal);
+
 /* The size of session and seq, which are appended to a proposal that was encoded without them. */
 enum { MESSAGE_NUMBER_BYTES = 18 };
+
 /* Write a message of a stream, and return its size. to  NULL = write nothing
  * session  0 = every proposal has a session and seq of its own. Otherwise the seqs are first_seq, first_seq + 1, and so on. */
 size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
                                uint64_t first_seq);
+
 /* The result points into the response's bytes. */
 struct lockstep_result result_of_response(const struct pb_propose_response *response, const char *endpoint);
+
 struct result_texts {
     unsigned count;
     char texts[16][LOCKSTEP_TEXT_BYTES_MAX];
 };
+
 /* Decode the results of a stream message. LOCKSTEP_EPROTO: the bytes are not such a message, or not
  * exactly `count` results.
  * texts  the results of failed commands point into this struct */
 int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
                          struct result_texts *texts);
 
-/* Decode the answer to Locate. false = the bytes are no such message. */
+/* Decode the answer to Locate. false = the bytes are malformed. */
 bool status_read(struct word bytes, struct lockstep_status *ret);
 
 #endif

@@ -45,7 +45,12 @@ size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *prop
             request.session = session;
             request.seq = first_seq + i;
         }
-        bytes = to != NULL ? (size_t)(pb_write(to + bytes, &item) - (char *)to) : bytes + pb_bytes(&item);
+
+        /* Concatenated messages with one item each decode as a single message with all items. */
+        if (to != NULL)
+            bytes = (size_t)(pb_write(to + bytes, &item) - (char *)to);
+        else
+            bytes += pb_bytes(&item);
     }
     return bytes;
 }
@@ -68,7 +73,7 @@ struct lockstep_result result_of_response(const struct pb_propose_response *resp
     };
 }
 
-/* Why the machine gave no answer to a command. */
+/* The error for a command that has no reply from the state machine. */
 static int refusal_of(const struct pb_propose_result *result)
 {
     int error = attempt_error((enum grpc_status)result->status);
@@ -98,6 +103,7 @@ static const char *result_text(struct result_texts *texts, const struct pb_propo
     snprintf(text, sizeof text, "%.*s", WORD_WHOLE(result->error));
     for (unsigned i = 0; i < texts->count; i++)
         if (strcmp(texts->texts[i], text) == 0) return texts->texts[i];
+
     if (texts->count == sizeof texts->texts / sizeof texts->texts[0]) return lockstep_error_text(refusal_of(result));
     return strcpy(texts->texts[texts->count++], text);
 }
@@ -108,6 +114,7 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
     struct pb_list results = PB_ITEMS_IN(bytes, n);
     struct pb_propose_result result;
     texts->count = 0;
+
     for (struct lockstep_result *r = ret; r < ret + count; r++) {
         if (!pb_next(&results, &result)) return LOCKSTEP_EPROTO;
         if (result.outcome == OUTCOME_APPLIED) {
@@ -117,6 +124,7 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
             r->text = "applied; the reply is left out: the answer to the whole message would be over 4 MiB";
             continue;
         }
+
         *r = (struct lockstep_result){
             .error = refusal_of(&result),
             .fate = fate_of(&result),
@@ -124,11 +132,12 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
             .text = result_text(texts, &result),
         };
     }
+
+    /* Surplus results would mean that the answer belongs to a different message. */
     struct pb_propose_stream_response rest;
-    return pb_read(word_of_bytes(results.rest.at, (size_t)(results.rest.end - results.rest.at)), &rest) &&
-                   rest.results.count == 0
-               ? 0
-               : LOCKSTEP_EPROTO;
+    const struct word unread = word_of_bytes(results.rest.at, (size_t)(results.rest.end - results.rest.at));
+    if (!pb_read(unread, &rest) || rest.results.count != 0) return LOCKSTEP_EPROTO;
+    return 0;
 }
 
 size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const char *message, const char *fields)
@@ -136,6 +145,7 @@ size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const 
     static_assert((int)LOCKSTEP_COMMAND_ASK == KIND_ASK && (int)LOCKSTEP_QUERY_AWAIT_REPLY == KIND_AWAIT_REPLY &&
                       (int)LOCKSTEP_QUERY_READ == KIND_READ,
                   "as in the API");
+
     const struct pb_ask_request request = {word_of(address), word_of(message), word_of(fields), 0};
     const size_t bytes = pb_bytes(&request);
     if (bytes <= capacity) (void)pb_write(to, &request);
@@ -147,6 +157,7 @@ int lockstep_answer_read(const struct lockstep_result *result, struct lockstep_a
     struct pb_ask_response response;
     if (result->error != 0 || result->code != 0) return LOCKSTEP_EINVAL;
     if (!pb_read(result_reply(result), &response)) return LOCKSTEP_EPROTO;
+
     *ret = (struct lockstep_answer){response.phase.text, response.answer.text, response.phase.bytes,
                                     response.answer.bytes};
     return 0;

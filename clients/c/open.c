@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* open.c - makes a client, for the application or for a shard, and frees a client whose work has ended.
+/* open.c - creates a client, for the application or for a shard, and frees a client whose work has ended.
  * Thread: the owner's. Owns: the epoll set, the memory pool and the endpoints. */
 #include <errno.h>
 #include <stdio.h>
@@ -18,6 +18,7 @@ void client_free(struct lockstep_client *client)
         endpoint_close(&client->endpoints[i]);
         lookup_drop(client->endpoints[i].lookup);
     }
+
     lk_assert(client->running == 0);
     operation_free_all(client);
     pool_close(&client->pool);
@@ -36,14 +37,20 @@ static int add_listed(struct lockstep_client *client, const char *endpoints, cha
     for (;;) {
         size_t bytes = strcspn(at, ",");
         const char *next = at[bytes] == ',' ? at + bytes + 1 : NULL;
-        while (bytes > 0 && at[0] == ' ') at++, bytes--;
+
+        while (bytes > 0 && at[0] == ' ') {
+            at++;
+            bytes--;
+        }
         while (bytes > 0 && at[bytes - 1] == ' ') bytes--;
+
         char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
         if (bytes >= sizeof address)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "endpoint '%.40s...': longer than %d bytes", at,
                              LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
         memcpy(address, at, bytes);
         address[bytes] = 0;
+
         struct endpoint *endpoint;
         int rc = endpoint_add(client, address, true, &endpoint, why, why_capacity);
         if (rc != 0) return rc;
@@ -64,6 +71,7 @@ static int client_identify(struct lockstep_client *client, char *why, size_t why
     int rc = client_identity_open(&client->identity, (struct tls_files){o->ca, o->certificate, o->key, o->crl, false},
                                   o->node_uris);
     o->ca = o->certificate = o->key = o->crl = o->node_uris = NULL; /* the strings belong to the caller */
+
     if (rc == 0) rc = client_identity_read(&client->identity);
     if (rc != 0)
         snprintf(why, why_capacity, "%s", rc == LOCKSTEP_ENOMEM ? lockstep_error_text(rc) : client->identity.why);
@@ -76,6 +84,8 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
 {
     struct lockstep_client *client = calloc(1, sizeof *client);
     if (client == NULL) return say_no_memory(sizeof *client, why, why_capacity);
+
+    /* A program built with an older header passes a shorter struct. The missing members get their defaults. */
     struct lockstep_client_options *o = &client->options;
     if (options != NULL) memcpy(o, options, options->size < sizeof *o ? options->size : sizeof *o);
     if (o->deadline_ms == 0) o->deadline_ms = LOCKSTEP_DEADLINE_MS_DEFAULT;
@@ -88,22 +98,30 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
     client->requests = (struct pool_budget){.pool = &client->pool, .bytes_max = o->memory_bytes_max};
     client->root = root;
     client->epoll_fd = -1;
-    client->dial_ms = MIN(MAX(o->deadline_ms / 12, CLIENT_DIAL_MS), CLIENT_DIAL_MS_MAX); /* C4 */
+
+    /* One unresponsive endpoint may use only a fraction of the deadline, which leaves time for the others (C4). */
+    client->dial_ms = MIN(MAX(o->deadline_ms / 12, CLIENT_DIAL_MS), CLIENT_DIAL_MS_MAX);
     client->quiet_ms = CLIENT_QUIET_MS;
     TAILQ_INIT(&client->waiting);
     TAILQ_INIT(&client->unnumbered);
     TAILQ_INIT(&client->free_operations);
     session_init(&client->session, client, NULL);
+
     int rc = add_listed(client, o->endpoints, why, why_capacity);
     o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
     if (rc == 0) rc = client_identify(client, why, why_capacity);
-    if (rc == 0 && (client->in = malloc(CLIENT_IO_BYTES)) == NULL)
-        rc = say_no_memory(CLIENT_IO_BYTES, why, why_capacity);
+    if (rc == 0) {
+        client->in = malloc(CLIENT_IO_BYTES);
+        if (client->in == NULL) rc = say_no_memory(CLIENT_IO_BYTES, why, why_capacity);
+    }
+
+    /* Shards share the root's epoll set, so the application watches a single descriptor. */
     if (rc == 0) client->epoll_fd = root != NULL ? root->epoll_fd : epoll_create1(EPOLL_CLOEXEC);
     if (rc == 0 && client->epoll_fd < 0)
         rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
                        "epoll_create1: %s; close what is not needed, or raise the limit of open files (ulimit -n)",
                        strerror(errno));
+
     if (rc == 0)
         *ret = client;
     else
@@ -128,6 +146,7 @@ int client_open_for_shard(struct lockstep_client *root, const char *endpoints, s
     options.key = identity->key;
     options.crl = identity->crl;
     options.node_uris = identity->node_uris;
+
     return client_open_one(root, &options, ret, NULL, 0);
 }
 

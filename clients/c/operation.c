@@ -4,11 +4,11 @@
  *
  *   UNNUMBERED -> WAITING [operation_number] -> SENT [operation_place] -> free [operation_end]
  *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
- *                                                -> UNNUMBERED [number_again]
+ *                                                -> UNNUMBERED [operation_renumber]
  *                                                -> SLEEPING, as the query for a deferred reply [operation_await_reply]
  *   any state -> free at its deadline [operation_step] · a new operation of another shard's client [operation_move]
  *
- * attempt_judge() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in client.h). */
+ * attempt_judge() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in README.md). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,8 +21,15 @@
 static call_answer_handler operation_answer;
 static call_end_handler operation_call_end;
 
-/* After so many lost connections a query is not sent again (C2): it may crash every node that runs it. */
-enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32, PENDING_ERROR_BYTES_MAX = 512 };
+enum {
+    /* A query is not retried after this many lost connections, because it may crash every node that runs it (C2). */
+    QUERY_LOSSES_MAX = 2,
+    DETOURS_MAX = 3, /* how often an operation may wait for a new shard map after its shard has failed */
+    MOVE_PAUSE_MS_MAX = 32,
+    PENDING_ERROR_BYTES_MAX = 512,
+};
+
+/* As a pause_ms: sleep until the next request for the shard map has completed. */
 #define PAUSE_FOR_MAP UINT32_MAX
 
 /* --- the lists of operations that wait for a connection or a session --- */
@@ -44,13 +51,16 @@ static void wait_for_session(struct lockstep_client *client, struct operation *o
 void operation_number(struct lockstep_client *client)
 {
     struct client_session *session = &client->session;
-    struct operation *operation;
     uint64_t seq;
-    while ((operation = TAILQ_FIRST(&client->unnumbered)) != NULL && session_next_seq(session, &seq)) {
+
+    while (!TAILQ_EMPTY(&client->unnumbered) && session_next_seq(session, &seq)) {
+        struct operation *operation = TAILQ_FIRST(&client->unnumbered);
         TAILQ_REMOVE(&client->unnumbered, operation, link);
         operation->session = session->id;
         operation->seq = seq;
-        /* Two encoded messages that follow each other are one message. */
+
+        /* Protobuf merges concatenated messages, so the command need not be encoded again. operation_propose() has
+         * reserved the space. */
         (void)pb_write(operation->request + operation->request_bytes,
                        &(struct pb_propose_request){.session = session->id, .seq = seq});
         operation->request_bytes += MESSAGE_NUMBER_BYTES;
@@ -81,21 +91,32 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
 {
     if (client->closing) return LOCKSTEP_ECLOSED;
     if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
+
+    /* Internal operations are exempt from the limits. Otherwise a client full of proposals could not open the
+     * session that those proposals wait for. */
     bool is_full = client->running - client->internal >= client->options.operations_max || !client_has_memory(client);
     if (is_full && !internal) return LOCKSTEP_EFULL;
     if (client->heap_count == client->heap_capacity && due_heap_grow(client) != 0) return LOCKSTEP_EFULL;
+
     /* + 1, because pool_take() needs a size and a message may be empty */
     uint8_t *request = pool_take(&client->requests, request_bytes + 1);
     if (request == NULL) return LOCKSTEP_EFULL;
+
     struct operation *operation = TAILQ_FIRST(&client->free_operations);
     if (operation != NULL) {
         TAILQ_REMOVE(&client->free_operations, operation, link);
-    } else if ((operation = malloc(sizeof *operation)) == NULL) {
-        pool_give(&client->requests, request);
-        return LOCKSTEP_EFULL;
+    } else {
+        operation = malloc(sizeof *operation);
+        if (operation == NULL) {
+            pool_give(&client->requests, request);
+            return LOCKSTEP_EFULL;
+        }
     }
+
     if (deadline_ms == 0) deadline_ms = client->options.deadline_ms;
     uint64_t now_ns = client_now_ns();
+
+    /* The buffers at the end of the struct are always written before they are read. */
     memset(operation, 0, offsetof(struct operation, small));
     operation->owner = (struct call_owner){operation_answer, operation_call_end};
     operation->client = client;
@@ -108,11 +129,13 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
     operation->deadline_ms = deadline_ms;
     operation->deadline_ns = now_ns + deadline_ms * CLIENT_MS_NS;
     operation->due_ns = operation->deadline_ns;
+
     client->running++;
-    client->internal += internal;
+    if (internal) client->internal++;
     client->heap_count++;
     due_heap_move(client, client->heap_count - 1, operation);
     wait_for_connection(client, operation);
+
     *ret = operation;
     return 0;
 }
@@ -131,6 +154,7 @@ static void attempt_close(struct operation *operation)
 static void operation_leave_window(struct operation *operation)
 {
     if (!operation->numbers_itself || operation->seq == 0) return;
+
     operation->numbers_itself = false;
     session_seq_ended(&operation->client->session, operation->session, operation->seq);
     operation_number(operation->client);
@@ -141,16 +165,18 @@ static void operation_retire(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
     lk_assert(operation->state != OPERATION_FREE);
+
     if (operation->state == OPERATION_UNNUMBERED) TAILQ_REMOVE(&client->unnumbered, operation, link);
     if (operation->state == OPERATION_WAITING) TAILQ_REMOVE(&client->waiting, operation, link);
     if (operation->state == OPERATION_SENT) {
         if (operation->call != NULL) grpc_client_cancel(operation->call);
         attempt_close(operation);
     }
+
     operation->state = OPERATION_FREE;
     due_heap_remove(client, operation);
     client->running--;
-    client->internal -= operation->internal;
+    if (operation->internal) client->internal--;
     operation_leave_window(operation);
 }
 
@@ -175,10 +201,13 @@ static void operation_end(struct operation *operation, const struct lockstep_res
 {
     operation_retire(operation);
     operation->client->told = true;
+
     if (operation->rpc == RPC_LOCATE && !operation->raw)
         operation->callback.status(operation->context, result, status);
     else
         operation->callback.result(operation->context, result);
+
+    /* The result points into the operation's answer, so the memory is released last. */
     operation_release(operation);
 }
 
@@ -188,20 +217,21 @@ void operation_drop(struct operation *operation)
     operation_release(operation);
 }
 
-static bool appends(const struct operation *operation)
+static bool operation_appends(const struct operation *operation)
 {
     return operation->rpc == RPC_PROPOSE;
 }
 
 /* Whether the request may be sent again although an earlier copy may have been handled: yes if the request appends
  * nothing, or if the cluster recognises a copy by its seq or its key. */
-static bool is_repeatable(const struct operation *operation)
+static bool operation_is_repeatable(const struct operation *operation)
 {
-    if (appends(operation)) return operation->key_bytes > 0 || (operation->session != 0 && operation->seq != 0);
+    if (operation_appends(operation))
+        return operation->key_bytes > 0 || (operation->session != 0 && operation->seq != 0);
     return rpc_is(operation->rpc, RPC_IDEMPOTENT);
 }
 
-/* C7: give the result of a proposal with a deferred reply the place of its command. */
+/* A deferred reply arrives as the answer to a query. Report the log position of the original command instead (C7). */
 static void result_take_first(struct lockstep_result *result, const struct operation *operation)
 {
     result->index = operation->first.index;
@@ -214,12 +244,14 @@ static void result_take_first(struct lockstep_result *result, const struct opera
 static struct word operation_payload(const struct operation *operation)
 {
     union pb_any request;
-    const struct pb_type *type = appends(operation) ? &pb_propose_request : &pb_query_request;
+    const struct pb_type *type = operation_appends(operation) ? &pb_propose_request : &pb_query_request;
     lk_assert(pb_read_as(type, word_of_bytes(operation->request, operation->request_bytes), &request));
-    return appends(operation) ? request.propose_request.command : request.query_request.query;
+    return operation_appends(operation) ? request.propose_request.command : request.query_request.query;
 }
 
-/* C7: the command stays applied, unless the cluster was restored. The application gets the request, to wait on with. */
+/* Fill in the result of a proposal that failed while its deferred reply was pending. The command stays applied
+ * unless the cluster was restored. The reply carries the AwaitReply request, so the application can continue to wait
+ * (C7). */
 static void result_fail_pending(struct lockstep_result *result, const struct operation *operation,
                                 char error[PENDING_ERROR_BYTES_MAX])
 {
@@ -229,35 +261,42 @@ static void result_fail_pending(struct lockstep_result *result, const struct ope
         result->text = "the cluster was restored or recovered while the reply was pending";
         return;
     }
+
     result_take_first(result, operation);
     result->code = LOCKSTEP_PENDING;
+
+    /* A request that does not fit is left out. */
     (void)pb_read(operation_payload(operation), &pending.pending);
     result->reply = (const uint8_t *)error;
-    result->reply_bytes =
-        pb_bytes(&pending) <= PENDING_ERROR_BYTES_MAX ? (size_t)(pb_write(error, &pending) - error) : 0;
+    result->reply_bytes = 0;
+    if (pb_bytes(&pending) <= PENDING_ERROR_BYTES_MAX)
+        result->reply_bytes = (size_t)(pb_write(error, &pending) - error);
 }
 
 /* --- shards --- */
 
-/* The index of another shard means nothing at this client's shard, and a linearizable read reflects at least as much. */
+/* Adapt a query to the shard that will receive it. A min_index from another shard is meaningless there, so the query
+ * becomes a linearizable read, which is at least as fresh. */
 static struct pb_query_request query_for_shard(struct lockstep_client *to, struct pb_query_request query)
 {
     const struct lockstep_client *root = client_root(to);
-    if (query.min_index == 0 || to == root || !shards_have_cluster(root, query.cluster_id) ||
-        root->routes->map.shards[to->shard].cluster_id == query.cluster_id)
-        return query;
+    if (query.min_index == 0 || to == root) return query;
+    if (!shards_have_cluster(root, query.cluster_id)) return query;
+    if (root->routes->map.shards[to->shard].cluster_id == query.cluster_id) return query;
+
     if (query.consistency != CONSISTENCY_LINEARIZABLE) query.consistency = CONSISTENCY_FOLLOWER;
     query.min_index = query.cluster_id = 0;
     return query;
 }
 
-/* Start a proposal at this very client, with space for a session and a seq. */
+/* Start a proposal on this client without routing it, and reserve space for a session and a seq. */
 static int operation_propose(struct lockstep_client *client, struct pb_propose_request proposal, uint32_t deadline_ms,
                              bool internal, struct operation **ret)
 {
     const size_t bytes = pb_bytes(&proposal);
     int rc = operation_start(client, RPC_PROPOSE, bytes + MESSAGE_NUMBER_BYTES, deadline_ms, internal, ret);
     if (rc != 0) return rc;
+
     (void)pb_write((*ret)->request, &proposal);
     (*ret)->request_bytes = (uint32_t)bytes;
     (*ret)->kind = proposal.kind;
@@ -268,8 +307,9 @@ static int operation_copy_request(const struct operation *old, struct lockstep_c
                                   struct operation **ret)
 {
     struct pb_query_request query;
-    if (appends(old))
+    if (operation_appends(old))
         return operation_propose(to, (struct pb_propose_request){payload, .kind = old->kind}, 0, true, ret);
+
     lk_assert(pb_read(word_of_bytes(old->request, old->request_bytes), &query));
     query.query = payload;
     return operation_query(to, query_for_shard(to, query), 0, true, NULL, NULL, ret);
@@ -282,19 +322,24 @@ static void operation_await_map(struct operation *operation)
     if (operation->state == OPERATION_UNNUMBERED) TAILQ_REMOVE(&client->unnumbered, operation, link);
     if (operation->state == OPERATION_WAITING) TAILQ_REMOVE(&client->waiting, operation, link);
     lk_assert(operation->state != OPERATION_SENT);
+
     operation->awaits_map = true;
     sleep_until(operation, operation->deadline_ns);
     shards_want_map(client_root(client));
 }
 
-/* C9: go on as a new operation of another client, after a pause. The old shard has certainly not applied the command, unless
- * the command has a key, which moves with its bucket. false = the old operation stays. */
+/* Replace the operation with a new one on another shard's client, which starts after a pause. This is safe only if
+ * the old shard has certainly not applied the command, or if the command has an idempotency key, which moves with
+ * its bucket (C9). Returns false if the old operation stays in place. */
 static bool operation_move(struct operation *old, struct lockstep_client *to, struct word payload, uint32_t pause_ms)
 {
     struct operation *new;
     if (to == NULL || operation_copy_request(old, to, payload, &new) != 0) return false;
-    new->internal = old->internal; /* the limits were for the old operation */
-    to->internal -= !old->internal;
+
+    /* The copy was started as internal to bypass the limits, which the old operation has already passed. */
+    new->internal = old->internal;
+    if (!old->internal) to->internal--;
+
     new->is_routed = true;
     new->key_is_brief = old->key_is_brief;
     new->numbers_itself = old->numbers_itself;
@@ -310,11 +355,15 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
     new->detours = old->detours;
     new->callback = old->callback;
     new->context = old->context;
-    memcpy(new->key, old->key, new->key_bytes = old->key_bytes);
+    new->key_bytes = old->key_bytes;
+    memcpy(new->key, old->key, old->key_bytes);
+
+    /* Without a pause, the original start time serves as the due time, so moved operations keep their order. */
     TAILQ_REMOVE(&to->waiting, new, link);
     new->started_ns = old->started_ns;
     sleep_until(new, pause_ms > 0 ? client_now_ns() + pause_ms * CLIENT_MS_NS : old->started_ns);
     if (pause_ms == PAUSE_FOR_MAP) operation_await_map(new);
+
     operation_drop(old);
     return true;
 }
@@ -329,16 +378,21 @@ static void operation_reroute(struct operation *operation)
 {
     struct lockstep_client *client = operation->client, *root = client_root(client);
     const struct word payload = operation_payload(operation);
+
     /* A list has followed redirects, of which the map knows nothing. */
     const bool stays = client != root && operation->kind == KIND_LIST && !operation->awaits_map;
     struct lockstep_client *to = stays ? client : shards_choose(root, operation->kind, payload);
-    if ((to != client && to != root && operation_move(operation, to, payload, 0)) || !operation->awaits_map) return;
+    const bool has_other_shard = to != client && to != root;
+    if (has_other_shard && operation_move(operation, to, payload, 0)) return;
+    if (!operation->awaits_map) return;
+
     operation->awaits_map = false;
-    sleep_until(operation, operation->started_ns); /* so the operations go on in their order */
+    sleep_until(operation, operation->started_ns); /* operations resume in the order in which they started */
 }
 
 void operations_reroute(struct lockstep_client *root)
 {
+    /* Collect the operations first, because rerouting reorders the heaps. */
     struct operation *first = NULL;
     for (const struct lockstep_client *client = root; client != NULL; client = client->next_shard)
         for (uint32_t i = client->heap_count; i-- > 0;) {
@@ -347,30 +401,35 @@ void operations_reroute(struct lockstep_client *root)
             operation->next_to_reroute = first;
             first = operation;
         }
-    for (struct operation *next; first != NULL; first = next) {
-        next = first->next_to_reroute;
+
+    while (first != NULL) {
+        struct operation *next = first->next_to_reroute;
         operation_reroute(first);
+        first = next;
     }
 }
 
-/* The shard may have been removed, or restored at other addresses. Another shard knows that. */
+/* Wait for a new shard map instead of failing: an unreachable shard may have been removed, or restored at other
+ * addresses. Returns false if the operation must fail after all. */
 static bool operation_take_detour(struct operation *operation)
 {
-    if (!operation_may_move(operation) || operation->state == OPERATION_SENT || operation->detours >= DETOURS_MAX ||
-        client_now_ns() >= operation->deadline_ns)
-        return false;
+    if (!operation_may_move(operation) || operation->state == OPERATION_SENT) return false;
+    if (operation->detours >= DETOURS_MAX || client_now_ns() >= operation->deadline_ns) return false;
+
     operation->detours++;
     operation_await_map(operation);
     return true;
 }
 
-static void end_failed(struct operation *operation, int error, bool may_be_appended, const char *text)
+/* End the operation with an error. may_be_appended describes the last attempt only; earlier attempts can also make
+ * the outcome unknown. */
+static void operation_fail(struct operation *operation, int error, bool may_be_appended, const char *text)
 {
     char pending[PENDING_ERROR_BYTES_MAX];
-    if (error == LOCKSTEP_EUNREACHABLE && !may_be_appended && operation->client->root != NULL &&
-        operation_take_detour(operation))
-        return;
-    bool unknown = appends(operation) && (may_be_appended || operation->may_be_applied);
+    bool shard_is_unreachable = error == LOCKSTEP_EUNREACHABLE && operation->client->root != NULL;
+    if (shard_is_unreachable && !may_be_appended && operation_take_detour(operation)) return;
+
+    bool unknown = operation_appends(operation) && (may_be_appended || operation->may_be_applied);
     struct lockstep_result result = {
         .error = error,
         .fate = unknown ? LOCKSTEP_UNKNOWN : LOCKSTEP_NOT_APPENDED,
@@ -385,32 +444,38 @@ static void end_failed(struct operation *operation, int error, bool may_be_appen
 }
 
 /* Whether the error may disappear after a pause, or at another node. */
-static bool is_passing(int error)
+static bool error_is_transient(int error)
 {
     return error == LOCKSTEP_ENOTLEADER || error == LOCKSTEP_EFULL || error == LOCKSTEP_EUNAVAILABLE;
 }
 
 void operation_fail_unnumbered(struct lockstep_client *client, uint64_t started_ns, int error, const char *text)
 {
-    struct operation *operation;
     /* OpenSession will be repeated; the proposals wait until their own deadlines. */
-    if (is_passing(error) || error == LOCKSTEP_ETIMEDOUT || error == LOCKSTEP_EUNKNOWN) return;
-    while ((operation = TAILQ_FIRST(&client->unnumbered)) != NULL && operation->started_ns <= started_ns)
-        end_failed(operation, error, false, text);
+    if (error_is_transient(error) || error == LOCKSTEP_ETIMEDOUT || error == LOCKSTEP_EUNKNOWN) return;
+
+    while (!TAILQ_EMPTY(&client->unnumbered)) {
+        struct operation *operation = TAILQ_FIRST(&client->unnumbered);
+        if (operation->started_ns > started_ns) break;
+        operation_fail(operation, error, false, text);
+    }
 }
 
 void operation_close_all(struct lockstep_client *client)
 {
     while (client->heap_count > 0) {
         struct operation *operation = client->heap[0];
-        end_failed(operation, LOCKSTEP_ECLOSED, operation->state == OPERATION_SENT, "the client was closed");
+        operation_fail(operation, LOCKSTEP_ECLOSED, operation->state == OPERATION_SENT, "the client was closed");
     }
 }
 
 void operation_free_all(struct lockstep_client *client)
 {
-    for (struct operation *operation; (operation = TAILQ_FIRST(&client->free_operations)) != NULL; free(operation))
+    while (!TAILQ_EMPTY(&client->free_operations)) {
+        struct operation *operation = TAILQ_FIRST(&client->free_operations);
         TAILQ_REMOVE(&client->free_operations, operation, link);
+        free(operation);
+    }
     free(client->heap);
 }
 
@@ -435,32 +500,42 @@ static void check_silence_later(struct operation *operation, uint64_t since_ns)
 static size_t attempt_metadata(const struct operation *operation, struct grpc_pair ret[GRPC_PAIRS_MAX])
 {
     size_t count = 0;
+
+    /* This library follows redirects and retries on its own, so the node need do neither. */
     if (rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client))
         ret[count++] = (struct grpc_pair){{"lockstep-forward", 16}, {"no", 2}};
     else if (rpc_is(operation->rpc, RPC_FORWARDED))
         ret[count++] = (struct grpc_pair){{"lockstep-retry", 14}, {"no", 2}};
+
+    /* Beyond CLIENT_AWAITING_MAX, a deferred reply is polled, so that the call does not occupy an HTTP/2 stream. */
     if (operation->kind == KIND_AWAIT_REPLY && !operation->awaits)
         ret[count++] = (struct grpc_pair){{"lockstep-wait", 13}, {"no", 2}};
-    if (appends(operation) && operation->key_is_brief)
+
+    if (operation_appends(operation) && operation->key_is_brief)
         ret[count++] = (struct grpc_pair){{"lockstep-key-minutes", 20}, {"1", 1}};
-    if (appends(operation) && operation->key_bytes > 0)
+    if (operation_appends(operation) && operation->key_bytes > 0)
         ret[count++] = (struct grpc_pair){{"idempotency-key", 15}, {operation->key, operation->key_bytes}};
     return count;
 }
 
 /* WAITING -> SENT. If the codec returns an error, nothing was started. */
-static int attempt(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
+static int attempt_start(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
 {
     struct lockstep_client *client = operation->client;
     struct grpc_pair pairs[GRPC_PAIRS_MAX];
     const char *path = operation->path != NULL ? operation->path : rpc_path(operation->rpc);
     uint64_t timeout_ns = MAX(operation->deadline_ns, operation->deadline_ns_max) - now_ns;
+
+    /* A node is silent while a call waits for a deferred reply. A short timeout distinguishes that from a hung node. */
     operation->awaits = operation->is_pending && endpoint->awaiting + client->watch_count < CLIENT_AWAITING_MAX;
     if (operation->awaits && timeout_ns > CLIENT_AWAIT_MS * CLIENT_MS_NS) timeout_ns = CLIENT_AWAIT_MS * CLIENT_MS_NS;
+
+    size_t pair_count = attempt_metadata(operation, pairs);
     int rc =
-        endpoint_start_unary(endpoint, path, timeout_ns, pairs, attempt_metadata(operation, pairs),
+        endpoint_start_unary(endpoint, path, timeout_ns, pairs, pair_count,
                              word_of_bytes(operation->request, operation->request_bytes), operation, &operation->call);
     if (rc != 0) return rc;
+
     TAILQ_REMOVE(&client->waiting, operation, link);
     operation->at = endpoint;
     operation->state = OPERATION_SENT;
@@ -471,7 +546,9 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
         endpoint->awaiting++;
     else
         endpoint_owe(endpoint, now_ns);
-    if (!is_repeatable(operation)) return 0;
+
+    /* A request that cannot be retried gains nothing by leaving a silent connection, so it waits until its deadline. */
+    if (!operation_is_repeatable(operation)) return 0;
     if (operation->is_pending)
         operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
     else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
@@ -490,41 +567,50 @@ static struct operation *first_unsent(const struct lockstep_client *client, uint
 
 /* When no endpoint can be reached, an operation ends as soon as every listed endpoint has failed since the operation
  * started; it does not wait for the deadline. Operations that may have been applied stay, because their outcome may
- * still become known. A client that has met a node has the right addresses, so it tries on, unless it can ask another shard. */
+ * still become known. */
 static void end_unreachable(struct lockstep_client *client)
 {
     if (TAILQ_EMPTY(&client->waiting) || endpoint_any_hope(client)) return;
+
+    /* A client that has reached a node before has the right addresses, so it retries until the deadline, unless
+     * another shard can be asked (C4). */
     const int error = endpoint_all_failed_error(client);
     const bool has_shards = client->root != NULL || (client->routes != NULL && client->routes->map.last > 1);
     if (client->has_met && !has_shards && error == LOCKSTEP_EUNREACHABLE) return;
+
     uint64_t all_failed_ns = endpoint_all_failed_ns(client);
-    struct operation *operation;
     /* Search from the front each time: a callback may remove any operation, for example by closing a stream. */
-    while ((operation = first_unsent(client, all_failed_ns)) != NULL)
-        end_failed(operation, error, false, lockstep_client_trouble(client));
+    for (;;) {
+        struct operation *operation = first_unsent(client, all_failed_ns);
+        if (operation == NULL) break;
+        operation_fail(operation, error, false, lockstep_client_trouble(client));
+    }
 }
 
-/* C2: another attempt could apply the command a second time. */
+/* Whether the cluster may have forgotten the idempotency key, so that a retry could apply the command twice (C2). */
 static bool operation_outlives_key(const struct operation *operation, uint64_t now_ns)
 {
-    return appends(operation) && operation->key_bytes > 0 && operation->may_be_applied &&
+    return operation_appends(operation) && operation->key_bytes > 0 && operation->may_be_applied &&
            now_ns >= operation->sent_ns + CLIENT_KEY_MS * CLIENT_MS_NS;
 }
 
 void operation_place(struct lockstep_client *client, uint64_t now_ns)
 {
     client->fresh = false;
+
     while (!TAILQ_EMPTY(&client->waiting)) {
+        /* endpoint_choose() may run callbacks that change the list, so read the list afterwards. */
         struct endpoint *endpoint = endpoint_choose(client, now_ns);
-        struct operation *operation =
-            TAILQ_FIRST(&client->waiting); /* read after endpoint_choose(), which may run callbacks */
+        struct operation *operation = TAILQ_FIRST(&client->waiting);
         if (endpoint == NULL || operation == NULL) break;
         if (operation_outlives_key(operation, now_ns)) {
-            end_failed(operation, LOCKSTEP_EUNKNOWN, true,
-                       "no answer within 30 s; the command is not sent again, because the cluster may forget its key");
+            operation_fail(
+                operation, LOCKSTEP_EUNKNOWN, true,
+                "no answer within 30 s; the command is not sent again, because the cluster may forget its key");
             continue;
         }
-        int rc = attempt(operation, endpoint, now_ns);
+
+        int rc = attempt_start(operation, endpoint, now_ns);
         if (rc == LOCKSTEP_ECLOSED) {
             endpoint_drain(endpoint); /* endpoint_step() closes the connection when its calls have ended */
             continue;
@@ -536,6 +622,7 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
             break;
         }
     }
+
     end_unreachable(client);
 }
 
@@ -547,7 +634,7 @@ static void attempt_abandon(struct operation *operation)
     grpc_client_cancel(operation->call);
     drop_answer(operation);
     attempt_close(operation);
-    operation->may_be_applied = operation->may_be_applied || appends(operation);
+    operation->may_be_applied = operation->may_be_applied || operation_appends(operation);
     operation->last_error = LOCKSTEP_EUNKNOWN;
     operation->state = OPERATION_SLEEPING;
 }
@@ -558,19 +645,22 @@ void operation_leader_found(const struct endpoint *leader, uint64_t now_ns)
     for (uint32_t i = 0; i < client->heap_count; i++) {
         struct operation *o = client->heap[i];
         if (!o->is_for_leader || now_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > o->deadline_ns) continue;
-        if (o->state == OPERATION_SENT && o->at != leader && is_repeatable(o)) attempt_abandon(o);
+        if (o->state == OPERATION_SENT && o->at != leader && operation_is_repeatable(o)) attempt_abandon(o);
         if (o->state != OPERATION_SLEEPING || o->awaits_map) continue;
-        operation_schedule(o, 0); /* only upwards, so the loop misses no operation */
+
+        /* This only moves the operation towards the root of the heap, so the loop misses no operation. */
+        operation_schedule(o, 0);
     }
 }
 
-/* The operation is SENT and has had no answer for quiet_ms. */
-static void is_overdue(struct operation *operation, uint64_t now_ns)
+/* The attempt has had no answer for quiet_ms. Abandon it, unless the node has shown signs of life in the meantime. */
+static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
 {
     if (!operation->awaits && !endpoint_is_quiet(operation->at, now_ns, operation->quiet_ms)) {
         check_silence_later(operation, endpoint_alive_ns(operation->at));
         return;
     }
+
     struct attempt failed = {.error = LOCKSTEP_EUNKNOWN};
     snprintf(failed.text, sizeof failed.text, "nothing was heard for %" PRIu32 " ms", operation->quiet_ms);
     snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed.text);
@@ -580,11 +670,11 @@ static void is_overdue(struct operation *operation, uint64_t now_ns)
     attempt_failed(operation, &failed, false);
 }
 
-/* C11: postpone a deadline that has passed, if the caller allows that and a node still works on the request. */
+/* Postpone an expired deadline if the caller allows that and a node is still working on the request (C11). */
 static void operation_extend_deadline(struct operation *operation, uint64_t now_ns)
 {
     if (now_ns < operation->deadline_ns || now_ns >= operation->deadline_ns_max) return;
-    if (operation->state != OPERATION_SENT || operation->is_pending || !is_repeatable(operation)) return;
+    if (operation->state != OPERATION_SENT || operation->is_pending || !operation_is_repeatable(operation)) return;
 
     /* Not the operation's quiet_ms: that doubles, so attempts at a frozen node would keep extending the deadline. */
     const uint32_t quiet_ms = operation->client->quiet_ms;
@@ -594,57 +684,72 @@ static void operation_extend_deadline(struct operation *operation, uint64_t now_
     operation->deadline_ms = (uint32_t)((operation->deadline_ns - operation->started_ns) / CLIENT_MS_NS);
 }
 
+/* The error for a proposal that reached its deadline without getting a seq. 0 = the session does not explain why. */
+static int unnumbered_error(const struct client_session *session)
+{
+    if (session->state == SESSION_OPEN) return LOCKSTEP_EFULL; /* the session's window is full */
+
+    const struct operation *asking = session->asking;
+    int error = asking != NULL && asking->last_error != 0 ? asking->last_error : session->error;
+    if (error == 0 && asking != NULL && asking->state == OPERATION_SENT) return LOCKSTEP_ETIMEDOUT;
+
+    /* Only the outcome of OpenSession is unknown. The command itself was never sent. */
+    return error == LOCKSTEP_EUNKNOWN ? LOCKSTEP_EUNAVAILABLE : error;
+}
+
+/* End the operation with an error that names the thing it was waiting for. */
 static void operation_deadline_passed(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
+
     if (operation->is_pending) {
         snprintf(text, sizeof text, "the command was applied, but its reply has not come within %" PRIu32 " ms",
                  operation->deadline_ms);
-        end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
+        operation_fail(operation, LOCKSTEP_ETIMEDOUT, true, text);
         return;
     }
+
     if (operation->state == OPERATION_SENT) {
         snprintf(text, sizeof text, "no answer within %" PRIu32 " ms", operation->deadline_ms);
         snprintf(operation->at->cause, sizeof operation->at->cause, "%s", text);
-        end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
+        operation_fail(operation, LOCKSTEP_ETIMEDOUT, true, text);
         return;
     }
+
     if (operation->awaits_map && operation->hops == 0 && !operation->may_be_applied) {
         const char *trouble = lockstep_client_trouble(client);
-        end_failed(operation, client->has_met ? LOCKSTEP_EUNAVAILABLE : endpoint_all_failed_error(client), false,
-                   trouble[0] != 0 ? trouble : "no node has answered in time");
+        operation_fail(operation, client->has_met ? LOCKSTEP_EUNAVAILABLE : endpoint_all_failed_error(client), false,
+                       trouble[0] != 0 ? trouble : "no node has answered in time");
         return;
     }
+
+    /* The operation was redirected, and has not been sent to the new shard yet. */
     if (operation->state == OPERATION_SLEEPING && operation->hops > 0 && operation->attempts == 0) {
         snprintf(text, sizeof text, "the entity is moving between shards, and has not arrived within %" PRIu32 " ms",
                  operation->deadline_ms);
-        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, text);
+        operation_fail(operation, LOCKSTEP_EUNAVAILABLE, false, text);
         return;
     }
+
     int error = operation->last_error;
-    if (operation->state == OPERATION_UNNUMBERED) {
-        const struct operation *asking = client->session.asking;
-        error = asking != NULL && asking->last_error != 0 ? asking->last_error : client->session.error;
-        if (error == 0 && asking != NULL && asking->state == OPERATION_SENT) error = LOCKSTEP_ETIMEDOUT;
-        if (error == LOCKSTEP_EUNKNOWN)
-            error = LOCKSTEP_EUNAVAILABLE; /* this error concerns the session; the command itself was never sent */
-        if (client->session.state == SESSION_OPEN) error = LOCKSTEP_EFULL; /* the session's window is full */
-    }
+    if (operation->state == OPERATION_UNNUMBERED) error = unnumbered_error(&client->session);
     if (operation->may_be_applied) error = LOCKSTEP_ETIMEDOUT;
     if (error == 0) error = endpoint_all_failed_error(client);
+
     const char *trouble = lockstep_client_trouble(client);
     if (trouble[0] == 0) {
         snprintf(text, sizeof text, "no %s within %" PRIu32 " ms",
                  operation->may_be_applied ? "answer" : "connection was ready", operation->deadline_ms);
         trouble = text;
     }
-    end_failed(operation, error, false, trouble);
+    operation_fail(operation, error, false, trouble);
 }
 
 void operation_step(struct lockstep_client *client, uint64_t now_ns)
 {
     session_step(&client->session, !TAILQ_EMPTY(&client->unnumbered), now_ns);
+
     while (client->heap_count > 0 && client->heap[0]->due_ns <= now_ns) {
         struct operation *operation = client->heap[0];
         operation_extend_deadline(operation, now_ns);
@@ -653,16 +758,20 @@ void operation_step(struct lockstep_client *client, uint64_t now_ns)
         } else if (operation->state == OPERATION_SLEEPING) {
             operation_schedule(operation, UINT64_MAX);
             bool needs_number = operation->numbers_itself && operation->seq == 0; /* it comes from another shard */
-            (needs_number ? wait_for_session : wait_for_connection)(client, operation);
-            if (needs_number) operation_number(client);
+            if (needs_number) {
+                wait_for_session(client, operation);
+                operation_number(client);
+            } else {
+                wait_for_connection(client, operation);
+            }
         } else {
             lk_assert(operation->state == OPERATION_SENT);
-            is_overdue(operation, now_ns);
+            attempt_check_silence(operation, now_ns);
         }
     }
 }
 
-/* Digits are ignored once the value has reached `enough`. */
+/* Parse a decimal trailer. To prevent overflow, further digits are ignored once the value has reached `enough`. */
 static uint64_t trailer_number(struct grpc_text text, uint64_t enough)
 {
     uint64_t value = 0;
@@ -675,6 +784,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 {
     *ret = (struct attempt){0};
     bool retry_after = false, skipped = false, by_machine = false;
+
     for (size_t i = 0; i < result->pair_count; i++) {
         const struct grpc_pair *pair = &result->pairs[i];
         if (grpc_text_equals(pair->name, "lockstep-outcome")) {
@@ -693,6 +803,8 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
             retry_after = true;
         }
     }
+
+    /* Several errors share a gRPC status, and the trailers distinguish them. */
     ret->error = attempt_error((enum grpc_status)result->status);
     bool not_leader = ret->leader.bytes > 0 || ret->not_appended;
     if (result->status == GRPC_FAILED_PRECONDITION && !not_leader) ret->error = LOCKSTEP_EINVAL;
@@ -700,6 +812,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
     if (result->status == GRPC_ABORTED && skipped) ret->error = LOCKSTEP_ESKIPPED;
     if (result->status == GRPC_INVALID_ARGUMENT && by_machine) ret->error = LOCKSTEP_EQUARANTINED;
     if (result->status == GRPC_INTERNAL && by_machine) ret->error = LOCKSTEP_EMACHINE;
+
     if (ret->error == 0) return;
     if (result->message.bytes > 0)
         snprintf(ret->text, sizeof ret->text, "%.*s", (int)result->message.bytes, result->message.at);
@@ -710,16 +823,20 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 
 /* The session has ended, and this attempt was not applied. If no earlier attempt may have been applied, the command
  * moves to a new session. Otherwise the application gets ENOTFOUND. */
-static void number_again(struct operation *operation, const struct attempt *failed)
+static void operation_renumber(struct operation *operation, const struct attempt *failed)
 {
     struct lockstep_client *client = operation->client;
     session_ended(&client->session, operation->session);
+
     if (operation->may_be_applied || !operation->numbers_itself) {
-        end_failed(operation, LOCKSTEP_ENOTFOUND, false, failed->text);
+        operation_fail(operation, LOCKSTEP_ENOTFOUND, false, failed->text);
         return;
     }
+
     drop_answer(operation);
     attempt_close(operation);
+
+    /* Strip the old session and seq, which operation_number() has appended. */
     operation->request_bytes -= MESSAGE_NUMBER_BYTES;
     operation->session = operation->seq = 0;
     operation_schedule(operation, UINT64_MAX);
@@ -742,7 +859,7 @@ static void end_settled(struct operation *operation, const struct attempt *faile
 /* Whether the server's error concerns the session or the seq of a proposal. */
 static bool is_of_session(const struct operation *operation, bool from_server)
 {
-    return from_server && appends(operation) && operation->session != 0;
+    return from_server && operation_appends(operation) && operation->session != 0;
 }
 
 /* What to do after a call that ended without an answer. */
@@ -752,41 +869,51 @@ struct retry_plan {
     bool again;
 };
 
+/* Decide whether a failed attempt may have appended the command (C1), and whether a retry is safe (C2). */
 static struct retry_plan attempt_judge(const struct operation *operation, const struct attempt *failed,
                                        bool from_server)
 {
-    bool refused = failed->not_appended || (is_of_session(operation, from_server) && failed->error == LOCKSTEP_EWINDOW);
-    bool passing = is_passing(failed->error);
-    struct retry_plan plan = {.error = failed->error, .may_be_applied = appends(operation) && !refused};
+    bool rejected =
+        failed->not_appended || (is_of_session(operation, from_server) && failed->error == LOCKSTEP_EWINDOW);
+    bool transient = error_is_transient(failed->error);
+    struct retry_plan plan = {.error = failed->error, .may_be_applied = operation_appends(operation) && !rejected};
+
     /* The node cannot serve now, but does not say that nothing was appended: it may have appended the command. */
-    if (passing && plan.may_be_applied) plan.error = LOCKSTEP_EUNKNOWN;
-    if (is_repeatable(operation)) {
-        plan.again = passing || failed->error == LOCKSTEP_EUNKNOWN ||
+    if (transient && plan.may_be_applied) plan.error = LOCKSTEP_EUNKNOWN;
+
+    if (operation_is_repeatable(operation)) {
+        plan.again = transient || failed->error == LOCKSTEP_EUNKNOWN ||
                      (operation->is_pending && failed->error == LOCKSTEP_ETIMEDOUT);
     } else {
-        bool undone = from_server || !rpc_is(operation->rpc, RPC_AT_MOST_ONCE);
-        plan.again = passing && !plan.may_be_applied && undone;
+        /* An at-most-once RPC may have run if the connection broke. Only the server's own rejection rules that out. */
+        bool is_safe = from_server || !rpc_is(operation->rpc, RPC_AT_MOST_ONCE);
+        plan.again = transient && !plan.may_be_applied && is_safe;
     }
     return plan;
 }
 
 /* SENT -> WAITING or SLEEPING. Choose the endpoint and the time of the next attempt. */
-static void try_again(struct operation *operation, const struct attempt *failed, bool from_server)
+static void operation_retry(struct operation *operation, const struct attempt *failed, bool from_server)
 {
     drop_answer(operation); /* the call may have failed after an answer had arrived */
     attempt_close(operation);
     uint64_t now_ns = client_now_ns();
+
+    /* Back-pressure: stay with this node, and wait as long as it asks. */
     if (operation->last_error == LOCKSTEP_EFULL) {
         sleep_until(operation, now_ns + MAX(failed->retry_after_ms, 1) * CLIENT_MS_NS);
         return;
     }
+
+    /* After a connection failure or a silence, the next endpoint has been selected already. */
     if (from_server) endpoint_pass(operation->at, failed->leader);
-    bool at_once = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
-    if (at_once) {
+    bool immediately = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
+    if (immediately) {
         operation_schedule(operation, UINT64_MAX);
         wait_for_connection(operation->client, operation);
         return;
     }
+
     operation->pause_ms = client_next_pause_ms(operation->pause_ms);
     sleep_until(operation, now_ns + operation->pause_ms * CLIENT_MS_NS);
 }
@@ -795,44 +922,52 @@ static void try_again(struct operation *operation, const struct attempt *failed,
 static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server)
 {
     bool of_session = is_of_session(operation, from_server);
+
+    /* The cluster recognises the command as a duplicate, but no longer has the reply. */
     if ((of_session || operation->key_bytes > 0) && failed->error == LOCKSTEP_EEXIST) {
         end_settled(operation, failed, LOCKSTEP_EREPLIED, LOCKSTEP_APPLIED);
         return;
     }
-    if (appends(operation) && failed->error == LOCKSTEP_ESKIPPED) {
+    if (operation_appends(operation) && failed->error == LOCKSTEP_ESKIPPED) {
         end_settled(operation, failed, LOCKSTEP_ESKIPPED, LOCKSTEP_SKIPPED);
         return;
     }
     if (of_session && failed->error == LOCKSTEP_ENOTFOUND) {
-        number_again(operation, failed);
+        operation_renumber(operation, failed);
         return;
     }
+
     struct retry_plan plan = attempt_judge(operation, failed, from_server);
     operation->retry_after_ms = failed->retry_after_ms;
-    if (from_server && (plan.again || is_passing(failed->error)))
+    if (from_server && (plan.again || error_is_transient(failed->error)))
         snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
+
     if (!plan.again) {
-        end_failed(operation, plan.error, plan.may_be_applied, failed->text);
+        operation_fail(operation, plan.error, plan.may_be_applied, failed->text);
         return;
     }
+
     operation->may_be_applied = operation->may_be_applied || plan.may_be_applied;
     operation->last_error = plan.error;
     if (failed->is_foreign) shards_want_map(client_root(operation->client));
-    try_again(operation, failed, from_server);
+    operation_retry(operation, failed, from_server);
 }
 
+/* Keep a copy of the response until the trailers arrive, because only they say whether the call succeeded. */
 static void operation_answer(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n)
 {
     struct operation *operation = owner;
     (void)from;
     operation->broken = operation->answered; /* a second answer is an error */
     if (operation->answered) return;
+
     operation->answered = true;
     operation->answer = n <= sizeof operation->small ? operation->small : pool_take(&operation->client->requests, n);
     if (operation->answer == NULL) {
         operation->broken = true;
         return;
     }
+
     if (n > 0) memcpy(operation->answer, bytes, n);
     operation->answer_bytes = (uint32_t)n;
 }
@@ -842,17 +977,22 @@ static bool read_answer(const struct operation *operation, struct lockstep_resul
                         struct lockstep_status *status)
 {
     const struct word bytes = word_of_bytes(operation->answer, operation->answer_bytes);
-    struct pb_query_response query = {.reply = bytes};
-    struct pb_propose_response response;
+    struct pb_propose_response response = {.reply = bytes};
+
     if (!operation->raw && operation->rpc == RPC_LOCATE) return status_read(bytes, status);
-    if (!operation->raw && operation->rpc == RPC_QUERY && !pb_read(bytes, &query)) return false;
-    response = (struct pb_propose_response){query.reply, query.code, query.index, .cluster_id = query.cluster_id};
     if (!operation->raw && operation->rpc == RPC_PROPOSE && !pb_read(bytes, &response)) return false;
+    if (!operation->raw && operation->rpc == RPC_QUERY) {
+        struct pb_query_response query;
+        if (!pb_read(bytes, &query)) return false;
+        response = (struct pb_propose_response){
+            .reply = query.reply, .code = query.code, .index = query.index, .cluster_id = query.cluster_id};
+    }
+
     *result = result_of_response(&response, result->endpoint);
     return true;
 }
 
-/* SENT -> SLEEPING. C7: the node works, and the reply is still pending. */
+/* SENT -> SLEEPING. The node is healthy, but the deferred reply is still pending (C7). */
 static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
 {
     drop_answer(operation);
@@ -861,18 +1001,20 @@ static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
     sleep_until(operation, client_now_ns() + operation->pause_ms * CLIENT_MS_NS);
 }
 
-/* C7: the operation goes on as the query for the reply. */
+/* The entity has deferred its reply. Turn the operation into an AwaitReply query, which any node can serve. The
+ * command itself is never sent again (C7). */
 static void operation_await_reply(struct operation *operation, struct lockstep_result *pending)
 {
     struct pool_budget *requests = &operation->client->requests;
     const struct pb_pending_reply reply = pb_error_of(pending->code, result_reply(pending)).pending;
     char bytes[PENDING_ERROR_BYTES_MAX];
-    const struct pb_query_request query = {
-        .query = word_between(bytes, pb_bytes(&reply) <= sizeof bytes ? pb_write(bytes, &reply) : bytes),
-        .kind = KIND_AWAIT_REPLY,
-        .consistency = CONSISTENCY_FOLLOWER,
-        .min_index = pending->index,
-        .cluster_id = pending->cluster_id};
+    const char *end = pb_bytes(&reply) <= sizeof bytes ? pb_write(bytes, &reply) : bytes;
+    const struct pb_query_request query = {.query = word_between(bytes, end),
+                                           .kind = KIND_AWAIT_REPLY,
+                                           .consistency = CONSISTENCY_FOLLOWER,
+                                           .min_index = pending->index,
+                                           .cluster_id = pending->cluster_id};
+
     uint8_t *request = pool_take(requests, pb_bytes(&query));
     if (request == NULL) {
         pending->error = LOCKSTEP_ENOMEM;
@@ -880,6 +1022,7 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
         operation_end(operation, pending, NULL);
         return;
     }
+
     pool_give(requests, operation->request);
     operation->request = request;
     operation->request_bytes = (uint32_t)(pb_write(request, &query) - (char *)request);
@@ -887,52 +1030,79 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation->kind = query.kind;
     operation->is_for_leader = false;
     operation->is_pending = operation->may_be_applied = true;
+
     operation->first.index = pending->index;
     operation->first.position = pending->position;
     operation->first.cluster_id = pending->cluster_id;
     operation->first.durability = pending->durability;
+
     operation->deadline_ms = MAX(operation->deadline_ms, operation->client->options.reply_deadline_ms);
     operation->deadline_ns = operation->started_ns + operation->deadline_ms * CLIENT_MS_NS;
     operation_ask_again(operation, 0);
+
+    /* A reply can take arbitrarily long, and must not hold up the session's later commands. */
     operation_leave_window(operation);
 }
 
-/* A shard has redirected the request, or is fenced. The first redirect is followed at once; more mean that the bucket is on its way.
- * The old session keeps the refusal, so the request always goes on as a new operation. */
+/* The first redirect is followed immediately. Further redirects mean that the bucket is in transit, so back off. */
+static uint32_t redirect_pause_ms(uint32_t hops)
+{
+    if (hops == 0) return 0;
+    return MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX);
+}
+
+/* A shard has redirected the request, or is fenced. The old session would answer a retry with the same rejection, so
+ * the request always continues as a new operation, even at the same shard. */
 static void operation_leave_shard(struct operation *operation, const struct lockstep_result *result)
 {
     struct lockstep_client *root = client_root(operation->client);
     struct pb_moved moved = {0};
     const bool is_moved = shards_take_redirect(root, operation->kind, result, &moved);
     struct lockstep_client *to = is_moved ? shards_client(root, moved.shard) : NULL;
+
+    /* A redirect that carries a new request is progress, as when a list continues at the next shard. */
     const uint32_t hops = moved.request.bytes > 0 ? 0 : operation->hops;
     const struct word payload = moved.request.bytes > 0 ? moved.request : operation_payload(operation);
+
+    /* The session's answer also covers all earlier attempts with this seq. */
     if (operation->key_bytes == 0 && !operation->is_pending) operation->may_be_applied = false;
-    operation->hops = hops + is_moved;
-    operation->detours += !is_moved;
-    const uint32_t pause_ms = to == NULL ? PAUSE_FOR_MAP : hops == 0 ? 0 : MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX);
-    if (operation->detours > DETOURS_MAX ||
-        !operation_move(operation, to != NULL ? to : operation->client, payload, pause_ms))
-        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, result->text);
+    operation->hops = hops;
+    if (is_moved)
+        operation->hops++;
+    else
+        operation->detours++;
+
+    uint32_t pause_ms = redirect_pause_ms(hops);
+    if (to == NULL) {
+        to = operation->client;
+        pause_ms = PAUSE_FOR_MAP;
+    }
+    if (operation->detours > DETOURS_MAX || !operation_move(operation, to, payload, pause_ms))
+        operation_fail(operation, LOCKSTEP_EUNAVAILABLE, false, result->text);
 }
 
+/* The call has ended: retry, follow a redirect, wait for a deferred reply, or deliver the result. */
 static void operation_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *call_result)
 {
     struct operation *operation = owner;
     (void)from;
     lk_assert(operation->state == OPERATION_SENT);
     operation->call = NULL; /* the codec frees the call when this function returns */
+
     struct attempt attempt;
     attempt_read(call_result, &attempt);
+
+    /* UNIMPLEMENTED means that the node does not know the method, except that a state machine may also reject a
+     * query with this status. */
     if (call_result->status == GRPC_UNIMPLEMENTED && operation->path != NULL)
         attempt.error = LOCKSTEP_ENOTFOUND;
-    else if (call_result->status == GRPC_UNIMPLEMENTED &&
-             operation->rpc != RPC_QUERY) /* a machine may refuse a query so */
+    else if (call_result->status == GRPC_UNIMPLEMENTED && operation->rpc != RPC_QUERY)
         snprintf(attempt.text, sizeof attempt.text,
                  "%.100s may run an older build of lockstep: it does not know this call", operation->at->address);
-    bool lost = !call_result->from_server && !call_result->untouched;
-    /* a node that forwarded the request lost the connection to the leader */
-    lost |= call_result->status == GRPC_ABORTED;
+
+    /* ABORTED comes from a node that forwarded the request and then lost its connection to the leader. */
+    bool connection_lost = !call_result->from_server && !call_result->untouched;
+    bool lost = connection_lost || call_result->status == GRPC_ABORTED;
     if (lost && operation->rpc == RPC_QUERY && !operation->is_pending && ++operation->losses == QUERY_LOSSES_MAX) {
         attempt.error = LOCKSTEP_ECLOSED; /* not sent again */
         snprintf(
@@ -940,6 +1110,8 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
             "two nodes were lost while they ran this query, and it may have crashed them. It is not sent to another "
             "node; look at the nodes' logs before you repeat it");
     }
+
+    /* The long poll for a deferred reply has expired, which is not a failure. */
     if (operation->is_pending && attempt.is_pending && attempt.error == LOCKSTEP_ETIMEDOUT) {
         operation_ask_again(operation, 0);
         return;
@@ -948,24 +1120,33 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
         attempt_failed(operation, &attempt, call_result->from_server);
         return;
     }
+
     struct lockstep_result result = {.fate = LOCKSTEP_APPLIED, .endpoint = operation->at->address, .text = ""};
     struct lockstep_status status;
     if (!operation->answered || operation->broken || !read_answer(operation, &result, &status)) {
-        end_failed(operation, LOCKSTEP_EPROTO, true, "the answer is not a valid lockstep.v1 message");
+        operation_fail(operation, LOCKSTEP_EPROTO, true, "the answer is not a valid lockstep.v1 message");
         return;
     }
+
     if (!operation->at->draining) operation->at->cause[0] = 0;
     result.session = operation->session;
     result.seq = operation->seq;
     if (operation->numbers_itself) session_touched(&operation->client->session, operation->session);
+
+    /* Only built-in methods have codes that the library understands. A plain command's code belongs to the
+     * application. */
     const int32_t code = operation->kind != KIND_PLAIN ? result.code : 0;
     char why[LOCKSTEP_TEXT_BYTES_MAX];
-    if (code != 0) snprintf(why, sizeof why, "%.*s", WORD_WHOLE(pb_error_of(code, result_reply(&result)).message));
-    if (code != 0) result.text = why;
+    if (code != 0) {
+        snprintf(why, sizeof why, "%.*s", WORD_WHOLE(pb_error_of(code, result_reply(&result)).message));
+        result.text = why;
+    }
+
     if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && operation->is_routed) {
         operation_leave_shard(operation, &result);
         return;
     }
+
     if (operation->first.position != 0) result_take_first(&result, operation);
     if (operation->leaves_reply || code != LOCKSTEP_PENDING)
         operation_end(operation, &result, &status);
@@ -982,6 +1163,7 @@ static int operation_start_raw(struct lockstep_client *client, enum rpc rpc, con
     lk_assert(!rpc_is(rpc, RPC_STREAMING));
     int rc = operation_start(client, rpc, request_bytes, 0, false, &operation);
     if (rc != 0) return rc;
+
     memcpy(operation->request, request, request_bytes);
     operation->path = path;
     operation->raw = true;
@@ -1008,6 +1190,7 @@ int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, locks
 {
     int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, true, ret);
     if (rc != 0) return rc;
+
     (*ret)->callback.status = callback;
     (*ret)->context = context;
     return 0;
@@ -1015,7 +1198,7 @@ int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, locks
 
 /* --- the functions of client.h --- */
 
-/* gRPC's metadata are printable ASCII, and lose the blanks at their ends. */
+/* The key travels as gRPC metadata, which must be printable ASCII and loses leading and trailing spaces. */
 bool client_key_is_valid(const char *key)
 {
     size_t bytes = 0;
@@ -1035,23 +1218,28 @@ int lockstep_propose(struct lockstep_client *client, const struct lockstep_propo
 static bool kind_is_routed(uint32_t kind)
 {
     const struct pb_method *method = pb_method_of(kind);
-    return method != NULL && (method->target == TARGET_ADDRESS || method->target == TARGET_JOB || kind == KIND_LIST ||
-                              kind == KIND_RESEND_DEAD_LETTER || kind == KIND_DROP_DEAD_LETTER);
+    if (method == NULL) return false;
+    if (method->target == TARGET_ADDRESS || method->target == TARGET_JOB) return true;
+    return kind == KIND_LIST || kind == KIND_RESEND_DEAD_LETTER || kind == KIND_DROP_DEAD_LETTER;
 }
 
 int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
                    lockstep_result_callback *callback, void *context, struct operation **ret)
 {
     struct operation *operation;
+
+    /* A session that the application manages belongs to one cluster, so its proposals cannot be routed. */
     bool is_routed = client->root == NULL && proposal->session == 0 && kind_is_routed(proposal->kind);
-    struct lockstep_client *to =
-        is_routed ? shards_choose(client, proposal->kind, word_of_bytes(proposal->command, proposal->command_bytes))
-                  : client;
+    struct lockstep_client *to = client;
+    if (is_routed)
+        to = shards_choose(client, proposal->kind, word_of_bytes(proposal->command, proposal->command_bytes));
     if (to != NULL) client = to;
+
     const char *key = proposal->idempotency_key;
     bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
     int rc = operation_propose(client, message_of_proposal(proposal), proposal->deadline_ms, is_of_stream, &operation);
     if (rc != 0) return rc;
+
     *ret = operation;
     operation->callback.result = callback;
     operation->context = context;
@@ -1062,11 +1250,15 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     operation->key_bytes = key != NULL ? (uint32_t)strlen(key) : 0;
     if (key != NULL) memcpy(operation->key, key, operation->key_bytes);
     operation->numbers_itself = numbers_itself;
-    if (to == NULL) operation_await_map(operation);
-    if (to == NULL || !numbers_itself) return 0;
-    TAILQ_REMOVE(&client->waiting, operation, link);
-    wait_for_session(client, operation);
-    operation_number(client);
+
+    /* The operation is queued for a connection, but may first need the shard map or a seq. */
+    if (to == NULL) {
+        operation_await_map(operation);
+    } else if (numbers_itself) {
+        TAILQ_REMOVE(&client->waiting, operation, link);
+        wait_for_session(client, operation);
+        operation_number(client);
+    }
     return 0;
 }
 
@@ -1074,7 +1266,10 @@ static int client_query(struct lockstep_client *client, const struct lockstep_qu
                         lockstep_result_callback *callback, void *context, struct operation **ret)
 {
     if ((unsigned)query->consistency > LOCKSTEP_BOUNDED_STALE) return LOCKSTEP_EINVAL;
-    if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL; /* C6 */
+
+    /* A restored cluster reuses indexes, so an index alone is ambiguous (C6). */
+    if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL;
+
     const bool is_routed = client->root == NULL && kind_is_routed(query->kind);
     struct pb_query_request request = {.query = word_of_bytes(query->query, query->query_bytes),
                                        .kind = query->kind,
@@ -1082,12 +1277,15 @@ static int client_query(struct lockstep_client *client, const struct lockstep_qu
                                        .min_index = query->min_index,
                                        .max_staleness_ms = query->max_staleness_ms,
                                        .cluster_id = query->cluster_id};
+
     struct lockstep_client *to = is_routed ? shards_choose(client, query->kind, request.query) : client;
     if (to != NULL && to != client) request = query_for_shard(to, request);
     int rc = operation_query(to != NULL ? to : client, request, query->deadline_ms, false, callback, context, ret);
-    if (rc == 0) (*ret)->is_routed = is_routed;
-    if (rc == 0 && to == NULL) operation_await_map(*ret);
-    return rc;
+    if (rc != 0) return rc;
+
+    (*ret)->is_routed = is_routed;
+    if (to == NULL) operation_await_map(*ret);
+    return 0;
 }
 
 int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
@@ -1107,11 +1305,13 @@ int client_request(struct lockstep_client *client, const struct method_request *
                                                .kind = request->kind,
                                                .deadline_ms = request->deadline_ms,
                                                .idempotency_key = request->idempotency_key};
+
     struct operation *operation;
     int rc = pb_method_of(request->kind)->is_query
                  ? client_query(client, &query, callback, context, &operation)
                  : client_propose(client, &proposal, false, callback, context, &operation);
     if (rc != 0) return rc;
+
     operation->key_is_brief = request->key_is_brief;
     operation->leaves_reply = request->leaves_reply;
     operation->deadline_ns_max = operation->started_ns + request->deadline_ms_max * CLIENT_MS_NS;
@@ -1123,6 +1323,7 @@ int operation_query(struct lockstep_client *client, struct pb_query_request quer
 {
     int rc = operation_start(client, RPC_QUERY, pb_bytes(&query), deadline_ms, internal, ret);
     if (rc != 0) return rc;
+
     (void)pb_write((*ret)->request, &query);
     (*ret)->kind = query.kind;
     (*ret)->is_for_leader = query.consistency == CONSISTENCY_LINEARIZABLE;

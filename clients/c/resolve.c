@@ -36,6 +36,7 @@ void lookup_drop(struct lookup *lookup)
 {
     /* acq_rel: everything that the other thread did comes before the free */
     if (lookup == NULL || atomic_fetch_sub_explicit(&lookup->holders, 1, memory_order_acq_rel) > 1) return;
+
     if (lookup->list != NULL) freeaddrinfo(lookup->list);
     close(lookup->fd);
     free(lookup);
@@ -46,6 +47,7 @@ static void *lookup_run(void *argument)
     struct lookup *lookup = argument;
     lookup->rc = lookup_ask(lookup->host, lookup->port, 0, &lookup->list);
     if (lookup->rc != 0) lookup->list = NULL;
+
     atomic_store_explicit(&lookup->done, true, memory_order_release);
     (void)eventfd_write(lookup->fd, 1);
     lookup_drop(lookup);
@@ -56,7 +58,8 @@ int lookup_start(const char *host, const char *port, struct lookup **ret)
 {
     struct lookup *lookup = calloc(1, sizeof *lookup);
     if (lookup == NULL) return ENOMEM;
-    atomic_init(&lookup->holders, 2);
+
+    atomic_init(&lookup->holders, 2); /* the caller and the thread */
     snprintf(lookup->host, sizeof lookup->host, "%s", host);
     snprintf(lookup->port, sizeof lookup->port, "%s", port);
     lookup->fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
@@ -65,6 +68,7 @@ int lookup_start(const char *host, const char *port, struct lookup **ret)
         free(lookup);
         return cause;
     }
+
     /* Block all signals in the new thread: the program's own threads handle them. */
     sigset_t all, before;
     pthread_t thread;
@@ -77,6 +81,7 @@ int lookup_start(const char *host, const char *port, struct lookup **ret)
         free(lookup);
         return rc;
     }
+
     pthread_detach(thread);
     *ret = lookup;
     return 0;

@@ -16,11 +16,14 @@ struct addrinfo *resolve_numeric(const char *host, const char *port);
 
 /* Start a lookup. Allocates. Returns 0 or an errno. */
 int lookup_start(const char *host, const char *port, struct lookup **ret);
+
 /* A descriptor that becomes readable when the lookup is done. It stays open until lookup_drop(). */
 int lookup_fd(const struct lookup *lookup);
 bool lookup_done(const struct lookup *lookup);
+
 /* After the lookup is done: 0 and the addresses, valid until lookup_drop(); or the error code of getaddrinfo(). */
 int lookup_result(const struct lookup *lookup, const struct addrinfo **ret);
+
 void lookup_drop(struct lookup *lookup); /* allowed before the lookup is done; takes NULL */
 
 #endif

@@ -14,7 +14,8 @@ static call_answer_handler search_answer;
 
 static void search_call_end(void *owner, struct endpoint *endpoint, const struct grpc_client_result *result)
 {
-    (void)owner, (void)result;
+    (void)owner;
+    (void)result;
     endpoint->locate = LOCATE_NONE;
 }
 
@@ -25,7 +26,7 @@ uint64_t search_deadline_ns(const struct lockstep_client *client)
     return MAX(endpoint_leader_doubted_ns(client), client->search.next_ns);
 }
 
-/* Returns false if this endpoint cannot be asked now. */
+/* Schedule a Locate call, and dial if necessary. Returns false if this endpoint cannot be asked now. */
 static bool search_want(struct endpoint *endpoint, uint64_t now_ns)
 {
     if (endpoint == endpoint->client->search.presumed || endpoint->locate != LOCATE_NONE) return false;
@@ -47,10 +48,13 @@ void search_step(struct lockstep_client *client, uint64_t now_ns)
     struct leader_search *search = &client->search;
     if (now_ns >= search_deadline_ns(client)) {
         search->may_follow = true;
-        search->next_ns = now_ns + (now_ns - endpoint_leader_silent_ns(client)) / 8;
+        uint64_t silence_ns = now_ns - endpoint_leader_silent_ns(client);
+        search->next_ns = now_ns + silence_ns / 8;
         for (uint32_t i = 0; i < client->endpoint_count; i++)
             if (search_want(&client->endpoints[search->turn++ % client->endpoint_count], now_ns)) break;
     }
+
+    /* An endpoint chosen in an earlier step may have connected since. */
     for (struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++)
         if (e->locate == LOCATE_WANTED && e->state == ENDPOINT_READY) search_ask(e);
 }
@@ -60,6 +64,7 @@ static void search_found(struct endpoint *leader, uint64_t now_ns)
     struct lockstep_client *client = leader->client;
     client->leader_hint = client->search.presumed = leader;
     client->current = (uint32_t)(leader - client->endpoints);
+
     operation_leader_found(leader, now_ns);
     /* A callback of stream_leader_found() may close any stream except s. */
     for (struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link))
@@ -73,9 +78,12 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     uint64_t now_ns = client_now_ns();
     struct lockstep_status status;
     if (!status_read(word_of_bytes(bytes, n), &status)) return;
+
     endpoint->member_id = status.member_id;
     if (now_ns < endpoint_leader_doubted_ns(client)) return; /* the presumed leader has answered meanwhile */
     if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
+
+    /* A follower's view may be stale, so the leader that it names must confirm its role before requests move. */
     struct endpoint *named = NULL;
     if (strcmp(status.role, "leader") == 0)
         search_found(endpoint, now_ns);

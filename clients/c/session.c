@@ -2,7 +2,7 @@
 /* session.c - opens sessions, keeps them alive, closes them, and numbers the proposals that are not in a stream.
  * Thread: the owner's. Owns: nothing; sessions are members of the client and of streams.
  *
- *   NONE -> OPEN [session_step asks; opened] -> NONE [session_ended: the cluster no longer knows the session]
+ *   NONE -> OPEN [session_step asks; session_open_completed] -> NONE [session_ended: the cluster no longer knows the session]
  *
  * 1  A session is opened when a proposal or a stream needs it. A KeepAlive is sent when the cluster has
  *    answered nothing in the session for a third of its lifetime. If OpenSession is sent twice, the unused
@@ -14,6 +14,7 @@
 
 #include "clients/c/internal.h"
 
+/* The owner of a CloseSession call, which ignores the response. */
 static struct call_owner nobody;
 
 void session_init(struct client_session *session, struct lockstep_client *client, struct lockstep_stream *stream)
@@ -27,21 +28,25 @@ static void pause_session(struct client_session *session)
     session->retry_ns = client_now_ns() + session->pause_ms * CLIENT_MS_NS;
 }
 
-static void opened(void *context, const struct lockstep_result *result)
+static void session_open_completed(void *context, const struct lockstep_result *result)
 {
     struct client_session *session = context;
     struct lockstep_client *client = session->client;
     uint64_t asked_ns = session->asking->started_ns;
     const char *text = result->text;
     struct pb_open_session_response response = {0};
+
     session->asking = NULL;
     session->error = result->error;
     if (client->closing) return;
-    if (result->error == 0 && (!pb_read(result_reply(result), &response) || response.session == 0 ||
-                               response.window == 0 || response.expiry_ms == 0)) {
+
+    bool is_valid = result->error == 0 && pb_read(result_reply(result), &response) && response.session != 0 &&
+                    response.window != 0 && response.expiry_ms != 0;
+    if (result->error == 0 && !is_valid) {
         session->error = LOCKSTEP_EPROTO;
         text = "the answer to OpenSession is not a valid lockstep.v1 message";
     }
+
     if (session->error != 0) {
         pause_session(session);
         if (session->stream == NULL)
@@ -50,6 +55,7 @@ static void opened(void *context, const struct lockstep_result *result)
             session->stream->refused(session->stream, session->error, text);
         return;
     }
+
     session->state = SESSION_OPEN;
     session->id = response.session;
     session->window = MIN(response.window, CLIENT_WINDOW_MAX);
@@ -58,10 +64,11 @@ static void opened(void *context, const struct lockstep_result *result)
     session->pause_ms = 0;
     session->next_seq = session->lowest = 1;
     memset(session->runs, 0, sizeof session->runs);
+
     if (session->stream == NULL) operation_number(client);
 }
 
-static void kept(void *context, const struct lockstep_result *result)
+static void session_keep_alive_completed(void *context, const struct lockstep_result *result)
 {
     struct client_session *session = context;
     session->asking = NULL;
@@ -85,9 +92,13 @@ uint64_t session_deadline_ns(const struct client_session *session, bool wanted)
 void session_step(struct client_session *session, bool wanted, uint64_t now_ns)
 {
     if (now_ns < session_deadline_ns(session, wanted)) return;
+
+    /* A KeepAlive gets at most a third of the session's lifetime, which leaves time for a second one. */
     bool keeps = session->state == SESSION_OPEN;
     uint64_t keep_ms = session->expiry_ns / 3 / CLIENT_MS_NS + 1;
     uint32_t deadline_ms = keeps && keep_ms < session->client->options.deadline_ms ? (uint32_t)keep_ms : 0;
+
+    /* With session 0 the request encodes to no bytes, which is also a valid OpenSessionRequest. */
     const struct pb_keep_alive_request request = {keeps ? session->id : 0};
     struct operation *operation;
     int rc = operation_start(session->client, keeps ? RPC_KEEP_ALIVE : RPC_OPEN_SESSION, pb_bytes(&request),
@@ -96,9 +107,10 @@ void session_step(struct client_session *session, bool wanted, uint64_t now_ns)
         pause_session(session);
         return;
     }
+
     (void)pb_write(operation->request, &request);
-    operation->raw = true; /* opened() decodes the response */
-    operation->callback.result = keeps ? kept : opened;
+    operation->raw = true; /* session_open_completed() decodes the response */
+    operation->callback.result = keeps ? session_keep_alive_completed : session_open_completed;
     operation->context = session;
     session->asking = operation;
 }
@@ -110,7 +122,9 @@ void session_touched(struct client_session *session, uint64_t id)
 
 void session_ended(struct client_session *session, uint64_t id)
 {
+    /* A late answer may concern an earlier session. */
     if (session->state != SESSION_OPEN || session->id != id) return;
+
     if (session->asking != NULL) operation_drop(session->asking);
     session->asking = NULL;
     session->state = SESSION_NONE;
@@ -121,11 +135,14 @@ void session_close(struct client_session *session)
 {
     if (session->asking != NULL) operation_drop(session->asking);
     session->asking = NULL;
+
     if (session->state != SESSION_OPEN) return;
     session->state = SESSION_NONE;
     struct lockstep_client *client = session->client;
     char bytes[16]; /* CloseSessionRequest has the form of KeepAliveRequest */
     const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_keep_alive_request){session->id}));
+
+    /* Best effort: use an existing connection, and never dial. */
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         struct endpoint *endpoint = &client->endpoints[(client->current + i) % client->endpoint_count];
         if (endpoint->state != ENDPOINT_READY || endpoint->draining) continue;
@@ -148,6 +165,8 @@ bool session_next_seq(struct client_session *session, uint64_t *ret)
 void session_seq_ended(struct client_session *session, uint64_t id, uint64_t seq)
 {
     if (session->state != SESSION_OPEN || session->id != id) return;
+
+    /* Commands complete in any order, but the window only advances over a contiguous run of completed commands. */
     session->runs[seq % CLIENT_WINDOW_MAX] = false;
     while (session->lowest < session->next_seq && !session->runs[session->lowest % CLIENT_WINDOW_MAX])
         session->lowest++;

@@ -3,8 +3,8 @@
  *
  * The application's client is the *root*. Before its first request for an entity, it asks any of its nodes for the map; that needs no
  * leader. The client of a shard is an ordinary client with its own endpoints and session, but shares the root's epoll set, and is polled
- * and closed with the root. operation.c moves an operation from one client to another.
- * Rule, worded in README.md: C9 repeat-where-it-was-sent. */
+ * and closed with the root. operation.c moves an operation from one client to another, but only if that
+ * cannot apply a command twice (C9). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -33,6 +33,7 @@ struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t num
 {
     struct shard_routes *routes = root->routes;
     if (routes == NULL || root->closing || number > routes->map.last) return NULL;
+
     struct lockstep_client **client = &routes->clients[number];
     const struct shard *shard = &routes->map.shards[number];
     if (*client == NULL && shard->endpoints[0] != 0 && client_open_for_shard(root, shard->endpoints, client) == 0) {
@@ -44,16 +45,19 @@ struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t num
     return *client;
 }
 
-/* Any shard redirects a list, and a request for a dead letter. */
 struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct word request)
 {
     const struct shard_routes *routes = root->routes;
-    if (routes != NULL && routes->has_asked && routes->map.last == 0) return root;
+    if (routes != NULL && routes->has_asked && routes->map.last == 0)
+        return root; /* the cluster is not known to be sharded */
+
+    /* A request without a bucket can start anywhere: any shard redirects a list, or a request for a dead letter. */
     const uint32_t bucket = target_of_request(kind, request).bucket;
     if (bucket == BUCKET_NONE && kind != KIND_LIST) return root;
     if (routes == NULL || routes->map.last == 0) return NULL;
-    struct lockstep_client *client =
-        shards_client(root, bucket != BUCKET_NONE ? (uint32_t)routes->map.owners[bucket].shard : routes->map.self);
+
+    uint32_t number = bucket != BUCKET_NONE ? (uint32_t)routes->map.owners[bucket].shard : routes->map.self;
+    struct lockstep_client *client = shards_client(root, number);
     return client != NULL ? client : root;
 }
 
@@ -66,27 +70,32 @@ bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id
 
 /* --- the map --- */
 
-/* SH14: the map of a fenced shard names the shards from which the shard was copied. */
 bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result)
 {
     struct shard_routes *routes = shards_routes(root);
     struct pb_shard_map message;
-    if (routes == NULL || result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &message) ||
-        message.self == 0 || message.mode == SHARD_MODE_FENCED ||
-        (routes->map.group != 0 && routes->map.group != message.application))
-        return false;
-    struct shard_map *news = calloc(1, sizeof *news);
-    const bool is_map = news != NULL && shard_map_read(news, &message);
+    if (routes == NULL || result->error != 0 || result->code != 0) return false;
+    if (!pb_read(result_reply(result), &message) || message.self == 0) return false;
+
+    /* The map of a fenced shard names the shards that it was copied from, which must not get our requests (SH14). */
+    if (message.mode == SHARD_MODE_FENCED) return false;
+    if (routes->map.group != 0 && routes->map.group != message.application) return false;
+
+    /* Merge instead of replacing: the node's map may be older than the redirects that this client has seen. */
+    struct shard_map *received = calloc(1, sizeof *received);
+    const bool is_map = received != NULL && shard_map_read(received, &message);
     if (is_map) {
-        routes->map.group = news->group;
-        (void)shard_map_merge(&routes->map, news);
-        if (shard_map_has(&routes->map, news->self) || routes->map.self == 0) routes->map.self = news->self;
+        routes->map.group = received->group;
+        (void)shard_map_merge(&routes->map, received);
+        if (shard_map_has(&routes->map, received->self) || routes->map.self == 0) routes->map.self = received->self;
+
         for (struct lockstep_client *client = root->next_shard; client != NULL; client = client->next_shard) {
             client_learn_endpoints(client, routes->map.shards[client->shard].endpoints);
             client_expect_shard(client, routes->map.shards[client->shard].cluster_id);
         }
     }
-    free(news);
+
+    free(received);
     return is_map;
 }
 
@@ -94,6 +103,7 @@ bool shards_take_redirect(struct lockstep_client *root, uint32_t kind, const str
                           struct pb_moved *ret)
 {
     if (result->error != 0 || result->code != LOCKSTEP_MOVED || kind == KIND_PLAIN) return false;
+
     *ret = pb_error_of(result->code, result_reply(result)).moved;
     const bool is_known = shards_client(root, ret->shard) != NULL;
     struct bucket_owner *owner = is_known && ret->bucket < BUCKETS ? &root->routes->map.owners[ret->bucket] : NULL;
@@ -103,14 +113,18 @@ bool shards_take_redirect(struct lockstep_client *root, uint32_t kind, const str
     return true;
 }
 
-static void shards_map_came(void *context, const struct lockstep_result *result)
+static void shards_map_received(void *context, const struct lockstep_result *result)
 {
     struct lockstep_client *root = context;
     struct shard_routes *routes = root->routes;
     routes->is_asking = false;
     routes->has_asked = root->fresh = true; /* a stream may wait for the map */
     routes->ask_ns = client_now_ns() + MAP_PAUSE_MS * CLIENT_MS_NS;
-    routes->error = shards_take_map(root, result) ? 0 : result->error != 0 ? result->error : LOCKSTEP_EPROTO;
+
+    if (shards_take_map(root, result))
+        routes->error = 0;
+    else
+        routes->error = result->error != 0 ? result->error : LOCKSTEP_EPROTO;
     if (routes->error == LOCKSTEP_EPROTO && result->code == 0)
         (void)client_endpoint_leave(root); /* another node may know more */
     if (!root->closing) operations_reroute(root);
@@ -150,9 +164,12 @@ void shards_step(struct lockstep_client *root, uint64_t now_ns)
 {
     struct shard_routes *routes = root->routes;
     if (now_ns < shards_deadline_ns(root)) return;
+
+    /* A local read works without a leader. A stale map only costs a redirect. */
     const struct pb_query_request query = {.kind = KIND_GET_MAP, .consistency = CONSISTENCY_LOCAL};
-    routes->is_asking = operation_query(shards_next_to_ask(root), query, MAP_DEADLINE_MS, true, shards_map_came, root,
-                                        &(struct operation *){0}) == 0;
+    int rc = operation_query(shards_next_to_ask(root), query, MAP_DEADLINE_MS, true, shards_map_received, root,
+                             &(struct operation *){0});
+    routes->is_asking = rc == 0;
     routes->wants_map = !routes->is_asking;
     routes->ask_ns = now_ns + MAP_PAUSE_MS * CLIENT_MS_NS;
 }
@@ -181,8 +198,15 @@ struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, ui
     uint32_t unused;
     if (ret_number == NULL) ret_number = &unused;
     *ret_number = 0;
+
     if (map == NULL || map->last == 0) return nth == 0 ? root : NULL;
-    for (uint32_t number = 1; number <= map->last; number++)
-        if (shard_map_has(map, number) && nth-- == 0) return shards_client(root, *ret_number = number);
+    for (uint32_t number = 1; number <= map->last; number++) {
+        if (!shard_map_has(map, number)) continue;
+        if (nth == 0) {
+            *ret_number = number;
+            return shards_client(root, number);
+        }
+        nth--;
+    }
     return NULL;
 }

@@ -11,6 +11,7 @@ bool status_read(struct word bytes, struct lockstep_status *ret)
 {
     struct pb_locate_response from;
     if (!pb_read(bytes, &from)) return false;
+
     *ret = (struct lockstep_status){.cluster_id = from.cluster_id,
                                     .member_id = from.member_id,
                                     .term = from.term,
@@ -19,6 +20,7 @@ bool status_read(struct word bytes, struct lockstep_status *ret)
                                     .applied_index = from.applied_index,
                                     .applied_position = from.applied_position,
                                     .shards = from.shards};
+
     COPY_TEXT(ret->cluster, from.cluster);
     COPY_TEXT(ret->name, from.name);
     COPY_TEXT(ret->role, from.role);
@@ -28,7 +30,9 @@ bool status_read(struct word bytes, struct lockstep_status *ret)
     COPY_TEXT(ret->machine_version, from.machine_version);
     if ((unsigned)from.durability <= LOCKSTEP_DURABILITY_OS)
         ret->durability = (enum lockstep_durability)from.durability;
-    for (struct pb_member listed; ret->member_count < LOCKSTEP_MEMBERS_MAX && pb_next(&from.members, &listed);) {
+
+    struct pb_member listed;
+    while (ret->member_count < LOCKSTEP_MEMBERS_MAX && pb_next(&from.members, &listed)) {
         struct lockstep_member *member = &ret->members[ret->member_count++];
         member->id = listed.id;
         member->voter = listed.voter;
@@ -45,6 +49,7 @@ int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockst
     struct operation *operation;
     int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, false, &operation);
     if (rc != 0) return rc;
+
     operation->callback.status = callback;
     operation->context = context;
     return 0;

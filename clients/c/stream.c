@@ -2,10 +2,10 @@
 /* stream.c - streams: many commands in a message, on a long call, answered in order.
  * Thread: the owner's. Owns: the ring of unanswered messages, and space for the results of a message.
  *
- *   SEEKING -> ASKING [stream_step] -> OPEN [found] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
- *                                   -> SEEKING [found: this node does not lead]
+ *   SEEKING -> ASKING [stream_step] -> OPEN [stream_located] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
+ *                                   -> SEEKING [stream_located: this node does not lead]
  *
- * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would refuse
+ * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would reject
  *    the messages. If this client cannot reach the leader, a follower forwards the stream, one command at a time.
  * 2  An answer belongs to the oldest message. If the answer is corrupt or has a different number of
  *    results, the call ends.
@@ -33,20 +33,25 @@ int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_s
     if (client->closing) return LOCKSTEP_ECLOSED;
     struct lockstep_stream *stream = calloc(1, sizeof *stream);
     if (stream == NULL) return LOCKSTEP_ENOMEM;
+
     struct lockstep_stream_options *o = &stream->options;
     memcpy(o, options, options->size < sizeof *o ? options->size : sizeof *o);
     if (o->messages_max == 0) o->messages_max = 16;
     if (o->commands_max == 0) o->commands_max = 256;
     if (o->deadline_ms == 0) o->deadline_ms = client->options.deadline_ms;
+
+    /* In a session, a message must fit into the window, or it could never be sent. */
     int rc = LOCKSTEP_EINVAL;
     stream->in_session = !client->options.no_session;
     uint32_t commands_max = stream->in_session ? CLIENT_WINDOW_MAX : CLIENT_STREAM_COMMANDS_MAX;
     if (o->answered == NULL || o->messages_max > CLIENT_STREAM_MESSAGES_MAX || o->commands_max > commands_max)
         goto fail;
+
     rc = LOCKSTEP_ENOMEM;
     stream->messages = calloc(o->messages_max, sizeof stream->messages[0]);
     stream->results = calloc(o->commands_max, sizeof stream->results[0]);
     if (stream->messages == NULL || stream->results == NULL) goto fail;
+
     stream->owner = (struct call_owner){stream_answer, stream_call_end};
     stream->refused = stream_refused;
     stream->client = client;
@@ -56,6 +61,7 @@ int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_s
     LIST_INSERT_HEAD(&client->streams, stream, link);
     *ret = stream;
     return 0;
+
 fail:
     free(stream->messages);
     free(stream->results);
@@ -71,6 +77,7 @@ static struct stream_message *message_at(struct lockstep_stream *stream, uint32_
 /* Remove the oldest message and pass stream->results to the application. */
 static void end_message(struct lockstep_stream *stream)
 {
+    /* Take a copy, because the callback may send a new message into this slot. */
     struct stream_message message = *message_at(stream, 0);
     stream->message_first = (stream->message_first + 1) % stream->options.messages_max;
     stream->message_count--;
@@ -79,10 +86,13 @@ static void end_message(struct lockstep_stream *stream)
         stream->sent_count--;
         endpoint_paid(stream->at, 1);
     }
+
     for (uint32_t i = 0; i < message.count; i++) {
         stream->results[i].session = message.session;
         stream->results[i].seq = message.session != 0 ? message.first_seq + i : 0;
     }
+
+    /* On shards, the routed stream takes the message over and resends the commands that were redirected. */
     bool is_adopted = stream->routed != NULL && routed_adopt(stream->routed, &message, stream->results);
     pool_give(&stream->client->requests, message.bytes);
     stream->client->told = true;
@@ -100,19 +110,23 @@ static void fail_message(struct lockstep_stream *stream, int error, enum lockste
 }
 
 /* The call was lost: go back to SEEKING. Without a session, all unanswered messages end; in a session, only the
- * messages that are past their deadline. K2: a denial ends all messages, and the stream does not try again. */
-static void lose(struct lockstep_stream *stream, int error, enum lockstep_fate fate, const char *text, bool at_once)
+ * messages that are past their deadline. A missing permission is final, and ends all messages (K2). */
+static void stream_lose_call(struct lockstep_stream *stream, int error, enum lockstep_fate fate, const char *text,
+                             bool immediately)
 {
     uint64_t now_ns = client_now_ns();
-    stream->pause_ms = at_once ? 0 : client_next_pause_ms(stream->pause_ms);
+    stream->pause_ms = immediately ? 0 : client_next_pause_ms(stream->pause_ms);
     stream->seek_ns = now_ns + stream->pause_ms * CLIENT_MS_NS;
+
     if (stream->state == STREAM_OPEN) endpoint_paid(stream->at, stream->sent_count);
     stream->sent_count = 0;
     stream->state = error == LOCKSTEP_EDENIED ? STREAM_DENIED : STREAM_SEEKING;
     stream->call = NULL;
+
     bool repeats = stream->in_session && stream->state != STREAM_DENIED;
     while (stream->message_count > 0 && (!repeats || message_at(stream, 0)->deadline_ns <= now_ns))
         fail_message(stream, error, fate, text);
+
     stream->client->told = true;
     if (stream->options.lost != NULL) stream->options.lost(stream->options.context, error, text);
 }
@@ -125,10 +139,12 @@ void lockstep_stream_close(struct lockstep_stream *stream)
         grpc_client_cancel(stream->call);
         endpoint_paid(stream->at, stream->sent_count);
     }
+
     stream->sent_count = 0;
     stream->state = STREAM_SEEKING;
     stream->seek_ns = UINT64_MAX;
     while (stream->message_count > 0) fail_message(stream, LOCKSTEP_ECLOSED, LOCKSTEP_UNKNOWN, "the stream was closed");
+
     routed_close(stream->routed);
     session_close(&stream->session);
     LIST_REMOVE(stream, link);
@@ -139,6 +155,7 @@ void lockstep_stream_close(struct lockstep_stream *stream)
 
 /* --- shards --- */
 
+/* The cluster has turned out to be sharded. New messages go through stream_shards.c from now on. */
 static void stream_notice_shards(struct lockstep_stream *stream)
 {
     if (stream->routed != NULL || stream->client->root != NULL) return;
@@ -147,7 +164,8 @@ static void stream_notice_shards(struct lockstep_stream *stream)
     stream->client->fresh = true;
 }
 
-/* C10: once the stream's own call has no message left, the stream needs neither that call nor its session. */
+/* Hand over to the routed stream. The stream's own call must have no message left, or newer commands could overtake
+ * older ones (C10). */
 static void stream_begin_routing(struct lockstep_stream *stream)
 {
     if (stream->state == STREAM_ASKING) operation_drop(stream->asking);
@@ -164,14 +182,16 @@ static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint,
 {
     const struct grpc_pair forward = {{"lockstep-forward", 16}, {"yes", 3}};
     struct grpc_client_call *call;
-    int rc =
-        endpoint->state == ENDPOINT_READY && !endpoint->draining
-            ? endpoint_start_call(endpoint, rpc_path(RPC_PROPOSE_STREAM), 0, &forward, leads ? 0 : 1, stream, &call)
-            : LOCKSTEP_ECLOSED;
+    size_t pair_count = leads ? 0 : 1; /* a follower forwards a stream only on request */
+
+    int rc = LOCKSTEP_ECLOSED;
+    if (endpoint->state == ENDPOINT_READY && !endpoint->draining)
+        rc = endpoint_start_call(endpoint, rpc_path(RPC_PROPOSE_STREAM), 0, &forward, pair_count, stream, &call);
     if (rc != 0) {
-        lose(stream, LOCKSTEP_EUNAVAILABLE, LOCKSTEP_NOT_APPENDED, lockstep_error_text(rc), false);
+        stream_lose_call(stream, LOCKSTEP_EUNAVAILABLE, LOCKSTEP_NOT_APPENDED, lockstep_error_text(rc), false);
         return;
     }
+
     endpoint->cause[0] = 0;
     stream->state = STREAM_OPEN;
     stream->pause_ms = 0;
@@ -192,7 +212,8 @@ static void send_again(struct lockstep_stream *stream, uint64_t now_ns)
     }
 }
 
-static void found(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+/* The Locate call has completed. Open the stream at that node, or continue to look for the leader. */
+static void stream_located(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
 {
     struct lockstep_stream *stream = context;
     struct endpoint *endpoint = stream->asking->at; /* NULL = the status request was never sent */
@@ -200,16 +221,19 @@ static void found(void *context, const struct lockstep_result *result, const str
     stream->asking = NULL;
     if (stream->client->closing) return;
     if (result->error != 0) {
-        lose(stream, result->error, LOCKSTEP_NOT_APPENDED, result->text, false);
+        stream_lose_call(stream, result->error, LOCKSTEP_NOT_APPENDED, result->text, false);
         return;
     }
+
     if (status->shards != 0) stream_notice_shards(stream);
     if (strcmp(status->role, "leader") == 0) {
         open_call(stream, endpoint, true);
         return;
     }
-    /* Follow the first redirect at once. More redirects mean that the nodes disagree: pause, so that they can agree. */
-    bool at_once = status->leader_client[0] != 0 && stream->pause_ms == 0;
+
+    /* Follow the first redirect immediately. More redirects mean that the nodes disagree, so give them time to
+     * agree. */
+    bool immediately = status->leader_client[0] != 0 && stream->pause_ms == 0;
     if (status->leader_client[0] == 0)
         snprintf(endpoint->cause, sizeof endpoint->cause, "no leader is known (%s)", status->role);
     endpoint_pass(endpoint, grpc_text(status->leader_client));
@@ -218,11 +242,13 @@ static void found(void *context, const struct lockstep_result *result, const str
         open_call(stream, endpoint, false);
         return;
     }
+
     stream->pause_ms = client_next_pause_ms(stream->pause_ms);
-    stream->seek_ns = at_once ? 0 : client_now_ns() + stream->pause_ms * CLIENT_MS_NS;
+    stream->seek_ns = immediately ? 0 : client_now_ns() + stream->pause_ms * CLIENT_MS_NS;
 }
 
-/* Give up the call if the oldest message is past its deadline, or if the connection is silent. ret  true: given up. */
+/* Abandon the call if the oldest message is past its deadline or the connection is silent. Returns true in that
+ * case. */
 static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
 {
     char text[LOCKSTEP_TEXT_BYTES_MAX];
@@ -231,6 +257,7 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
     bool open = stream->state == STREAM_OPEN;
     bool quiet = open && stream->in_session && endpoint_is_quiet(stream->at, now_ns, stream->quiet_ms);
     if (!late && !quiet) return false;
+
     if (late)
         snprintf(text, sizeof text, "no answer within %" PRIu32 " ms", stream->options.deadline_ms);
     else
@@ -240,10 +267,11 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
             fail_message(stream, LOCKSTEP_ETIMEDOUT, LOCKSTEP_UNKNOWN, text);
         return false;
     }
+
     snprintf(stream->at->cause, sizeof stream->at->cause, "%s", text);
     grpc_client_cancel(stream->call);
     endpoint_pass(stream->at, (struct grpc_text){NULL, 0});
-    lose(stream, late ? LOCKSTEP_ETIMEDOUT : LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, text, false);
+    stream_lose_call(stream, late ? LOCKSTEP_ETIMEDOUT : LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, text, false);
     stream->quiet_ms *= 2; /* for the next call: do not send the same messages to a slow cluster again and again */
     return true;
 }
@@ -252,12 +280,14 @@ void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *
 {
     if (stream->state == STREAM_SEEKING) stream->seek_ns = 0;
     if (stream->state != STREAM_OPEN || stream->at == leader) return;
+
+    /* Without a session nothing can be resent, so only the old node can still report the outcomes. */
     if (!stream->in_session && stream->message_count > 0) return;
     grpc_client_cancel(stream->call);
-    lose(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, "nothing was heard, and another node leads", true);
+    stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, "nothing was heard, and another node leads", true);
 }
 
-/* K3: the endpoint can get a new connection only after all calls have left the old connection. */
+/* Leave a connection that received GOAWAY once all answers are in. The endpoint cannot reconnect before that (K3). */
 static void stream_leave_draining(struct lockstep_stream *stream)
 {
     if (stream->state != STREAM_OPEN || !stream->at->draining || stream->sent_count > 0) return;
@@ -268,17 +298,18 @@ static void stream_leave_draining(struct lockstep_stream *stream)
 
 void stream_step(struct lockstep_stream *stream, uint64_t now_ns)
 {
-    if (stream->routed != NULL && stream->message_count == 0 && stream->state < STREAM_DENIED &&
-        !shards_await_map(stream->client))
-        stream_begin_routing(stream);
+    bool can_hand_over = stream->routed != NULL && stream->message_count == 0 && stream->state < STREAM_DENIED;
+    if (can_hand_over && !shards_await_map(stream->client)) stream_begin_routing(stream);
     if (stream->routed != NULL) routed_step(stream->routed);
     if (stream->state >= STREAM_DENIED) return;
+
     if (stream->in_session) session_step(&stream->session, true, now_ns);
     if (stream_give_up(stream, now_ns)) return;
     stream_leave_draining(stream);
     send_again(stream, now_ns);
+
     if (stream->state != STREAM_SEEKING || now_ns < stream->seek_ns) return;
-    if (operation_locate(stream->client, stream->options.deadline_ms, found, stream, &stream->asking) != 0) {
+    if (operation_locate(stream->client, stream->options.deadline_ms, stream_located, stream, &stream->asking) != 0) {
         stream->seek_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS; /* out of memory */
         return;
     }
@@ -291,10 +322,12 @@ uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
     if (stream->routed != NULL && (stream->state == STREAM_ROUTED || routed_deadline_ns(stream->routed) == 0))
         return routed_deadline_ns(stream->routed);
     if (stream->state >= STREAM_DENIED) return UINT64_MAX;
+
     uint64_t deadline_ns = stream->state == STREAM_SEEKING ? stream->seek_ns : UINT64_MAX;
     if (stream->in_session) deadline_ns = MIN(deadline_ns, session_deadline_ns(&stream->session, true));
     if (stream->message_count == 0) return deadline_ns;
     deadline_ns = MIN(deadline_ns, stream->messages[stream->message_first].deadline_ns);
+
     if (stream->state != STREAM_OPEN || !stream->in_session || stream->at->owed == 0) return deadline_ns;
     return MIN(deadline_ns, endpoint_alive_ns(stream->at) + (stream->quiet_ms + 1) * CLIENT_MS_NS);
 }
@@ -302,8 +335,9 @@ uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
 /* --- messages --- */
 
 /* Whether a message of `count` commands may be sent now. */
-static bool takes(const struct lockstep_stream *stream, uint32_t count)
+static bool stream_accepts(const struct lockstep_stream *stream, uint32_t count)
 {
+    /* Messages that await resending go first, to preserve the order (C3). */
     if (stream->state != STREAM_OPEN || stream->sent_count < stream->message_count) return false;
     if (stream->at->draining || stream->message_count == stream->options.messages_max) return false;
     if (!stream->in_session) return true;
@@ -313,7 +347,7 @@ static bool takes(const struct lockstep_stream *stream, uint32_t count)
 uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream)
 {
     if (stream->routed != NULL) return routed_capacity(stream->routed, stream->options.commands_max);
-    if (!takes(stream, stream->options.commands_max)) return 0;
+    if (!stream_accepts(stream, stream->options.commands_max)) return 0;
     uint32_t capacity = stream->options.messages_max - stream->message_count;
     if (!stream->in_session) return capacity;
     return MIN(capacity, (stream->session.window - stream->command_count) / stream->options.commands_max);
@@ -329,15 +363,21 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
                          uint64_t tag)
 {
     if (count == 0 || count > stream->options.commands_max) return LOCKSTEP_EINVAL;
-    uint64_t session = stream->in_session ? stream->session.id : 0, first_seq = stream->session.next_seq;
+    uint64_t session = stream->in_session ? stream->session.id : 0;
+    uint64_t first_seq = stream->session.next_seq;
     for (uint32_t i = 0; i < count; i++)
         if ((stream->in_session && proposals[i].session != 0) || proposals[i].idempotency_key != NULL)
             return LOCKSTEP_EINVAL;
+
     if (stream->routed != NULL) return routed_send(stream->routed, proposals, count, tag);
-    if (!takes(stream, count)) return LOCKSTEP_EFULL;
+    if (!stream_accepts(stream, count)) return LOCKSTEP_EFULL;
+
     size_t bytes = message_proposals_write(NULL, proposals, count, session, first_seq);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
-    uint8_t *kept = NULL, *to;
+
+    /* Reserve the copy for retries and the send buffer before changing any state, so that EFULL has no effect. */
+    uint8_t *kept = NULL;
+    uint8_t *to;
     if (!client_has_memory(stream->client)) return LOCKSTEP_EFULL;
     if (stream->in_session) {
         kept = pool_take(&stream->client->requests, bytes + 1);
@@ -347,9 +387,11 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
         pool_give(&stream->client->requests, kept);
         return LOCKSTEP_EFULL;
     }
+
     message_proposals_write(to, proposals, count, session, first_seq);
     if (kept != NULL) memcpy(kept, to, bytes);
     grpc_client_commit(stream->call, bytes);
+
     uint64_t now_ns = client_now_ns();
     *message_at(stream, stream->message_count) = (struct stream_message){
         .tag = tag,
@@ -370,7 +412,7 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
 }
 
 /* Whether the command's outcome is still open, so that it must be sent again. */
-static bool is_open(const struct lockstep_result *result)
+static bool result_needs_retry(const struct lockstep_result *result)
 {
     switch (result->error) {
     case LOCKSTEP_EUNKNOWN:
@@ -395,34 +437,41 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
     struct lockstep_stream *stream = owner;
     (void)from;
     lk_assert(stream->state == STREAM_OPEN);
+
     struct stream_message message = {0};
     if (stream->sent_count > 0) message = *message_at(stream, 0);
     struct result_texts texts;
     if (stream->sent_count == 0 || message_results_read(bytes, n, stream->results, message.count, &texts) != 0) {
         grpc_client_cancel(stream->call);
-        lose(stream, LOCKSTEP_EPROTO, LOCKSTEP_UNKNOWN, "the answer is not a valid lockstep.v1 message", false);
+        stream_lose_call(stream, LOCKSTEP_EPROTO, LOCKSTEP_UNKNOWN, "the answer is not a valid lockstep.v1 message",
+                         false);
         return;
     }
+
     stream->quiet_ms = stream->client->quiet_ms;
     const struct lockstep_result *open = NULL;
     bool gone = false;
     for (uint32_t i = 0; i < message.count; i++) {
-        stream->results[i].endpoint = stream->at->address;
-        /* C1: the cluster may have applied an earlier copy, before it quarantined these bytes. */
-        if (stream->results[i].error == LOCKSTEP_EQUARANTINED && message.attempts > 1)
-            stream->results[i].fate = LOCKSTEP_UNKNOWN;
-        const struct lockstep_result *result = &stream->results[i];
+        struct lockstep_result *result = &stream->results[i];
+        result->endpoint = stream->at->address;
+
+        /* The cluster may have applied an earlier copy before it quarantined these bytes (C1). */
+        if (result->error == LOCKSTEP_EQUARANTINED && message.attempts > 1) result->fate = LOCKSTEP_UNKNOWN;
+
         if (result->code == LOCKSTEP_MOVED && pb_error_of(result->code, result_reply(result)).moved.shard != 0)
             stream_notice_shards(stream);
-        if (open == NULL && is_open(&stream->results[i])) open = &stream->results[i];
-        gone = gone || stream->results[i].error == LOCKSTEP_ENOTFOUND;
+        if (open == NULL && result_needs_retry(result)) open = result;
+        if (result->error == LOCKSTEP_ENOTFOUND) gone = true;
     }
+
+    /* Resend the whole message on a new call. The session deduplicates the commands that were applied. */
     if (stream->in_session && open != NULL) {
         grpc_client_cancel(stream->call);
         endpoint_pass(stream->at, (struct grpc_text){NULL, 0});
-        lose(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
+        stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
         return;
     }
+
     if (stream->in_session && gone)
         session_gone(stream, &message);
     else if (stream->in_session)
@@ -435,7 +484,7 @@ static void stream_refused(struct lockstep_stream *stream, int error, const char
     if (stream->state != STREAM_OPEN) return; /* without a call, the search for the leader reports the problem */
     if (error == LOCKSTEP_EDENIED) {
         grpc_client_cancel(stream->call);
-        lose(stream, error, LOCKSTEP_UNKNOWN, text, false);
+        stream_lose_call(stream, error, LOCKSTEP_UNKNOWN, text, false);
     } else if (stream->options.lost != NULL) {
         stream->options.lost(stream->options.context, error, text);
     }
@@ -451,12 +500,15 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
         attempt.error = LOCKSTEP_EUNAVAILABLE;
         snprintf(attempt.text, sizeof attempt.text, "the node ended the stream");
     }
+
     if (result->from_server) {
         snprintf(stream->at->cause, sizeof stream->at->cause, "%s", attempt.text);
         endpoint_pass(stream->at, attempt.leader);
     }
+
+    /* The trailer only covers this call. In a session, an earlier call may have appended the same messages. */
     enum lockstep_fate fate = attempt.not_appended && !stream->in_session ? LOCKSTEP_NOT_APPENDED : LOCKSTEP_UNKNOWN;
-    bool passing = attempt.error == LOCKSTEP_ENOTLEADER || attempt.error == LOCKSTEP_EUNAVAILABLE;
-    if (passing && !attempt.not_appended && stream->message_count > 0) attempt.error = LOCKSTEP_EUNKNOWN;
-    lose(stream, attempt.error, fate, attempt.text, attempt.leader.bytes > 0);
+    bool transient = attempt.error == LOCKSTEP_ENOTLEADER || attempt.error == LOCKSTEP_EUNAVAILABLE;
+    if (transient && !attempt.not_appended && stream->message_count > 0) attempt.error = LOCKSTEP_EUNKNOWN;
+    stream_lose_call(stream, attempt.error, fate, attempt.text, attempt.leader.bytes > 0);
 }

@@ -21,6 +21,8 @@ static void wait_result_came(void *context, const struct lockstep_result *result
     struct lockstep_client *client = waiter->client;
     *waiter->result = *result;
     waiter->ended = true;
+
+    /* The result's pointers expire with this callback, so copy their data. */
     snprintf(client->kept.endpoint, sizeof client->kept.endpoint, "%s", result->endpoint);
     snprintf(client->kept.text, sizeof client->kept.text, "%s", result->text);
     waiter->result->endpoint = client->kept.endpoint;
@@ -28,6 +30,7 @@ static void wait_result_came(void *context, const struct lockstep_result *result
     waiter->result->reply = client->kept.reply;
     waiter->result->reply_bytes = 0;
     if (result->reply_bytes == 0) return;
+
     if (result->reply_bytes > client->kept.reply_capacity) {
         uint8_t *reply = realloc(client->kept.reply, result->reply_bytes);
         if (reply == NULL) {
@@ -38,6 +41,7 @@ static void wait_result_came(void *context, const struct lockstep_result *result
         client->kept.reply = reply;
         client->kept.reply_capacity = result->reply_bytes;
     }
+
     memcpy(client->kept.reply, result->reply, result->reply_bytes);
     waiter->result->reply = client->kept.reply;
     waiter->result->reply_bytes = result->reply_bytes;
@@ -50,7 +54,7 @@ static void wait_status_came(void *context, const struct lockstep_result *result
     if (status != NULL) *waiter->status = *status;
 }
 
-/* started  the return value of the call that started the operation */
+/* Poll until the operation has ended. `started` is the return value of the call that started the operation. */
 static int wait_for(struct waiter *waiter, int started)
 {
     if (started != 0) {
@@ -58,6 +62,7 @@ static int wait_for(struct waiter *waiter, int started)
             .error = started, .fate = LOCKSTEP_NOT_APPENDED, .endpoint = "", .text = lockstep_error_text(started)};
         return started;
     }
+
     while (!waiter->ended) {
         int rc = lockstep_client_poll(waiter->client, -1);
         /* epoll_wait() on our own set fails only with EINTR, which lockstep_client_poll() handles */
@@ -86,14 +91,17 @@ int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, s
     return wait_for(&waiter, lockstep_status(client, deadline_ms, wait_status_came, &waiter));
 }
 
-/* The asked node's own map serves if its shard has no leader. */
 int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret)
 {
     struct lockstep_client *root = client_root(client);
     struct lockstep_query query = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL};
     const bool had_map = root->routes != NULL && root->routes->map.last > 0;
+
+    /* Read the node's own map first, which works even if its shard has no leader. */
     if (lockstep_query_wait(root, &query, ret) != 0 && !had_map) return ret->error;
     const bool has_map = shards_take_map(root, ret) || had_map;
+
+    /* Then try for an up-to-date map. With a fallback at hand, do not wait long, and ignore a failure. */
     query.consistency = LOCKSTEP_FOLLOWER;
     query.deadline_ms = has_map ? 2 * CLIENT_QUIET_MS : 0;
     if (lockstep_query_wait(root, &query, ret) == 0) (void)shards_take_map(root, ret);

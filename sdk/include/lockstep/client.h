@@ -1,55 +1,52 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* client.h - the C client of a lockstep cluster: propose commands, query the machine, manage the
- * cluster, follow the log.
+/* client.h - the C client library: propose commands, query the state machine, watch events, and follow the log.
  *
- * Threads. Use a client from a single thread. The library starts threads of its own only to look up host names.
+ * Threads. Use a client from a single thread. The library starts threads of its own only to resolve host names.
  *
- * Operations. A call starts an operation and returns at once; lockstep_client_poll() does the work. Every
- * operation ends exactly once: lockstep_client_poll() or lockstep_client_close() calls the operation's callback. A
- * callback may call every function except poll, close and those that end in _wait. A program with an event loop
- * uses lockstep_client_fd() and lockstep_client_timeout_ms(). A program without an event loop uses the functions
- * that end in _wait.
+ * Operations. A call starts an operation and returns immediately; lockstep_client_poll() does the work. The
+ * operation's callback runs exactly once, from lockstep_client_poll() or lockstep_client_close(). A callback may
+ * call any function except those two and the functions that end in _wait. If your program has an event loop, use
+ * lockstep_client_fd() and lockstep_client_timeout_ms(). Otherwise use the _wait functions.
  *
- * Failures. When a proposal fails, the result's *fate* says whether the command may have been applied.
- * The library reports LOCKSTEP_NOT_APPENDED in two cases only: the server's trailer says so, or no byte of the
- * command was given to a connection. LOCKSTEP_SKIPPED, too, needs the word of the server. Every other failure is
- * LOCKSTEP_UNKNOWN: the command may be applied already, later, or never.
+ * Failures. When a proposal fails, the result's `fate` says whether the command may have been applied. The library
+ * reports LOCKSTEP_NOT_APPENDED only if the server says so, or if no byte of the command was sent. LOCKSTEP_SKIPPED
+ * also comes only from the server. Every other failure is LOCKSTEP_UNKNOWN: the command may have been applied, may
+ * be applied later, or never. The result's text gives the cause for each endpoint.
  *
- * Retries. The library opens a session and numbers the commands. The cluster applies each command once, however
- * often the library sends it. After a failure the library sends the command again with the same number, also to a
- * new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
- * closed, or when the session has ended or its idempotency key may be forgotten. Without a session (no_session), a
- * command with an unknown outcome is never sent again.
- * While the leader is silent, the library asks the other nodes, and moves as soon as another node leads.
- * Queries, status and health calls change nothing, so they are repeated freely. The exception: after two
- * connections ended during the same query, no third node gets that query, because the query may be crashing the nodes.
+ * Retries. The library opens a session and numbers the commands, so the cluster applies each command once, however
+ * often it is sent. After a failure the library retries until the deadline, also at a new leader. A proposal
+ * therefore ends as UNKNOWN only at its deadline, when you close the client, when the session has expired, or when
+ * the cluster may have forgotten the idempotency key. With no_session, a command with an unknown outcome is never
+ * retried. While the leader is silent, the library asks the other nodes, and switches as soon as one of them leads.
  *
- * Deferred replies. An entity may reply to a command later. The proposal then waits for that reply until its deadline, at any
- * node, and no longer counts in the session's window. If the proposal fails meanwhile, its fate is LOCKSTEP_APPLIED, its code is
- * LOCKSTEP_PENDING, and its reply is an Error with the request for AwaitReply. Streams do not wait, and give that code and reply
- * with error 0. Pass that request to lockstep_query(), with the result's index and cluster_id, to wait for the reply.
+ * Queries and status calls change nothing, so they are retried freely. However, a query that has lost two
+ * connections is not sent to a third node, because it may be crashing the nodes.
  *
- * Streams. A stream has its own session. After the loss of its server, a stream sends all unanswered commands
- * again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
- * the log already, and reports each unanswered command with its fate.
+ * Deferred replies. An entity may reply to a command later. The proposal then waits for that reply at any node until
+ * its deadline, and no longer occupies the session's window. If the proposal fails in the meantime, its fate is
+ * LOCKSTEP_APPLIED, its code is LOCKSTEP_PENDING, and its reply is an Error that contains an AwaitReply request.
+ * Streams do not wait: they return that code and reply with error 0. To wait for the reply, pass the request to
+ * lockstep_query() with the result's index and cluster_id.
  *
- * Causes. The text of a failure names the cause for each endpoint: resolve, connect, TLS, protocol, no leader.
+ * Streams. A stream has its own session. After losing its server, a stream resends all unanswered commands to the
+ * new leader, in order. Without a session, a stream resends nothing, because later commands may be in the log
+ * already. It reports the fate of each unanswered command instead.
  *
- * Sessions. The cluster ends a session after a minute without a command or a keep-alive, or when the cluster
- * is restored or recovered. Commands that may have been applied in the ended session then fail with ENOTFOUND. The
- * rest get a new session.
+ * Sessions. A session expires after a minute without a command or a keep-alive, and when the cluster is restored or
+ * recovered. Commands that may have been applied in that session then fail with ENOTFOUND. The others move to a new
+ * session.
  *
- * Cluster ids. An index or a position is valid only together with its cluster_id. A cluster that is
- * restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged
- * commands. Such a cluster refuses older sessions and indexes with ENOTFOUND.
+ * Cluster ids. An index or a position is valid only together with its cluster_id. A cluster that is restored from a
+ * backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. It
+ * rejects older sessions and indexes with ENOTFOUND.
  *
- * Shards. Entities may be spread over several clusters (docs/shards.md). Name endpoints of any of them. The library sends each
- * proposal and query for an entity or a job to the right shard, in a session of that shard, and waits while the entity moves.
- * A stream keeps the order of the commands for each partition key, and a watch follows all shards. Other requests, and proposals
- * with a session of the application, go to a named node. The limits in the options hold for each shard.
+ * Shards. Entities may be spread over several clusters (docs/shards.md), and you can list endpoints of any of them.
+ * The library routes each proposal and query for an entity or a job to the right shard, and waits while the entity
+ * moves. A stream preserves the order of commands per partition key, and a watch follows all shards. Other requests,
+ * and proposals in a session that you manage, go to a listed node. The limits in the options apply per shard.
  *
- * Functions return 0 or an error of errors.h. Nothing that a server sends can abort the program. Strings are UTF-8 and
- * end with a zero byte. */
+ * Functions return 0 or an error from errors.h. Nothing that a server sends can abort your program. Strings are
+ * UTF-8 and zero-terminated. */
 #ifndef LOCKSTEP_CLIENT_H
 #define LOCKSTEP_CLIENT_H
 
@@ -87,7 +84,7 @@ struct lockstep_client_options {
     const char *endpoints;
     uint32_t operations_max; /* how many operations may run at the same time. 0 = 65,536 */
     bool no_session;         /* open no sessions; the application may set session and seq of a proposal */
-    /* New requests are refused when their copies have a third of this memory. The rest is for connections and answers.
+    /* New requests are rejected when their copies use a third of this memory. The rest is for connections and answers.
      * 0 = 256 MiB */
     size_t memory_bytes_max;
     /* Paths of PEM files; they are read again for each connection. NULL = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE,
@@ -103,16 +100,16 @@ struct lockstep_client_options {
     uint32_t reply_deadline_ms;
 };
 
-/* Make a client. This call does not connect yet.
+/* Create a client. This call does not connect yet.
  * options  NULL = all defaults
- * why      on failure: the reason, for people. May be NULL
+ * why      on failure: a human-readable reason. May be NULL
  * Errors   EINVAL: an endpoint is not HOST:PORT; EHANDSHAKE: a file for TLS cannot be used; ENOMEM: no memory, or no
  *          free file descriptor. Allocates. */
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
                          size_t why_capacity);
 
 /* End every operation with ECLOSED (fate UNKNOWN if a proposal was sent), close every stream and watch, and free the
- * client. Takes NULL. */
+ * client. Accepts NULL. */
 void lockstep_client_close(struct lockstep_client *client);
 
 /* Do all work that is possible now: send, receive, run callbacks, reconnect. If there is nothing to do, wait up to
@@ -120,25 +117,27 @@ void lockstep_client_close(struct lockstep_client *client);
  * Errors  EIO: epoll failed; close this client. */
 int lockstep_client_poll(struct lockstep_client *client, int timeout_ms);
 
-/* For a program with an event loop. Wait until the descriptor is *readable* or the timeout has passed, then
- * call lockstep_client_poll(client, 0). The descriptor is an epoll set and never changes; watch it for reading
- * only. The timeout changes with every call on the client, so ask for it last, just before you wait. 0 = poll
- * now, -1 = no limit. */
+/* Return the descriptor to add to your event loop. Wait until it is readable or lockstep_client_timeout_ms() has
+ * passed, then call lockstep_client_poll(client, 0). The descriptor is an epoll set and never changes; watch it for
+ * reading only. */
 int lockstep_client_fd(const struct lockstep_client *client);
+
+/* Return how long your event loop may wait before it must poll the client: 0 = poll now, -1 = no limit. Every call
+ * on the client can change the timeout, so call this function just before you wait. */
 int lockstep_client_timeout_ms(const struct lockstep_client *client);
 
-/* How many operations are running. Streams do not count. */
+/* Return the number of running operations. Streams do not count. */
 uint32_t lockstep_client_running(const struct lockstep_client *client);
 
-/* The current problems of each endpoint, such as "HOST:PORT: connect: Connection refused; HOST:PORT: no leader". "" =
+/* Describe the current problems of each endpoint, such as "HOST:PORT: connect: Connection refused; HOST:PORT: no leader". "" =
  * none. Valid until the next call on this client. */
 const char *lockstep_client_trouble(struct lockstep_client *client);
 
-/* The client for one shard, for requests such as Take that concern a whole shard. It follows no redirect. It belongs to
+/* Return the client for one shard, for requests such as Take that concern a whole shard. It follows no redirect. It belongs to
  * `client`, and is polled and closed with `client`. Call lockstep_client_shards_wait() first.
  * nth         counted from 0, without removed shards
  * ret_number  the shard's number; may be NULL
- * Returns NULL after the last shard, or without memory. For a cluster that is no shard, 0 gives `client` and the number 0. */
+ * Returns NULL after the last shard, or if out of memory. For an unsharded cluster, 0 gives `client` and the number 0. */
 struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, uint32_t nth, uint32_t *ret_number);
 
 /* --- proposals and queries --- */
@@ -149,7 +148,7 @@ enum lockstep_fate {
     /* proposal: certainly not applied, and may be proposed again. Query: not answered */
     LOCKSTEP_NOT_APPENDED = 2,
     LOCKSTEP_UNKNOWN = 3, /* the command may be applied already, later, or never */
-    LOCKSTEP_SKIPPED = 4, /* the command is in the log, but never applied: it breaks the machine */
+    LOCKSTEP_SKIPPED = 4, /* the command is in the log, but never applied: it breaks the state machine */
 };
 
 enum lockstep_durability {
@@ -165,9 +164,9 @@ enum lockstep_command_kind {
     LOCKSTEP_COMMAND_SESSION_OPEN = 1,  /* session: the id of the new session */
     LOCKSTEP_COMMAND_SESSION_KEEP = 2,  /* session: the id of the session to keep open */
     LOCKSTEP_COMMAND_SESSION_CLOSE = 3, /* session: the id of the session to close */
-    LOCKSTEP_COMMAND_TICK = 4,          /* the machine's timers are due */
+    LOCKSTEP_COMMAND_TICK = 4,          /* the state machine's timers are due */
     LOCKSTEP_COMMAND_TICK_AFTER_SKIP = 5,
-    LOCKSTEP_COMMAND_CALL = 6, /* of the machine's service */
+    LOCKSTEP_COMMAND_CALL = 6, /* of the state machine's service */
     LOCKSTEP_COMMAND_ASK = 16,
     LOCKSTEP_QUERY_AWAIT_REPLY = 17,
     LOCKSTEP_QUERY_READ = 18,
@@ -178,7 +177,7 @@ struct lockstep_proposal {
     size_t command_bytes;
     /* 0 = the library numbers the command. Otherwise follow the rules for sessions in lockstep.proto. */
     uint64_t session, seq;
-    uint32_t kind;        /* enum lockstep_command_kind; 0 = the machine's own bytes */
+    uint32_t kind;        /* enum lockstep_command_kind; 0 = the state machine's own bytes */
     uint32_t deadline_ms; /* 0 = the client's default */
     /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key are applied
      * once, also if different processes send them (docs/limits.md). The library repeats such a proposal for at most 30 s
@@ -188,7 +187,7 @@ struct lockstep_proposal {
 
 enum lockstep_consistency {
     LOCKSTEP_LINEARIZABLE = 0, /* the answer reflects every proposal that was answered before this query began */
-    LOCKSTEP_LOCAL = 1,        /* the asked node answers at once from its own state, which may be old */
+    LOCKSTEP_LOCAL = 1,        /* the node answers immediately from its own state, which may be stale */
     LOCKSTEP_FOLLOWER = 2,     /* as LINEARIZABLE, but the asked node answers, after asking the leader for an index */
     /* the answer reflects at least every proposal that was answered max_staleness_ms ago or earlier */
     LOCKSTEP_BOUNDED_STALE = 3,
@@ -219,34 +218,38 @@ struct lockstep_result {
      * ECLOSED       the client was closed, or two connections ended during this query
      * ENOTFOUND     the session has ended, or min_index belongs to another cluster
      * EREPLIED      the command was applied, but the cluster no longer keeps the reply
-     * ESKIPPED      the machine cannot apply the command; `text` has the reason, and `position` is set
+     * ESKIPPED      the state machine cannot apply the command; `text` has the reason, and `position` is set
      * EQUARANTINED  a command of this client with the same bytes was skipped within the last minute
-     * EMACHINE      the machine failed at this query
-     * The library never repeats a request after the last three errors, and a stream goes on. */
+     * EMACHINE      the state machine failed on this query
+     * The library never retries a request after the last three errors, and a stream continues. */
     int error;
     enum lockstep_fate fate; /* also set when error is not 0 */
-    int32_t code;            /* when error is 0: 0 = done; else the machine refused, but see LOCKSTEP_PENDING */
+    int32_t code;            /* when error is 0: 0 = success, otherwise a rejection code, or LOCKSTEP_PENDING */
     enum lockstep_durability durability;
     uint64_t index, position; /* when error is 0 */
     uint64_t cluster_id;      /* when error is 0: the cluster that index and position belong to */
-    const uint8_t *reply;     /* when error is 0: the machine's reply */
+    const uint8_t *reply;     /* when error is 0: the state machine's reply */
     size_t reply_bytes;
     const char *endpoint;    /* the node that answered, or that was asked last. "" = no node was asked */
-    const char *text;        /* on failure, and if a method was refused: the reason, for people. Otherwise "" */
+    const char *text;        /* the human-readable reason for a failure or a method's rejection; otherwise "" */
     uint32_t retry_after_ms; /* with EFULL: how long the server asks the client to wait */
     uint64_t session, seq;   /* the number under which the proposal was sent, as in a tail. 0 = none */
     bool repeated;           /* the answer is that of an earlier copy of the proposal */
 };
 
+/* Receives the result of a proposal or a query. The result is valid only during the call. */
 typedef void lockstep_result_callback(void *context, const struct lockstep_result *result);
 
-/* Start a proposal or a query. The bytes are copied before the call returns.
- * Errors  EFULL: operations_max or memory_bytes_max is reached, call poll first; ETOOBIG; EINVAL: an unknown
- *         consistency, a min_index without its cluster_id, or a wrong idempotency key. After an error nothing was started, and the
- *         callback is not called.
- * Allocates until the memory pools have grown to the load. */
+/* Propose a command. The bytes are copied before the call returns, and the callback later receives the result exactly
+ * once. Allocates until the memory pools have grown to the load.
+ * Errors  EFULL: operations_max or memory_bytes_max is reached, so poll first; ETOOBIG; ECLOSED; EINVAL: the
+ *         idempotency key is invalid, or is combined with a session. After an error the callback is not called. */
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                      lockstep_result_callback *callback, void *context);
+
+/* Start a query. The bytes are copied before the call returns, and the callback later receives the result exactly once.
+ * Errors  EINVAL: an unknown consistency, or a min_index without its cluster_id; EFULL, ETOOBIG and ECLOSED as for
+ *         lockstep_propose(). After an error the callback is not called. */
 int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
                    lockstep_result_callback *callback, void *context);
 
@@ -261,7 +264,9 @@ struct lockstep_answer {
     const char *phase, *fields;
     size_t phase_bytes, fields_bytes; /* fields_bytes 0 = the handler gave no answer */
 };
-/* Decode the reply to such a request. Errors  EINVAL: the result is a failure or a refusal; EPROTO. Any thread. */
+
+/* Decode an entity's reply to a request from lockstep_ask_write(). Any thread.
+ * Errors  EINVAL: the result is a failure or a rejection; EPROTO: the reply is malformed. */
 int lockstep_answer_read(const struct lockstep_result *result, struct lockstep_answer *ret);
 
 /* --- streams: many commands in a message, answered in order --- */
@@ -276,9 +281,9 @@ struct lockstep_stream_options {
     /* Receives the answer to a message: a result for each command, in order. Called exactly once for every message that
      * lockstep_stream_send() accepted. */
     void (*answered)(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count);
-    /* The stream lost the connection to the leader, or the cluster refused to open a session (called for every
-     * refusal). The stream accepts no messages until both are there again, and retries without your help. text gives
-     * the reason. Only EDENIED is final: all messages have ended, so close the stream. May be NULL. */
+    /* Called when the stream loses its connection to the leader, and each time a session cannot be opened. The
+     * stream retries automatically, and accepts no messages in the meantime. Only EDENIED is final: all messages
+     * have ended, so close the stream. May be NULL. */
     void (*lost)(void *context, int error, const char *text);
 };
 
@@ -289,14 +294,14 @@ int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_s
                          struct lockstep_stream **ret);
 
 /* Close the stream. Unanswered messages end now: answered() is called for them with ECLOSED and fate UNKNOWN. Do not
- * call this from a callback of the same stream. Takes NULL. */
+ * call this from a callback of the same stream. Accepts NULL. */
 void lockstep_stream_close(struct lockstep_stream *stream);
 
-/* How many messages lockstep_stream_send() would accept now. 0 while there is no leader. A session allows at most 1,024
+/* Return how many messages lockstep_stream_send() would accept now. 0 while there is no leader. A session allows at most 1,024
  * unanswered commands. */
 uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream);
 
-/* The address that the stream is connected to. "" = not connected. */
+/* Return the address that the stream is connected to. "" = not connected. */
 const char *lockstep_stream_endpoint(const struct lockstep_stream *stream);
 
 /* Send a message. The bytes are copied before the call returns.
@@ -317,7 +322,8 @@ struct lockstep_member {
     char role[16]; /* voter, learner, joining, leaving, demoted, dialled; "" = not a member */
 };
 
-/* Who a node is, how far it is, and where the leader and the members are. For health and load, see /status.json. */
+/* A node's identity and progress, and the addresses of the leader and the members. For health and load, see
+ * /status.json. */
 struct lockstep_status {
     char cluster[LOCKSTEP_NAME_BYTES_MAX];
     uint64_t cluster_id;
@@ -332,7 +338,7 @@ struct lockstep_status {
     char machine[LOCKSTEP_NAME_BYTES_MAX];
     char machine_version[LOCKSTEP_NAME_BYTES_MAX];
     enum lockstep_durability durability;
-    uint32_t shards; /* the highest number of a shard that the node knows; 0 = the cluster is no shard */
+    uint32_t shards; /* the highest number of a shard that the node knows; 0 = the cluster is unsharded */
     uint32_t member_count;
     struct lockstep_member members[LOCKSTEP_MEMBERS_MAX];
 };
@@ -341,13 +347,16 @@ struct lockstep_status {
  * a client with only that endpoint. */
 typedef void lockstep_status_callback(void *context, const struct lockstep_result *result,
                                       const struct lockstep_status *status);
-/* deadline_ms 0 = the client's default. Errors as for lockstep_propose(). */
+
+/* Request the status of any reachable node. The callback receives the result exactly once.
+ * deadline_ms  0 = the client's default
+ * Errors       EFULL and ECLOSED as for lockstep_propose(). */
 int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                     void *context);
 
-/* --- tail: follow the commands that a node on this computer commits ---
- * A tail runs in another process of the same computer and user. The tail reads the node's memory, mapped read-only, and
- * so costs the node almost nothing: at most 1,000 wake-ups a second. Older commands, which have left that memory, come
+/* --- tail: follow the commands that a node on this host commits ---
+ * A tail runs in another process of the same host and user. The tail reads the node's memory, mapped read-only, and
+ * so costs the node almost nothing: at most 1,000 wake-ups per second. Older commands, which have left that memory, come
  * from the node's log. After a restart of the node the tail continues with the next command. Every command comes once,
  * in the order of positions, without gaps. All bytes are copied and checked before the application gets them. A tail
  * needs no client and belongs to a single thread. A node accepts at most 16 tails. */
@@ -370,7 +379,7 @@ struct lockstep_tail_options {
 };
 
 /* A command in the log. If the client had to send a command twice, two records may have the same session and seq; the
- * machine applies only the first. */
+ * state machine applies only the first. */
 struct lockstep_tail_record {
     uint64_t index; /* of the command's log entry */
     uint64_t position, term, time_ns;
@@ -400,35 +409,41 @@ struct lockstep_tail_status {
  *         Allocates about 5 MiB. */
 int lockstep_tail_open(const struct lockstep_tail_options *options, struct lockstep_tail **ret, char *why,
                        size_t why_capacity);
-void lockstep_tail_close(struct lockstep_tail *tail); /* takes NULL */
+
+/* Detach from the node and free the tail. Accepts NULL. */
+void lockstep_tail_close(struct lockstep_tail *tail);
 
 /* Get the next command. Wait for a command up to timeout_ms (0 = do not wait, -1 = no limit).
  * Returns 0 and *ret, or EUNAVAILABLE: there is no command yet, or a signal arrived. Then call again; if there is a
- * problem, lockstep_tail_text() names it. All other errors are final, and lockstep_tail_text() says how to go on:
- * EUNREACHABLE     there is no such node, or it runs on another computer or as another user, or does
+ * problem, lockstep_tail_text() names it. All other errors are final, and lockstep_tail_text() says how to recover:
+ * EUNREACHABLE     there is no such node, or it runs on another host or as another user, or does
  *                  not share its memory
  * EFULL            the node has 16 tails already
  * EGONE            the log no longer has this position; the tail's status has the oldest position
  * EFOREIGN         another cluster answers at this address, or the cluster was restored or recovered
- * EVERSION         the versions of node and library do not fit together
+ * EVERSION         the versions of node and library are incompatible
  * ECORRUPT, EPROTO the node's data is corrupt
  * ETIMEDOUT        the node was not found in time
  * ENOMEM, EIO */
 int lockstep_tail_next(struct lockstep_tail *tail, struct lockstep_tail_record *ret, int timeout_ms);
 
-/* For a program with an event loop. After lockstep_tail_next() returned EUNAVAILABLE, ask for the timeout last, just
- * before you wait: this call also tells the node to wake the tail for new commands. Then wait until the descriptor is
- * readable or the timeout has passed. */
+/* Return the descriptor to add to your event loop. After lockstep_tail_next() has returned EUNAVAILABLE, wait until
+ * the descriptor is readable or lockstep_tail_timeout_ms() has passed. */
 int lockstep_tail_fd(const struct lockstep_tail *tail);
+
+/* Return how long your event loop may wait before it must call lockstep_tail_next(). Call this function just before
+ * you wait, because it also tells the node to wake the tail for new commands. */
 int lockstep_tail_timeout_ms(struct lockstep_tail *tail);
 
+/* Copy the tail's current position and counters to *ret. Does not contact the node. */
 void lockstep_tail_status(const struct lockstep_tail *tail, struct lockstep_tail_status *ret);
-/* The last error with advice, or the reason why the tail is waiting. "" = no problem. Valid until the
+
+/* Return the last error with advice, or the reason why the tail is waiting. "" = no problem. Valid until the
  * next call on the tail. */
 const char *lockstep_tail_text(const struct lockstep_tail *tail);
 
-/* --- watch: follow the machine's events, or the commands, at any member ---
- * Every event comes once, in the order of the log. If a member fails, hangs or is isolated, the watch goes on at
+/* --- watch: follow the state machine's events, or the commands, at any member ---
+ * Every event comes once, in the order of the log. If a member fails, hangs or is isolated, the watch resumes at
  * another member, and tries for as long as it is open; lockstep_client_trouble() says why it waits. docs/watch.md has
  * the guarantees. */
 
@@ -444,8 +459,8 @@ struct lockstep_bookmark {
 enum lockstep_effect {
     LOCKSTEP_EFFECT_APPLIED = 1,
     LOCKSTEP_EFFECT_REPEATED = 2, /* not applied, because an earlier copy was */
-    LOCKSTEP_EFFECT_SKIPPED = 3,  /* the command breaks the machine; the reply is the reason, and the kind is 0 */
-    LOCKSTEP_EFFECT_DROPPED = 4,  /* not applied, because its session or key has refused the command */
+    LOCKSTEP_EFFECT_SKIPPED = 3,  /* the command breaks the state machine; the reply is the reason, and the kind is 0 */
+    LOCKSTEP_EFFECT_DROPPED = 4,  /* not applied, because its session or key has rejected the command */
 };
 
 struct lockstep_watched_command {
@@ -470,7 +485,7 @@ struct lockstep_watch_options {
     const void *prefix;   /* of the events' names, or of the commands; copied */
     size_t prefix_bytes;  /* at most 1,024 */
     struct lockstep_bookmark start;
-    bool commands; /* each command of the log is one event, and the machine's events are left out */
+    bool commands; /* each command of the log is one event, and the state machine's events are left out */
     bool exact;    /* `prefix` is a whole name: order/42, but not order/420 */
     void *context; /* passed to the callbacks */
     void (*event)(void *context, const struct lockstep_event *event);
@@ -480,7 +495,7 @@ struct lockstep_watch_options {
     /* No further callback follows; close the watch. The result has a text, and one of these errors:
      * EGONE      no member that answers keeps the next event; the result's position is the oldest that is kept
      * ENOTFOUND  the position belongs to another cluster
-     * EINVAL     the request was refused, or the member is too old for watches
+     * EINVAL     the request was rejected, or the member is too old for watches
      * EDENIED, EHANDSHAKE  see lockstep_client_options
      * Before the first call of progress(), also the errors of a query that finds no member. */
     void (*ended)(void *context, const struct lockstep_result *result);
@@ -497,20 +512,29 @@ struct lockstep_watch_options {
  *         watches, open another client; ENOMEM; ECLOSED. Allocates. */
 int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_watch_options *options,
                         struct lockstep_watch **ret);
-/* No callback follows. Do not call this from a callback of the same watch. Takes NULL. */
+
+/* Close and free the watch. No further callback runs. Do not call this from a callback of the same watch. Accepts
+ * NULL. */
 void lockstep_watch_close(struct lockstep_watch *watch);
 
-/* --- the same operations, with waiting ---
- * Each function starts an operation and polls until that operation has ended. The rest of the client's operations and
- * streams continue meanwhile.
- * ret      the result that the callback would get; the pointers are valid until the next call on the client
- * Returns  ret->error; if the operation could not start, that error, and *ret is filled too */
+/* --- blocking calls --- */
+
+/* Propose a command, and poll until it has completed. The client's other operations and streams continue meanwhile.
+ * ret  always filled, even if the operation could not start; its pointers are valid until the next call on the client
+ * Returns ret->error. */
 int lockstep_propose_wait(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                           struct lockstep_result *ret);
+
+/* Run a query, and poll until it has completed. Fills *ret like lockstep_propose_wait(), and returns ret->error. */
 int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_query *query,
                         struct lockstep_result *ret);
-/* Read which shards there are now. Without entities, ret->code is LOCKSTEP_NO_METHOD. */
+
+/* Fetch the current shard map for lockstep_client_shard(), and wait for the answer. Returns ret->error. If the state
+ * machine has no entities, ret->code is LOCKSTEP_NO_METHOD. */
 int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret);
+
+/* Request a node's status, and poll until the request has completed. Fills *ret like lockstep_propose_wait(), and
+ * *ret_status on success. A deadline_ms of 0 means the client's default. Returns ret->error. */
 int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, struct lockstep_result *ret,
                          struct lockstep_status *ret_status);
 
