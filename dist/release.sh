@@ -37,6 +37,7 @@ for folder in clients/python clients/node sdk/rust sdk/typescript/lockstep-machi
 for kind in sdist wheel; do
     (cd "$source/clients/python" && /usr/bin/python3 -c "import setuptools.build_meta as b; b.build_$kind('$out')" >/dev/null)
 done
+node "$source/clients/node/generate.js" # npm may be configured to run no scripts
 for folder in clients/node sdk/typescript/lockstep-machine; do
     (cd "$source/$folder" && npm pack --offline --silent --cache "$work/npm" --pack-destination "$out" >/dev/null)
 done

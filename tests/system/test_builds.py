@@ -359,7 +359,7 @@ class Shop(Upgrade):
 
     def start_workers(self, shop):
         (shop / "node_modules").mkdir()
-        (shop / "node_modules/lockstep-client").symlink_to(self.old.source / "clients/node")
+        (shop / "node_modules/lockstep-client").symlink_to(self.old.node_package())
         for command in (
             ["node", "worker.js", self.reach()[1]],
             [self.old.path, "work", "payments", "--exec", "./pay.sh", *self.reach()],

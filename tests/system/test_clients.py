@@ -17,7 +17,6 @@ import time
 from concurrent import futures
 
 import grpc
-
 from harness import privileges, process, settings
 from harness.api import again, entities_pb2, entities_pb2_grpc, jobs_pb2, pb, rpc
 from harness.case import Case, main
@@ -747,7 +746,8 @@ class Relay:
 class Proxy:
     """Speaks just enough HTTP/2 to answer each call with this HTTP status; or, with None, to allow no call at all."""
 
-    def __init__(self, status):
+    def __init__(self, status, goes_away=False):
+        self.goes_away = goes_away
         self.listener, self.status, self.connections = socket.create_server(("127.0.0.1", 0)), status, 0
         self.endpoint = f"127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -767,6 +767,8 @@ class Proxy:
             send(4, 0, bytes(4), b"" if self.status else b"\0\3\0\0\0\0")  # SETTINGS, with MAX_CONCURRENT_STREAMS
             while len(head := frames.read(9)) == 9:
                 frames.read(int.from_bytes(head[:3]))
+                if head[3] == 1 and self.goes_away:
+                    send(7, 0, bytes(4), head[5:] + bytes(4))  # GOAWAY, with this call as the last to be answered
                 if head[3] == 1:  # HEADERS; without a status, RST_STREAM with REFUSED_STREAM
                     send(
                         *(
@@ -810,6 +812,11 @@ class Protocol(ClientsCase):
     def test_a_request_that_a_proxy_refuses_for_good_is_not_repeated(self, client):
         with self.fails("Invalid", "HTTP status 413"):
             self.behind(client.driver, Proxy(413)).query(query="a")
+
+    @behaviour
+    def test_a_response_that_follows_goaway_is_still_read(self, client):
+        with self.fails("Invalid", "HTTP status 413"):
+            self.behind(client.driver, Proxy(413, goes_away=True)).query(query="a")
 
     @behaviour
     def test_a_proxy_that_allows_no_call_is_not_flooded_with_connections(self, client):
@@ -1037,7 +1044,7 @@ class Protocol(ClientsCase):
     @behaviour
     def test_a_query_that_may_end_nodes_is_not_sent_to_a_third(self, client):
         client.fake.script = [(grpc.StatusCode.UNAVAILABLE,)] * 2
-        with self.assertRaisesRegex(Failure, "two nodes were lost while they had this query"):
+        with self.assertRaisesRegex(Failure, "two nodes were lost while running this query"):
             client.query(query="a")
 
 

@@ -7,7 +7,7 @@ import re
 import signal
 import sys
 
-from harness import conda, node, ports, process, settings
+from harness import conda, node, ports, process, python_client, settings
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -321,7 +321,7 @@ class TypeScript(GuideCase):
         code, out, errors = process.run(
             [sys.executable, "-c", f"import json, lockstep\nwith lockstep.Client() as client: print({call}['id'])"],
             settings.timeout(60),
-            {**self.environment, "PYTHONPATH": str(settings.SOURCE / "clients/python")},
+            {**self.environment, "PYTHONPATH": str(python_client.path())},
         )
         self.assertEqual((code, out), (0, "9\n"), errors)
 

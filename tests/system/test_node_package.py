@@ -2,8 +2,10 @@
 """clients/node as a package: its types, its own tests, and its README from its tarball. test_clients.py has its
 behaviour with a cluster."""
 
+import json
 import pathlib
 import re
+import shutil
 import tarfile
 
 from harness import node, process, settings
@@ -28,6 +30,9 @@ class Package(Case):
         with tarfile.open(modules.parent / name) as tarball:
             tarball.extractall(modules)
         (modules / "package").rename(modules / "lockstep-client")
+        for dependency in json.loads((modules / "lockstep-client/package.json").read_text())["dependencies"]:
+            shutil.copytree(node.package() / "node_modules" / dependency, modules / dependency)
+
         program = "".join(re.findall(r"(?s)```js\n(.*?)```", (node.package() / "README.md").read_text()))
         nodes = self.cluster(
             nodes=1, machine=build(settings.SOURCE / "examples/shop/order.c", modules.parent / "order.so")

@@ -147,7 +147,10 @@ class Release(Case):
             "import lockstep; lockstep.Client",
             env={"PYTHONPATH": str(next(made.glob("*.whl")))},
         )
-        programs.run("npm", "install", "--offline", "--prefix", folder, made / f"lockstep-client-{version}.tgz")
+        protobuf = node.package() / "node_modules/@bufbuild/protobuf"  # the client's dependency, without a registry
+        programs.run(
+            "npm", "install", "--offline", "--prefix", folder, protobuf, made / f"lockstep-client-{version}.tgz"
+        )
         programs.run("node", "-e", "require('lockstep-client').Client.name", directory=folder)
         self.build_typescript(made, folder / "typescript")
         for archive in (f"lockstep-state-{version}.crate", f"lockstep-{version}.tgz"):

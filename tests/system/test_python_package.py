@@ -4,11 +4,10 @@ says."""
 
 import pathlib
 import re
-import shutil
 import urllib.error
 import urllib.request
 
-from harness import ports, process, settings
+from harness import ports, process, python_client, settings
 from harness.case import Case, main
 from harness.waiting import until
 from test_machine import build
@@ -55,7 +54,7 @@ async def cancel_worker():
     await asyncio.wait([running])
 asyncio.run(cancel_worker())
 listed = asyncio.run(shared._call("Jobs/ListJobs", jobs_pb2.ListJobsRequest(queue="payments").SerializeToString()))
-print([job.text(4) for job in listed.messages(1)].count("the worker was stopped"))
+print([job.why for job in listed.jobs].count("the worker was stopped"))
 """
 # A job comes again before its worker knows that the failure was taken. Then one signal stops both workers.
 WORKERS = """
@@ -125,15 +124,15 @@ class Package(Case):
         self.python, self.service = self.folder / "venv/bin/python", self.folder / "service.py"
         self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
         self.succeed("/usr/bin/python3", "-m", "venv", "--system-site-packages", "--without-pip", self.folder / "venv")
-        copy = shutil.copytree(PACKAGE, self.folder / "copy")  # pip builds in the source folder
+        self.copy = python_client.copy_sources(self.folder / "copy")  # pip builds in the source folder
         code, out, errors = process.run(
-            [self.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", copy], settings.timeout(60)
+            [self.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", self.copy], settings.timeout(60)
         )
         self.assertEqual(code, 0, out + errors)
 
     def check_types(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
-        self.succeed(*mypy, "lockstep", SHOP / "worker.py", self.service, directory=PACKAGE)
+        self.succeed(*mypy, "lockstep", SHOP / "worker.py", self.service, directory=self.copy)
         _, out, _ = process.run(
             [*mypy, "--python-executable", self.python, "-c", MISTAKEN], settings.timeout(60), directory=self.folder
         )
@@ -178,6 +177,13 @@ class Package(Case):
                 "placed 102\n",
             )
         self.check_types()
+
+    def test_the_package_coexists_with_stubs_that_define_the_same_messages_in_another_file(self):
+        protos = settings.SOURCE / "proto/lockstep/v1"
+        self.succeed("protoc", f"-I{protos}", "--python_out=.", "lockstep.proto", directory=self.folder)
+
+        for modules in ("lockstep, lockstep_pb2", "lockstep_pb2, lockstep"):
+            self.succeed(self.python, "-c", f"import {modules}", directory=self.folder)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ import signal
 import time
 from concurrent import futures
 
-from harness import clients, node, process, settings
+from harness import node, process, python_client, settings
 from harness.api import CALL_SECONDS, again, jobs_pb2
 from harness.case import main, say
 from harness.waiting import until
@@ -53,7 +53,7 @@ if [ $JOB_ATTEMPT = 1 ] && [ $((${FIELD_cents:-1} % FATAL)) = 0 ]; then kill -9 
 """
 WORKERS = {
     "sh": [settings.PROGRAM, "work", "payments", "--lease", "2s", "--timeout", "60s", "--exec", SHELL],
-    "python": [*clients.PYTHON, "-c", PYTHON],
+    "python": [*python_client.command(), "-c", PYTHON],
     "node": ["node", "-e", NODE],
 }
 

@@ -6,20 +6,29 @@ demo_tickets() {
     build
     ensure node
     mkdir -p build/tickets
-    cp -r --parents examples/tickets clients/node/{lib,package.json} build/tickets
+    cp -r --parents examples/tickets build/tickets
+    demo_copy_client build/tickets
     mkdir -p build/tickets/node_modules
     ln -sfn ../clients/node build/tickets/node_modules/lockstep-client
     PATH=$PWD/build:$PATH exec node build/tickets/examples/tickets/demo.js "$@"
+}
+
+# demo_copy_client DIRECTORY: copy the Node.js client, generate its messages, and install its dependency.
+demo_copy_client() {
+    cp -r --parents clients/node/{lib,generate.js,package.json,package-lock.json} proto/lockstep "$1"
+    node "$1/clients/node/generate.js"
+    (cd "$1/clients/node" && npm ci --omit=dev --prefer-offline --no-audit --no-fund --ignore-scripts --loglevel=error)
 }
 
 demo_rooms() {
     ensure build typescript node
     build lockstep
     mkdir -p build/rooms
-    cp -r --parents examples/rooms clients/node/{lib,package.json} sdk/typescript/lockstep-machine build/rooms
+    cp -r --parents examples/rooms sdk/typescript/lockstep-machine build/rooms
+    demo_copy_client build/rooms
     PATH=$PWD/build:$PATH
     cd build/rooms/examples/rooms
-    npm install --no-audit --no-fund --ignore-scripts --loglevel=error
+    npm install --install-links=false --no-audit --no-fund --ignore-scripts --loglevel=error
     exec node --import tsx demo.ts "$@"
 }
 

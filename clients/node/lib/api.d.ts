@@ -1,37 +1,70 @@
 // SPDX-License-Identifier: Apache-2.0
-// The interface of the package, with its contracts. README.md is the guide. `npm test` compares this file with the code.
+// The package's public API and its contracts. `npm test` checks the code against this file.
 
-/** A client of one cluster, and of all its shards. It connects when it is first used, and serves any number of concurrent calls. */
+/**
+ * A client of one cluster, and of all its shards. It connects when it is first used, and serves any number of
+ * concurrent calls.
+ */
 export class Client {
-  /** @param endpoints `HOST:PORT` of some nodes, as a list or with commas. Default: `$LOCKSTEP_ENDPOINTS`, or the nodes of `lockstep local`. */
+  /**
+   * @param endpoints `HOST:PORT` of some nodes, as a list or with commas. Default: `$LOCKSTEP_ENDPOINTS`, or the nodes
+   * of `lockstep local`.
+   */
   constructor(endpoints?: string | string[], options?: ClientOptions);
-  /** Send a message to an entity, such as `order/42`. The message is handled once. A deferred reply is awaited, also across a
-   * change of leader. Throws `Refused`, a kind of `NotApplied`, `OutcomeUnknown` or `ReplyGone`. */
+
+  /**
+   * Send a message to an entity, such as `order/42`. The message is handled once. A deferred reply is awaited, also
+   * across a change of leader. Throws `Refused`, a subclass of `NotApplied`, `OutcomeUnknown` or `ReplyGone`.
+   */
   ask<A = Fields>(address: string, message: string, fields?: object, options?: AskOptions): Promise<Reply<A>>;
+
   /** Run a query rule of an entity. Nothing is written to the log. */
   read<A = Fields>(address: string, query: string, fields?: object, options?: QueryOptions): Promise<Reply<A>>;
+
   /** The entity; null if it does not exist. */
   show<R = Fields>(address: string, options?: QueryOptions): Promise<Entity<R> | null>;
-  /** The entities of `TYPE`, or those of `TYPE/PREFIX` whose keys begin so. Each page is a read of its own, with its own timeout. */
+
+  /**
+   * The entities of `TYPE`, or those of `TYPE/PREFIX` whose keys begin with the prefix. Each page is a separate read,
+   * with its own timeout.
+   */
   list<R = Fields>(type: string, options?: ListOptions): AsyncIterableIterator<Entity<R>>;
+
+  /** One page of `list()`. Pass its `next` as `cursor` to get the following page. */
   page<R = Fields>(type: string, options?: ListOptions): Promise<Page<R>>;
-  /** Follow an entity, `TYPE/KEY`: first its present state if it exists, then each change. Or follow the changes of all entities
-   * of `TYPE`. With `start`, only the changes after that bookmark come. Resolves once no later change can be missed. */
+
+  /**
+   * Follow an entity, `TYPE/KEY`: first its current state if it exists, then each change. Or follow the changes of all
+   * entities of `TYPE`. With `start`, only the changes after that bookmark come. Resolves once no later change can be
+   * missed.
+   */
   watch<R = Fields>(target: string, options?: WatchOptions): Promise<Watch<Entity<R>>>;
-  /** Apply a command of any machine, once. Concurrent commands are applied in any order. Throws as `ask()` does. */
+
+  /**
+   * Apply a command to any state machine, once. Concurrent commands are applied in any order. Throws as `ask()` does.
+   */
   propose(command: string | Uint8Array, options?: CommandOptions): Promise<Applied>;
-  /** Read the state of any machine. Throws `Refused` or a kind of `NotApplied`. */
+
+  /** Query any state machine. Throws `Refused` or a subclass of `NotApplied`. */
   query(query: string | Uint8Array, options?: QueryOptions): Promise<Result>;
-  /** Follow the events of any machine whose names begin with the prefix. Throws `Invalid` if there are shards, unless `commands` is set. */
+
+  /**
+   * Follow the events of any state machine whose names begin with the prefix. Throws `Invalid` if there are shards,
+   * unless `commands` is set.
+   */
   watchEvents(prefix?: string | Uint8Array, options?: EventOptions): Promise<Watch<Event>>;
+
   /** End all calls and watches, and close the session and the connections. Stop the client's workers first. */
   close(): Promise<void>;
 }
 
 export interface ClientOptions {
-  /** The time for one call, with all its attempts. Default: 10,000. `Infinity` is allowed. */
+  /** The timeout of a call, including retries. Default: 10,000. `Infinity` is allowed. */
   timeoutMs?: number;
-  /** The files for TLS, which are read again when they are renewed. Default: `$LOCKSTEP_CA`, `$LOCKSTEP_CERTIFICATE`, `$LOCKSTEP_KEY`. */
+  /**
+   * The files for TLS, which are read again when they are renewed. Default: `$LOCKSTEP_CA`, `$LOCKSTEP_CERTIFICATE`,
+   * `$LOCKSTEP_KEY`.
+   */
   ca?: string;
   certificate?: string;
   key?: string;
@@ -40,32 +73,49 @@ export interface ClientOptions {
 }
 
 export interface CallOptions {
-  /** In place of the client's timeout. For a watch: the time in which it must begin. */
+  /** Overrides the client's timeout. For a watch: the time in which it must begin. */
   timeoutMs?: number;
-  /** Ends a call as its timeout would: with `Unavailable` or `OutcomeUnknown`, whose `cause` is the signal's reason. Closes a watch. */
+  /**
+   * Ends a call as its timeout would: with `Unavailable` or `OutcomeUnknown`, whose `cause` is the signal's reason.
+   * Closes a watch.
+   */
   signal?: AbortSignal;
 }
 
-/** `idempotencyKey`: 1 to 128 ASCII characters. For an hour, the same command with this key gets the first result, also in another process. */
+/**
+ * `idempotencyKey`: 1 to 128 ASCII characters. For an hour, the same command with this key gets the first result, also
+ * in another process.
+ */
 export interface CommandOptions extends CallOptions {
   idempotencyKey?: string;
 }
 
-/** `operator`: as `.resume` must be sent. This needs the permission `operate`, and an endpoint of the entity's shard. */
+/**
+ * `operator`: send as an operator, which `.resume` requires. This needs the permission `operate`, and an endpoint of
+ * the entity's shard.
+ */
 export interface AskOptions extends CommandOptions {
   operator?: boolean;
 }
 
 export interface QueryOptions extends CallOptions {
-  /** Default: `linearizable`. `follower` is linearizable too, but any node reads. `local` may be arbitrarily old. `bounded-stale` takes `maxStalenessMs`. */
+  /**
+   * Default: `linearizable`. `follower` is linearizable too, but any node reads. `local` may be arbitrarily old.
+   * `bounded-stale` takes `maxStalenessMs`.
+   */
   consistency?: 'linearizable' | 'follower' | 'bounded-stale' | 'local';
   maxStalenessMs?: number;
-  /** An earlier result. The query sees a state that is at least as new. Throws `Invalid` if the cluster was restored since. */
+  /**
+   * An earlier result. The query sees a state that is at least as new. Throws `Invalid` if the cluster was restored
+   * since.
+   */
   after?: Pick<Result, 'index' | 'clusterId'>;
 }
 
-/** `by` is `key`, or a field for which the type has an index. Its values are `equal`, or `from` <= value < `to`.
- * `stopped`: only the entities that are stopped after a fault. `cursor`: the `next` of the previous page. */
+/**
+ * `by` is `key`, or a field for which the type has an index. Its values are `equal`, or `from` <= value < `to`.
+ * `stopped`: only the entities that are stopped after a fault. `cursor`: the `next` of the previous page.
+ */
 export interface ListOptions extends CallOptions {
   by?: string;
   equal?: Scalar;
@@ -83,13 +133,16 @@ export interface WatchOptions extends CallOptions {
   start?: Bookmark;
 }
 
-/** `exact`: the prefix is a whole name. `commands`: follow the commands of the log in place of the events; needs the permission `tail`. */
+/**
+ * `exact`: the prefix is a whole name. `commands`: follow the commands of the log in place of the events; needs the
+ * permission `tail`.
+ */
 export interface EventOptions extends WatchOptions {
   exact?: boolean;
   commands?: boolean;
 }
 
-/** A whole number of a record. It is a bigint only beyond `Number.MAX_SAFE_INTEGER`. Requests take both. */
+/** An integer in a record. It is a bigint only beyond `Number.MAX_SAFE_INTEGER`. Requests take both. */
 export type Whole = number | bigint;
 export type Scalar = Whole | string | boolean;
 export type Value = Scalar | Value[] | Fields;
@@ -108,6 +161,7 @@ export interface Address {
   type: string;
   key: string;
 }
+
 export interface Entity<R = Fields> extends Address {
   phase: string;
   record: R;
@@ -117,7 +171,7 @@ export interface Entity<R = Fields> extends Address {
   timerNs: bigint | null;
   /** Only in a watch: this change has removed the entity. */
   ended: boolean;
-  /** Only in a watch, of an entity that has moved between shards: the higher epoch tells the later of two changes. */
+  /** Only in a watch, of an entity that has moved between shards: the change with the higher epoch is the later one. */
   epoch?: number;
 }
 
@@ -127,12 +181,16 @@ export interface Page<R = Fields> {
   next: string | null;
 }
 
-/** An index or a position has a meaning only in the cluster of `clusterId`. A restored or recovered cluster has another id. */
+/**
+ * An index or a position has a meaning only in the cluster of `clusterId`. A restored or recovered cluster has another
+ * id.
+ */
 export interface Result {
   reply: Buffer;
   index: bigint;
   clusterId: bigint;
 }
+
 export interface Applied extends Result {
   position: bigint;
 }
@@ -145,8 +203,10 @@ export interface Bookmark {
   text?: string;
 }
 
-/** `position` is that of the command that caused the event, and `number` counts the events of that command.
- * With the option `commands`, `data` is the command itself, and `command` the message `Command` of lockstep.proto. */
+/**
+ * `position` is that of the command that caused the event, and `number` counts the events of that command. With the
+ * option `commands`, `data` is the command itself, and `command` the message `Command` of lockstep.proto.
+ */
 export interface Event {
   name: Buffer;
   data: Buffer;
@@ -154,41 +214,61 @@ export interface Event {
   number: number;
   command?: Command;
 }
+
 export type Command = Record<'index' | 'term' | 'timeNs' | 'session' | 'seq', bigint> &
   Record<'kind' | 'effect' | 'code', number> & { reply: Buffer; replyLeftOut: boolean; client: string };
 
-/** Items for one `for await`, each once and in order, across all failures of nodes. The loop throws `Gap` rather than leave an
- * item out. It ends when the watch is closed, and leaving the loop closes the watch.
- * With shards, each shard's items are in order. After its entity has moved, a watch of one entity goes on with the present state. */
+/**
+ * Items for one `for await`, each once and in order, across all failures of nodes. The loop throws `Gap` rather than
+ * leave an item out. It ends when the watch is closed, and leaving the loop closes the watch. With shards, each shard's
+ * items are in order. After its entity has moved, a watch of one entity resumes with the current state.
+ */
 export interface Watch<T> extends AsyncIterable<T> {
   /** The place after the last item that was taken. */
   readonly bookmark: Bookmark;
   close(): void;
 }
 
-/** Does the jobs of a queue. It renews their leases, and goes on through changes of leader and outages. */
+/** Runs the jobs of a queue. It renews their leases, and survives leader changes and outages. */
 export class Worker<F = Fields> {
   constructor(client: Client, queue: string, handler: Handler<F>, options?: WorkerOptions);
-  /** Work until `stop()`. Throws what no retry can mend: `Denied`, `HandshakeFailed`, `Refused` for a wrong name of the queue, and `Invalid` if the client is closed. */
+
+  /**
+   * Work until `stop()`. Throws permanent errors: `Denied`, `HandshakeFailed`, `Refused` for a wrong name of the queue,
+   * and `Invalid` if the client is closed.
+   */
   run(): Promise<void>;
-  /** Take no more jobs, and let the handlers finish. After `graceMs` (25,000), abort their signals and give their jobs back. Resolves when `run()` has ended. */
+
+  /**
+   * Take no more jobs, and let the handlers finish. After `graceMs` (25,000), abort their signals and give their jobs
+   * back. Resolves when `run()` has ended.
+   */
   stop(graceMs?: number): Promise<void>;
 }
 
-/** Returns the message for the job's entity, bytes or a string for a managed machine, or nothing. After an exception or another result, the job is offered again later. */
+/**
+ * Returns the message for the job's entity, bytes or a string for a managed state machine, or nothing. After an
+ * exception or another result, the job is offered again later.
+ */
 export type Handler<F = Fields> = (job: Job<F>) => Answer | void | Promise<Answer | void>;
 export type Answer = [message: string, fields?: object] | Uint8Array | string;
 
-/** The address is that of the entity that has asked for the job. It is empty for a managed machine, whose job has only `data`. */
+/**
+ * The address is that of the entity that has asked for the job. It is empty for a managed state machine, whose job has
+ * only `data`.
+ */
 export interface Job<F = Fields> extends Address {
   data: Buffer;
-  /** The same in every attempt, which count from 1. A job can run twice, so give this id to other services as idempotency key. */
+  /** The same in every attempt. A job can run twice, so give this id to other services as idempotency key. */
   id: string;
+  /** Counts from 1. */
   attempt: number;
   message: string;
   fields: F;
-  /** Aborts when the lease is lost, so that another worker may have the job. An answer still counts if it is the first,
-   * but a handler that then returns nothing has given the job up. */
+  /**
+   * Aborts when the lease is lost, so that another worker may have the job. An answer still counts if it is the first,
+   * but a handler that then returns nothing has given the job up.
+   */
   signal: AbortSignal;
 }
 
@@ -201,22 +281,36 @@ export interface WorkerOptions {
   onError?: (error: Error) => void;
 }
 
-/** A machine in TypeScript, with the types of its source: `import type * as Rooms from './rooms.js'`, then `new Machine<typeof Rooms>(client)`.
- * `bigint`, `Date` and `Uint8Array` arrive as they were sent. Each method throws as the client's own does. */
+/**
+ * A TypeScript state machine, with the types of its source: `import type * as Rooms from './rooms.js'`, then `new
+ * Machine<typeof Rooms>(client)`. `bigint`, `Date` and `Uint8Array` arrive as they were sent. Each method throws as the
+ * client's own does.
+ */
 export class Machine<M> {
   constructor(client: Client);
+
   /** Apply a command, once. */
   command<N extends Names<M, 'command'>>(
     name: N,
     ...rest: Arguments<M[N], CommandOptions>
   ): Promise<TypeOf<M[N], 'result'>>;
+
+  /** Run a query. Nothing is written to the log. */
   query<N extends Names<M, 'query'>>(name: N, ...rest: Arguments<M[N], QueryOptions>): Promise<TypeOf<M[N], 'result'>>;
-  /** Follow the changes of a table, or with `id` those of one row. Resolves once no later change can be missed, so query the present rows afterwards. */
+
+  /**
+   * Follow the changes of a table, or with `id` those of one row. Resolves once no later change can be missed, so query
+   * the present rows afterwards.
+   */
   watch<N extends Names<M, 'table'>>(
     table: N,
     options?: WatchOptions & { id?: IdOf<TypeOf<M[N], 'row'>> },
   ): Promise<Watch<Change<TypeOf<M[N], 'row'>>>>;
-  /** A worker for the jobs of a queue. Call its `run()`. After an exception of the handler, the job is offered again later. */
+
+  /**
+   * A worker for the jobs of a queue. Call its `run()`. After an exception of the handler, the job is offered again
+   * later.
+   */
   worker<N extends Names<M, 'queue'>>(
     queue: N,
     handler: (
@@ -249,8 +343,11 @@ export type Arguments<Export, Options> =
     : [argument: TypeOf<Export, 'input'>, options?: Options];
 
 export class LockstepError extends Error {}
-/** The machine has refused. The codes 1 to 999 are a handler's own, and `Code` has the others. `reply` is the reason as bytes.
- * `issues`: what is wrong with the argument of a call through `Machine`. */
+
+/**
+ * The state machine has rejected the request. The codes 1 to 999 are a handler's own, and `Code` has the others.
+ * `reply` is the reason as bytes. `issues`: what is wrong with the argument of a call through `Machine`.
+ */
 export class Refused extends LockstepError {
   constructor(code: number, reply: Buffer);
   code: number;
@@ -258,29 +355,47 @@ export class Refused extends LockstepError {
   reply: Buffer;
   issues: Issue[] | undefined;
 }
-/** The command was surely not applied, or the query was not answered. */
+
+/** The command was certainly not applied, or the query was not answered. */
 export class NotApplied extends LockstepError {}
-/** No leader took the request in time. Try again later. */
+
+/** No leader accepted the request in time. Try again later. */
 export class Unavailable extends NotApplied {}
-/** A repetition would fail too: the request cannot be written, is too large or broke the machine, or the client is closed. */
+
+/**
+ * A retry would also fail: the request cannot be encoded, is too large or broke the state machine, or the client is
+ * closed.
+ */
 export class Invalid extends NotApplied {}
-/** The command breaks the machine, so no node applies it. Do not send it again. */
+
+/** The command breaks the state machine, so no node applies it. Do not send it again. */
 export class Skipped extends NotApplied {}
+
 /** The client's certificate lacks a permission. */
 export class Denied extends NotApplied {}
+
 /** No endpoint can be used, and TLS is a cause. */
 export class HandshakeFailed extends NotApplied {}
-/** The command may be applied, now or later; or it was applied, and its deferred reply has not come. Look at the state, or repeat the command if it had an idempotency key. */
+
+/**
+ * The command may be applied, now or later; or it was applied, and its deferred reply has not come. Look at the state,
+ * or repeat the command if it had an idempotency key.
+ */
 export class OutcomeUnknown extends LockstepError {}
+
 /** The command was applied once, but the cluster no longer keeps its reply. */
 export class ReplyGone extends LockstepError {}
-/** No node keeps a watch's next event. `oldest` is the oldest position that is kept; 0 after a restore, or for another shard. */
+
+/**
+ * No node keeps a watch's next event. `oldest` is the oldest position that is kept; 0 after a restore, or for another
+ * shard.
+ */
 export class Gap extends LockstepError {
   constructor(oldest: bigint, why?: string);
   oldest: bigint;
 }
 
-/** The codes with which the entities machine refuses. docs/builtin-commands.md has their causes. */
+/** The rejection codes of the entity runtime. docs/builtin-commands.md has their causes. */
 export const Code: Readonly<{
   NO_RULE: 1000;
   MALFORMED: 1001;

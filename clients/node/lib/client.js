@@ -1,36 +1,52 @@
 // SPDX-License-Identifier: Apache-2.0
-// The client: the calls for entities, and commands, queries and events of any machine. api.d.ts has the contracts.
+// The client's methods: they check arguments, build requests and convert responses. api.d.ts has the contracts.
 'use strict';
 
 const { randomUUID } = require('node:crypto');
 const { Cluster, ELSEWHERE } = require('./cluster');
 const { Code, Invalid, Refused } = require('./errors');
+const pb = require('./pb');
 const { Session } = require('./session');
 const { Watch } = require('./watch');
-const { Message, encode, parse, record } = require('./wire');
+const { parse, record } = require('./wire');
 
 /** @import * as api from './api' */
+/** @import { Request } from './cluster' */
+/** @import { ItemsOf, RequestOf } from './watch' */
 
 const LOCAL = '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403'; // the nodes of `lockstep local`
-const CONSISTENCIES = ['linearizable', 'local', 'follower', 'bounded-stale']; // in the order of lockstep.proto
-const KINDS = { 'Entities/Read': 18, 'Entities/Show': 19 };
+const CONSISTENCIES = new Map([
+  ['linearizable', pb.Consistency.LINEARIZABLE],
+  ['local', pb.Consistency.LOCAL],
+  ['follower', pb.Consistency.FOLLOWER],
+  ['bounded-stale', pb.Consistency.BOUNDED_STALE],
+]);
+const QUERY_KINDS = { 'Entities/Read': pb.Kind.READ, 'Entities/Show': pb.Kind.SHOW };
+const NO_METHOD_PREFIX = pb.encode('Error', { code: Code.NO_METHOD });
 
-/** The cluster of each client, for its workers. @type {WeakMap<api.Client, Cluster>} */
+/**
+ * The cluster of each client, for its workers.
+ * @type {WeakMap<api.Client, Cluster>}
+ */
 const clusters = new WeakMap();
 
-/** The reply of Propose or Query. A machine of entities refuses with an Error, also if the request was plain. @param {Message} response */
+/**
+ * Return the reply in a ProposeResponse or a QueryResponse, or throw Refused.
+ * @param {pb.Message} response
+ */
 function accepted(response, isTyped = false) {
-  const reply = response.data(1),
-    code = response.number(2);
-  if (code !== 0)
-    throw new Refused(
-      code,
-      isTyped || reply.indexOf(encode(Code.NO_METHOD)) === 0 ? new Message(reply).data(2) : reply,
-    );
-  return reply;
+  const reply = pb.bufferOf(response.reply);
+  if (response.code === 0) return reply;
+
+  // The reason for rejecting a plain request is the reply itself, but the entity runtime always sends an Error message.
+  const hasError = isTyped || reply.indexOf(NO_METHOD_PREFIX) === 0;
+  throw new Refused(response.code, hasError ? Buffer.from(pb.decode('Error', reply).message) : reply);
 }
 
-/** @template {string | Uint8Array} T @param {T} value */
+/**
+ * @template {string | Uint8Array} T
+ * @param {T} value
+ */
 function checked(value, form = /(?:)/, rule = 'a command or a query is a string or a Uint8Array') {
   if (typeof value === 'string' ? form.test(value) : value instanceof Uint8Array) return value;
   throw new Invalid(`${JSON.stringify(value)}: ${rule}`);
@@ -39,6 +55,7 @@ function checked(value, form = /(?:)/, rule = 'a command or a query is a string 
 /** An operator's message, such as .resume, begins with a dot. */
 const name = (/** @type {string} */ text) =>
   checked(text, /^\.?\w+$/, 'the name of a type, a message or a queue has only a-z A-Z 0-9 _');
+
 const keyed = (/** @type {string} */ key) => ({
   'idempotency-key': checked(
     key,
@@ -46,44 +63,50 @@ const keyed = (/** @type {string} */ key) => ({
     'an idempotency key has 1 to 128 printable ASCII characters, and no space at either end',
   ),
 });
-const split = (/** @type {string} */ address) => ({
-  address,
-  type: address.split('/')[0],
-  key: address.split('/').slice(1).join('/'),
-});
-const replyOf = (/** @type {Message} */ response) => ({ phase: response.text(1), answer: parse(response.text(2)) });
-/** @type {(entity: Message) => api.Entity<any>} */
-const entityOf = (entity) => ({
-  ...split(entity.text(1)),
-  phase: entity.text(2),
-  stopped: entity.number(3) !== 0,
-  ended: entity.number(4) !== 0,
-  timerNs: entity.big(5) || null,
-  record: parse(entity.text(6)),
-  ...(entity.number(7) && { epoch: entity.number(7) }),
-});
-/** @type {(event: Message) => api.Event} */
-const eventOf = (event) => ({
-  position: event.big(1),
-  number: event.number(2),
-  name: event.data(3),
-  data: event.data(4),
-  command: event
-    .messages(5)
-    .map((command) => ({
-      index: command.big(1),
-      term: command.big(2),
-      timeNs: command.big(3),
-      session: command.big(4),
-      seq: command.big(5),
-      kind: command.number(7),
-      effect: command.number(8),
-      code: command.number(9),
-      reply: command.data(10),
-      replyLeftOut: command.number(11) !== 0,
-      client: command.text(12),
-    }))[0],
-});
+
+/** Limits may be fractions or Infinity, which protobuf would reject. */
+const toUint32 = (value = 0) => Math.min(value, 2 ** 32 - 1) >>> 0;
+
+/** Split TYPE/KEY. The key may contain further slashes. */
+function split(/** @type {string} */ address) {
+  const [type, ...keyParts] = address.split('/');
+  return { address, type, key: keyParts.join('/') };
+}
+
+function replyOf(/** @type {pb.Message} */ response) {
+  return { phase: response.phase, answer: parse(response.answer) };
+}
+
+/**
+ * @param {pb.Message} entity
+ * @returns {api.Entity<any>}
+ */
+function entityOf({ address, phase, stopped, ended, timerNs, record: json, epoch }) {
+  const entity = { ...split(address), phase, stopped, ended, timerNs: timerNs || null, record: parse(json) };
+  return epoch ? { ...entity, epoch: Number(epoch) } : entity;
+}
+
+/**
+ * @param {pb.Message} command
+ * @returns {api.Command}
+ */
+function commandOf({ index, term, timeNs, session, seq, kind, effect, code, reply, replyLeftOut, client }) {
+  return { index, term, timeNs, session, seq, kind, effect, code, reply: pb.bufferOf(reply), replyLeftOut, client };
+}
+
+/**
+ * @param {pb.Message} event
+ * @returns {api.Event}
+ */
+function eventOf(event) {
+  return {
+    position: event.position,
+    number: event.number,
+    name: pb.bufferOf(event.name),
+    data: pb.bufferOf(event.data),
+    command: event.command && commandOf(event.command),
+  };
+}
 
 /** @implements {api.Client} */
 class Client {
@@ -91,13 +114,18 @@ class Client {
   #opening = /** @type {Promise<unknown> | undefined} */ (undefined);
   #cluster;
 
-  /** @param {string | string[]} endpoints @param {api.ClientOptions} options */
+  /**
+   * @param {string | string[]} endpoints
+   * @param {api.ClientOptions} options
+   */
   constructor(endpoints = process.env.LOCKSTEP_ENDPOINTS || LOCAL, options = {}) {
     const list = typeof endpoints === 'string' ? endpoints.split(',').map((endpoint) => endpoint.trim()) : endpoints;
     if (!Array.isArray(list) || list.length === 0 || !list.every((endpoint) => /^[^\s/]+:\d+$/.test(endpoint))) {
       throw new TypeError(`the endpoints must be a list of HOST:PORT, and not ${JSON.stringify(endpoints)}`);
     }
-    clusters.set(this, (this.#cluster = new Cluster([...new Set(list)], options)));
+
+    this.#cluster = new Cluster([...new Set(list)], options);
+    clusters.set(this, this.#cluster);
   }
 
   async close() {
@@ -106,163 +134,239 @@ class Client {
     this.#cluster.retireAll();
   }
 
-  /** One request opens the session, and the others wait for it. If that request gives up, the next one tries. @param {import('./cluster').Request} request */
+  /** @param {Request} request */
   #openSession(request) {
-    const opened = this.#cluster.send('Lockstep/OpenSession', encode(), request).then((answer) => {
-      this.#session = new Session(this.#cluster, answer);
-    });
-    this.#opening = opened
-      .catch(() => {})
-      .then(() => {
-        this.#opening = undefined;
+    const opened = this.#cluster
+      .send('Lockstep/OpenSession', pb.encode('OpenSessionRequest'), request)
+      .then((response) => {
+        this.#session = new Session(this.#cluster, response);
       });
+
+    // Other requests wait for #opening, but do not share its failure: if this request gives up, the next one tries.
+    const done = () => {
+      this.#opening = undefined;
+    };
+    this.#opening = opened.then(done, done);
     return opened;
+  }
+
+  /**
+   * @param {Uint8Array} command
+   * @param {Request} request
+   */
+  async #proposeInSession(command, request) {
+    for (;;) {
+      if (this.#session && !this.#session.hasEnded) {
+        const response = await this.#session.propose(command, request);
+        if (response) return response;
+      } else if (this.#opening) {
+        await request.wait(this.#opening);
+      } else {
+        await this.#openSession(request);
+      }
+    }
   }
 
   /** @type {api.Client['propose']} */
   async propose(command, options = {}) {
-    const cluster = this.#cluster,
-      { idempotencyKey: key } = options;
-    const response = await cluster.within(options, async (request) => {
-      if (key !== undefined) return cluster.send('Lockstep/Propose', encode(checked(command)), request, keyed(key));
-      for (;;) {
-        const answer = this.#session?.hasEnded === false && (await this.#session.propose(checked(command), request));
-        if (answer) return answer;
-        if (this.#opening) await request.wait(this.#opening);
-        else if (this.#session?.hasEnded !== false) await this.#openSession(request);
-      }
+    const bytes = pb.bytesOf(checked(command));
+    const key = options.idempotencyKey;
+
+    const response = await this.#cluster.within(options, async (request) => {
+      if (key === undefined) return this.#proposeInSession(bytes, request);
+      return this.#cluster.send(
+        'Lockstep/Propose',
+        pb.encode('ProposeRequest', { command: bytes }),
+        request,
+        keyed(key),
+      );
     });
-    return { reply: accepted(response), index: response.big(3), position: response.big(4), clusterId: response.big(6) };
+
+    const { index, position, clusterId } = response;
+    return { reply: accepted(response), index, position, clusterId };
   }
 
-  /** @param {string | Uint8Array} query @param {number} kind @param {api.QueryOptions} options @param {import('./cluster').Request} request */
+  /**
+   * @param {string | Uint8Array} query
+   * @param {number} kind
+   * @param {api.QueryOptions} options
+   * @param {Request} request
+   */
   async #query(query, kind, { consistency = 'linearizable', after, maxStalenessMs }, request) {
-    if (!CONSISTENCIES.includes(consistency))
-      throw new Invalid(`the consistency must be one of ${CONSISTENCIES.join(', ')}`);
-    return this.#cluster.send(
-      'Lockstep/Query',
-      encode(query, kind, CONSISTENCIES.indexOf(consistency), after?.index, maxStalenessMs, after?.clusterId),
-      request,
-    );
+    if (!CONSISTENCIES.has(consistency)) {
+      throw new Invalid(`the consistency must be one of ${[...CONSISTENCIES.keys()].join(', ')}`);
+    }
+
+    // An index is valid in one cluster only, so the cluster id accompanies it (C6).
+    const bytes = pb.encode('QueryRequest', {
+      query: pb.bytesOf(checked(query)),
+      kind,
+      consistency: CONSISTENCIES.get(consistency),
+      maxStalenessMs: toUint32(maxStalenessMs),
+      minIndex: after?.index,
+      clusterId: after?.clusterId,
+    });
+    return this.#cluster.send('Lockstep/Query', bytes, request);
   }
 
   /** @type {api.Client['query']} */
   async query(query, options = {}) {
-    const response = await this.#cluster.within(options, (request) => this.#query(checked(query), 0, options, request));
-    return { reply: accepted(response), index: response.big(3), clusterId: response.big(4) };
+    const response = await this.#cluster.within(options, (request) =>
+      this.#query(query, pb.Kind.PLAIN, options, request),
+    );
+    return { reply: accepted(response), index: response.index, clusterId: response.clusterId };
   }
 
   /** @type {api.Client['watchEvents']} */
   async watchEvents(prefix = '', options = {}) {
-    if (options.start?.text) throw new Invalid('the bookmark is one of watch()');
-    const requestOf = (/** @type {api.Bookmark} */ at) =>
-      encode(checked(prefix), encode(at.clusterId, at.position, at.number), options.commands, options.exact);
-    return new Watch(this.#cluster, 'Lockstep/Watch', options, requestOf, (response) => {
-      if (response.number(3) && !options.commands)
+    if (options.start?.text) throw new Invalid('the bookmark belongs to watch()');
+    const selection = {
+      prefix: pb.bytesOf(checked(prefix)),
+      commands: Boolean(options.commands),
+      exact: Boolean(options.exact),
+    };
+
+    /** @type {RequestOf} */
+    const requestOf = (start) => pb.encode('WatchRequest', { ...selection, start });
+
+    /** @type {ItemsOf<api.Event>} */
+    const itemsOf = (response) => {
+      if (response.shards && !options.commands) {
         throw new Invalid(
           'the application has shards, and watchEvents() would miss the events of all but one; use watch()',
         );
-      const after = new Message(response.data(2)),
-        clusterId = after.big(1);
-      return [
-        response
-          .messages(1)
-          .map(eventOf)
-          .map((event) => [{ clusterId, position: event.position, number: event.number }, event]),
-        { clusterId, position: after.big(2), number: after.number(3) },
-      ];
-    }).opened;
-  }
+      }
 
-  /** The wait for a deferred reply is a call of its own, which may outlast the key. @type {api.Client['ask']} */
-  async ask(address, message, fields = {}, options = {}) {
-    const { idempotencyKey: key, operator } = options,
-      bytes = encode(checked(address), name(message), record(fields));
-    const metadata = {
-      ...keyed(key ?? randomUUID()),
-      'lockstep-wait': 'no',
-      ...(key === undefined && { 'lockstep-key-minutes': '1' }),
+      const { clusterId = 0n, position = 0n, number = 0 } = response.next ?? {};
+      const items = response.events.map((/** @type {pb.Message} */ event) => ({
+        before: { clusterId, position: event.position, number: event.number },
+        value: eventOf(event),
+      }));
+      return { items, after: { clusterId, position, number } };
     };
-    return replyOf(
-      await this.#cluster.call(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, options, metadata),
-    );
+
+    return new Watch(this.#cluster, 'Lockstep/Watch', options, requestOf, itemsOf).opened;
   }
 
-  /** Only Query has the weaker levels of consistency. It does not leave its shard, and a linearizable read satisfies every level.
-   * @param {keyof KINDS} method @param {Buffer} bytes @param {api.QueryOptions} options */
+  /** @type {api.Client['ask']} */
+  async ask(address, message, fields = {}, options = {}) {
+    const { idempotencyKey: key, operator } = options;
+    const bytes = pb.encode('AskRequest', {
+      address: checked(address),
+      message: name(message),
+      fields: record(fields),
+    });
+
+    // A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
+    /** @type {Record<string, string>} */
+    const metadata = { ...keyed(key ?? randomUUID()), 'lockstep-wait': 'no' };
+
+    // A generated key only has to cover this call's retries, so the cluster may forget it early.
+    if (key === undefined) metadata['lockstep-key-minutes'] = '1';
+
+    const method = operator ? 'State/AskAsOperator' : 'Entities/Ask';
+    return replyOf(await this.#cluster.call(method, bytes, options, metadata));
+  }
+
+  /**
+   * Call Read or Show at the requested consistency level.
+   * @param {keyof QUERY_KINDS} method
+   * @param {Uint8Array} bytes
+   * @param {api.QueryOptions} options
+   */
   #read(method, bytes, options = {}) {
     return this.#cluster.within(options, async (request) => {
-      const response =
-        !['linearizable', 'follower', undefined].includes(options.consistency) &&
-        (await this.#query(bytes, KINDS[method], options, request));
-      return response && !ELSEWHERE.includes(response.number(2))
-        ? new Message(accepted(response, true))
-        : this.#cluster.send(method, bytes, request);
+      // Only the Query RPC offers the weaker levels, but it is not forwarded to other shards. If the entity is
+      // elsewhere, fall back to a linearizable read, which satisfies every level.
+      if (!['linearizable', 'follower', undefined].includes(options.consistency)) {
+        const response = await this.#query(bytes, QUERY_KINDS[method], options, request);
+        if (!ELSEWHERE.includes(response.code)) return pb.decodeResponse(method, accepted(response, true));
+      }
+
+      return this.#cluster.send(method, bytes, request);
     });
   }
 
   /** @type {api.Client['read']} */
   async read(address, query, fields = {}, options = {}) {
-    return replyOf(await this.#read('Entities/Read', encode(checked(address), name(query), record(fields)), options));
+    const bytes = pb.encode('AskRequest', { address: checked(address), message: name(query), fields: record(fields) });
+    return replyOf(await this.#read('Entities/Read', bytes, options));
   }
 
   /** @type {api.Client['show']} */
   async show(address, options) {
-    return (
-      (await this.#read('Entities/Show', encode(checked(address), true), options)).messages(1).map(entityOf)[0] ?? null
-    );
+    const bytes = pb.encode('ShowRequest', { address: checked(address), allowAbsent: true });
+    const { entity } = await this.#read('Entities/Show', bytes, options);
+    return entity ? entityOf(entity) : null;
   }
 
   /** @type {api.Client['page']} */
   async page(prefix, options = {}) {
-    const { by, equal, from, to, reverse, phase, stopped, pageSize, cursor } = options,
-      { type, key } = split(checked(prefix));
-    const bytes = encode(
-      name(type),
-      key,
-      phase,
-      stopped,
-      by,
-      ...[equal, from, to].map((value) => value?.toString()),
-      reverse,
-      pageSize,
-      cursor,
-    );
+    const { type, key } = split(checked(prefix));
+    const equal = options.equal?.toString();
+    pb.checkUnicode(equal); // encode() does not look inside a oneof
+
+    const bytes = pb.encode('ListRequest', {
+      type: name(type),
+      prefix: key,
+      phase: options.phase,
+      stopped: Boolean(options.stopped),
+      by: options.by,
+      match: equal === undefined ? undefined : { case: 'equal', value: equal },
+      from: options.from?.toString(),
+      to: options.to?.toString(),
+      reverse: Boolean(options.reverse),
+      count: BigInt(toUint32(options.pageSize)),
+      page: options.cursor,
+    });
     const response = await this.#cluster.call('Entities/List', bytes, options);
-    return { entities: response.messages(1).map(entityOf), next: response.text(2) || null };
+    return { entities: response.entities.map(entityOf), next: response.next || null };
   }
 
-  /** @template R @param {string} type @param {api.ListOptions} options @returns {AsyncGenerator<api.Entity<R>, void>} */
+  /**
+   * @template R
+   * @param {string} type
+   * @param {api.ListOptions} options
+   * @returns {AsyncGenerator<api.Entity<R>, void>}
+   */
   async *list(type, options = {}) {
-    for (
-      let page = /** @type {api.Page<R>} */ (await this.page(type, options));
-      ;
-      page = await this.page(type, { ...options, cursor: page.next })
-    ) {
+    let { cursor } = options;
+    do {
+      const page = /** @type {api.Page<R>} */ (await this.page(type, { ...options, cursor }));
       yield* page.entities;
-      if (!page.next) return;
-    }
+      cursor = page.next;
+    } while (cursor);
   }
 
   /** @type {api.Client['watch']} */
   async watch(target, options = {}) {
-    if (options.start?.position) throw new Invalid('the bookmark is one of watchEvents()');
-    let last = options.start?.text ? entityOf(new Message(encode(target))) : undefined;
-    return new Watch(
-      this.#cluster,
-      'Entities/Watch',
-      options,
-      ({ text }) => encode(checked(target), text),
-      (response, before) => {
-        const hasEnded = response.number(2) && last?.ended === false; // at the shard to which the entity has moved
-        const entities = hasEnded && last ? [{ ...last, ended: true }] : response.messages(1).map(entityOf);
-        last = entities[0] ?? last;
-        return [
-          entities.map((entity) => [before, entity]),
-          { clusterId: 0n, position: 0n, number: 0, text: response.text(3) },
-        ];
-      },
-    ).opened;
+    if (options.start?.position) throw new Invalid('the bookmark belongs to watchEvents()');
+    const address = checked(target);
+
+    // A resumed watch must assume that its reader has seen the entity.
+    /** @type {api.Entity<any> | undefined} */
+    let last;
+    if (options.start?.text) last = entityOf({ address, phase: '', stopped: false, ended: false, record: '' });
+
+    /** @type {RequestOf} */
+    const requestOf = ({ text }) => pb.encode('WatchEntitiesRequest', { address, bookmark: text });
+
+    /** @type {ItemsOf<api.Entity<any>>} */
+    const itemsOf = (response, before) => {
+      const after = { clusterId: 0n, position: 0n, number: 0, text: response.bookmark };
+
+      if (response.absent && last && !last.ended) {
+        // The entity has moved, and ended at its new shard before the watch arrived there.
+        last = { ...last, ended: true };
+      } else if (response.entity) {
+        last = entityOf(response.entity);
+      } else {
+        return { items: [], after };
+      }
+      return { items: [{ before, value: last }], after };
+    };
+
+    return new Watch(this.#cluster, 'Entities/Watch', options, requestOf, itemsOf).opened;
   }
 }
 

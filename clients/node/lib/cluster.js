@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Sends requests. Any node takes any request, so the client stays at one endpoint, and goes to the next after a failure. Every request
-// here is safe to repeat: a command has a session and a number, or an idempotency key, or is about a job. An attempt was surely not
-// applied only if the node says so.
+// Endpoints and retries. Any node accepts any request, so the client stays with one endpoint, and moves to the next
+// after a failure. Every request is safe to retry: a command has a session and a sequence number, or an idempotency
+// key, or concerns a job. An attempt counts as not applied only if the node says so.
 'use strict';
 
 const { Connection, Status } = require('./connection');
@@ -16,51 +16,72 @@ const {
   Unavailable,
 } = require('./errors');
 const { Identity } = require('./identity');
-const { Message } = require('./wire');
+const pb = require('./pb');
 
-const REQUEST_BYTES_MAX = 4 << 20,
-  PAUSE_MS_MAX = 160;
-const ATTEMPT_MS = 2000,
-  ATTEMPT_MS_MAX = 16000; // a silent node may hang; each further attempt may take twice as long
-// C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities.
-// A second copy of them runs no handler twice, but the jobs of an abandoned Take return only when their leases end.
+const REQUEST_BYTES_MAX = 4 << 20;
+const PAUSE_MS = 5; // between attempts; doubles
+const PAUSE_MS_MAX = 160;
+const ATTEMPT_MS = 2000; // after this much silence the node may be hung; doubles with each attempt that times out
+const ATTEMPT_MS_MAX = 16000;
+const ANSWER_MS = 500; // extra time after an attempt's deadline, in which the node can report the outcome
+const DIAL_WAIT_MS = 1000; // then the caller tries another node, while the dial continues
+const TIMER_MS_MAX = 2 ** 31 - 1; // with a longer delay, setTimeout() fires immediately
+const KEY_MS = 30000; // half of the minimum time for which a cluster keeps an idempotency key
+const QUERY_LOSSES_MAX = 2;
+
+// An attempt at these methods lasts as long as the node answers pings (C11). The other methods wait by design, for
+// jobs, replies or moving entities. Retrying those runs no handler twice, but the jobs of an abandoned Take return only
+// when their leases expire.
 const PINGED = /^(Lockstep\/|Entities\/(Read|Show|List))/;
 const PINGED_MS_MAX = 600000; // the longest deadline that a node grants
-const ANSWER_MS = 500; // after an attempt's deadline, for the node to say what has become of the request
-const DIAL_WAIT_MS = 1000; // then the caller tries another node, while the dial goes on
-const NO_REPLY = 1010,
-  ELSEWHERE = [1015, 1016]; // LOCKSTEP_MOVED and LOCKSTEP_FENCED
-const COMMANDS = ['Lockstep/Propose', 'Entities/Ask', 'State/AskAsOperator'];
-const TIMER_MS_MAX = 2 ** 31 - 1; // setTimeout() fires at once for a longer time
-const KEY_MS = 30000; // half of the minute for which an idempotency key is kept at least
 
-/** One call of the application, across all its attempts. A request ends at its deadline, when its signal aborts, or when the client closes.
- * All waiting goes through wait(), so each of these takes effect at once. */
+const NO_REPLY = 1010; // LOCKSTEP_NO_REPLY
+const ELSEWHERE = [1015, 1016]; // LOCKSTEP_MOVED and LOCKSTEP_FENCED
+const COMMANDS = ['Lockstep/Propose', 'Entities/Ask', 'State/AskAsOperator'];
+
+/**
+ * One call of the application, across all its attempts. A request ends at its deadline, when its signal aborts, or when
+ * the client closes. All waiting goes through wait(), so each of these takes effect immediately.
+ */
 class Request {
   mayBeApplied = false; // an attempt of a command may be in a log
   isPending = false; // the command was applied, and its reply is deferred
   isOver = false;
   why = 'no endpoint has answered';
-  tlsCauses = /** @type {Map<string, string | undefined>} */ (new Map()); // of the endpoints that have failed since the last connection
+  // By endpoint, for the failed dials since the last connection.
+  tlsCauses = /** @type {Map<string, string | undefined>} */ (new Map());
   #interrupt = () => {};
   #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
-  #pauseMs = 2.5;
+  #pauseMs = PAUSE_MS;
   #abort = () => this.end('the call was aborted');
 
-  /** @param {number} timeoutMs @param {AbortSignal} [signal] @param {Set<Request>} [running]  has this request until it ends */
+  /**
+   * @param {number} timeoutMs
+   * @param {AbortSignal} [signal]
+   * @param {Set<Request>} [running]  has this request until it ends
+   */
   constructor(timeoutMs, signal, running) {
     if (!(timeoutMs > 0)) throw new RangeError(`timeoutMs must be above 0, and not ${timeoutMs}`);
+
     this.endsAt = performance.now() + timeoutMs;
     this.running = running?.add(this);
     this.signal = signal;
+
     signal?.addEventListener('abort', this.#abort);
     if (timeoutMs <= TIMER_MS_MAX) this.timer = setTimeout(() => this.end(), timeoutMs);
     if (signal?.aborted) this.#abort();
   }
 
-  /** C2: throws OutcomeUnknown if this attempt could apply the command a second time. @param {boolean} hasKey */
+  /**
+   * Call before sending a command. Throws OutcomeUnknown if that could apply the command twice (C2).
+   * @param {boolean} hasKey
+   */
   noteCommand(hasKey) {
-    if (!this.mayBeApplied) [this.mayBeApplied, this.#sentAt] = [true, performance.now()];
+    if (!this.mayBeApplied) {
+      this.mayBeApplied = true;
+      this.#sentAt = performance.now();
+    }
+
     if (hasKey && performance.now() >= this.#sentAt + KEY_MS)
       throw new OutcomeUnknown(
         'no answer within 30 s; the command is not sent again, because the cluster may forget its key',
@@ -69,28 +90,34 @@ class Request {
 
   end(why = this.why) {
     if (this.isOver) return;
-    [this.isOver, this.why] = [true, why];
+    this.isOver = true;
+    this.why = why;
+
     clearTimeout(this.timer);
     this.signal?.removeEventListener('abort', this.#abort);
     this.running?.delete(this);
     this.#interrupt();
   }
 
-  /** The error for a request that gives up. `Kind` applies only if no attempt can have taken effect.
-   * @param {new (message: string, options?: ErrorOptions) => Error} Kind */
+  /**
+   * The error for a request that gives up. `Kind` applies only if no attempt can have taken effect.
+   * @param {new (message: string, options?: ErrorOptions) => Error} Kind
+   */
   failure(Kind = Unavailable) {
     const why = this.isPending ? `the command was applied, but its reply has not come: ${this.why}` : this.why;
-    return new (this.mayBeApplied ? OutcomeUnknown : Kind)(
-      why,
-      this.signal?.aborted ? { cause: this.signal.reason } : {},
-    );
+    const options = this.signal?.aborted ? { cause: this.signal.reason } : {};
+    return this.mayBeApplied ? new OutcomeUnknown(why, options) : new Kind(why, options);
   }
 
-  /** Like the promise, but throws failure() as soon as the request is over. @type {<T>(promise: Promise<T>) => Promise<T>} */
+  /**
+   * Like the promise, but throws failure() as soon as the request is over.
+   * @type {<T>(promise: Promise<T>) => Promise<T>}
+   */
   wait(promise) {
     return new Promise((resolve, reject) => {
       this.#interrupt = () => reject(this.failure());
       if (this.isOver) this.#interrupt();
+
       promise
         .finally(() => {
           this.#interrupt = () => {};
@@ -99,20 +126,30 @@ class Request {
     });
   }
 
-  /** @param {number} ms @param {Promise<void>} [early]  ends the sleep, too */
+  /**
+   * @param {number} ms
+   * @param {Promise<void>} [early]  ends the sleep, too
+   */
   async sleep(ms, early) {
     let timer = /** @type {NodeJS.Timeout | undefined} */ (undefined);
-    await this.wait(
-      new Promise((resolve) => {
-        ((timer = setTimeout(resolve, ms)), early?.then(resolve));
-      }),
-    ).finally(() => clearTimeout(timer));
+    const elapsed = new Promise((resolve) => {
+      timer = setTimeout(resolve, ms);
+      early?.then(resolve);
+    });
+    await this.wait(elapsed).finally(() => clearTimeout(timer));
   }
 
-  /** Between attempts. A command is not sent just before the end, because that could only make its outcome unknown. @param {number} extraMs */
+  /**
+   * Back off before the next attempt.
+   * @param {number} extraMs
+   */
   pause(extraMs) {
-    const ms = extraMs + (this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MS_MAX));
-    return this.sleep(this.#sentAt && performance.now() + ms + PAUSE_MS_MAX > this.endsAt ? TIMER_MS_MAX : ms);
+    const ms = extraMs + this.#pauseMs;
+    this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MS_MAX);
+
+    // A command sent just before the deadline could only make its outcome unknown. Wait for the deadline instead.
+    const isTooLate = performance.now() + ms + PAUSE_MS_MAX > this.endsAt;
+    return this.sleep(this.#sentAt && isTooLate ? TIMER_MS_MAX : ms);
   }
 }
 
@@ -121,6 +158,7 @@ class Stale extends Invalid {
   name = 'Invalid';
 }
 
+// Statuses that a retry cannot change.
 const FINAL = {
   [Status.INVALID_ARGUMENT]: Invalid,
   [Status.OUT_OF_RANGE]: Invalid,
@@ -128,22 +166,65 @@ const FINAL = {
   [Status.NOT_FOUND]: Stale,
   [Status.RESOURCE_EXHAUSTED]: Invalid,
   [Status.PERMISSION_DENIED]: Denied,
-  [Status.UNAUTHENTICATED]: HandshakeFailed,
-}; // the last: we have sent plain text
+  [Status.UNAUTHENTICATED]: HandshakeFailed, // the node requires TLS
+};
 
-/** Throws the error that every further attempt would get. Returns the milliseconds before an attempt at the same node; 0 = ask another node.
- * @param {import('./connection').Failure} failure @param {Request} request */
+/**
+ * Throw the error if the failure is permanent. Otherwise return the milliseconds to wait before a retry at the same
+ * node, or 0 to try another node.
+ * @param {import('./connection').Failure} failure
+ * @param {Request} request
+ */
 function judge({ status, why, trailers }, request) {
-  const code = Number(trailers['lockstep-code'] ?? 0),
-    outcome = trailers['lockstep-outcome'];
-  if (outcome === 'pending' || ELSEWHERE.includes(code))
-    return outcome === 'pending' && status === Status.DEADLINE_EXCEEDED ? 1 : 0;
-  if (code) throw code === NO_REPLY ? new OutcomeUnknown(why) : new Refused(code, Buffer.from(why));
+  const code = Number(trailers['lockstep-code'] ?? 0);
+  const outcome = trailers['lockstep-outcome'];
+
+  // A long poll that has expired is simply repeated.
+  if (outcome === 'pending') return status === Status.DEADLINE_EXCEEDED ? 1 : 0;
+  if (ELSEWHERE.includes(code)) return 0;
+
+  if (code === NO_REPLY) throw new OutcomeUnknown(why);
+  if (code) throw new Refused(code, Buffer.from(why));
   if (outcome === 'skipped') throw new Skipped(request.why);
   if (status === Status.ALREADY_EXISTS) throw new ReplyGone(request.why);
+
+  // Back-pressure also uses RESOURCE_EXHAUSTED, so check for it before the final statuses.
   if (trailers['lockstep-retry-after-ms']) return Number(trailers['lockstep-retry-after-ms']);
   if (FINAL[status] || trailers['lockstep-cause'] === 'machine') throw request.failure(FINAL[status] ?? Invalid);
   return 0;
+}
+
+/**
+ * Send a request once. Resolves to the encoded response, or to a Failure.
+ * @param {Connection} connection
+ * @param {string} method
+ * @param {Uint8Array} bytes
+ * @param {Request} request
+ * @param {Record<string, string>} metadata
+ * @param {number} attemptMs
+ */
+async function attempt(connection, method, bytes, request, metadata, attemptMs) {
+  if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
+
+  const pings = PINGED.test(method);
+  const limitMs = pings ? PINGED_MS_MAX : attemptMs;
+  const leftMs = request.endsAt - performance.now();
+  const timeoutMs = Math.max(1, Math.ceil(Math.min(limitMs, leftMs)));
+
+  /** @type {Record<string, string>} */
+  const headers = { 'grpc-timeout': `${timeoutMs}m`, ...metadata };
+  // The node should not wait for a leader, because another node may already have one.
+  if (pings) headers['lockstep-retry'] = 'no';
+
+  const silenceMs = pings ? attemptMs : timeoutMs + ANSWER_MS;
+  const call = connection.begin(method, bytes, headers);
+  let result;
+  try {
+    result = await request.wait(call.read(silenceMs, pings));
+    return result;
+  } finally {
+    call.end(Buffer.isBuffer(result));
+  }
 }
 
 class Cluster {
@@ -152,7 +233,10 @@ class Cluster {
   #nodes;
   #identity;
 
-  /** @param {string[]} endpoints @param {import('./api').ClientOptions} options */
+  /**
+   * @param {string[]} endpoints
+   * @param {import('./api').ClientOptions} options
+   */
   constructor(endpoints, options) {
     this.#identity = new Identity(options);
     this.#nodes = Object.fromEntries(
@@ -174,12 +258,17 @@ class Cluster {
     return action(request).finally(() => request.end());
   }
 
-  /** A request with one message. @param {string} method @param {Buffer} bytes @param {import('./api').CallOptions} options */
+  /**
+   * A request with one message.
+   * @param {string} method
+   * @param {Uint8Array} bytes
+   * @param {import('./api').CallOptions} options
+   */
   call(method, bytes, options = {}, metadata = {}, attemptMs = ATTEMPT_MS) {
     return this.within(options, (request) => this.send(method, bytes, request, metadata, attemptMs));
   }
 
-  /** End all requests, and refuse new requests. */
+  /** End all requests, and reject new ones. */
   interrupt() {
     this.isClosed = true;
     for (const request of this.#requests) request.end('the client is closed');
@@ -189,24 +278,43 @@ class Cluster {
     for (const { connections } of Object.values(this.#nodes)) for (const connection of connections) connection.retire();
   }
 
-  /** Resolves to what use() makes of a connection that takes a call now; to nothing if there is none.
-   * K1: throws HandshakeFailed once all endpoints have failed, if TLS is a cause. K3: new calls use the present certificate files.
-   * @type {<T>(endpoint: string, request: Request, use: (connection: Connection) => Promise<T>) => Promise<T | undefined>} */
+  /**
+   * Call use() with a connection that has capacity, and resolve to its result, or to undefined if there is no such
+   * connection. use() runs synchronously with the check, so no other request can take the capacity. Throws
+   * HandshakeFailed once all endpoints have failed, if TLS is one of the causes (K1).
+   * @type {<T>(endpoint: string, request: Request, use: (connection: Connection) => Promise<T>) => Promise<T |
+   * undefined>}
+   */
   async connect(endpoint, request, use) {
     const node = this.#nodes[endpoint];
     let connection;
+
+    // New calls use renewed certificates (K3).
     if (this.#identity.renew(1000)) this.retireAll();
+
+    // Choose again after a successful dial, because other requests may have filled the new connection.
     do {
       if (request.isOver) throw request.failure();
+
       node.connections = node.connections.filter(({ isRetired }) => !isRetired);
       connection = node.connections.find(({ hasSpace }) => hasSpace);
-      if (!connection) node.connections.push((connection = new Connection(this.#identity, endpoint, node.dials++)));
-      if (connection.state === 'ready') return (request.tlsCauses.clear(), use(connection));
+      if (!connection) {
+        connection = new Connection(this.#identity, endpoint, node.dials++);
+        node.connections.push(connection);
+      }
+
+      if (connection.state === 'ready') {
+        request.tlsCauses.clear();
+        return use(connection);
+      }
       await request.sleep(DIAL_WAIT_MS, connection.dialled);
     } while (/** @type {string} */ (connection.state) === 'ready');
+
+    // The failure counts only if the certificate files have not been renewed in the meantime.
     if (connection.state !== 'dialling') connection.retire();
     if (this.#identity.renew(0)) this.retireAll();
     else if (connection.state === 'failed') request.tlsCauses.set(endpoint, connection.tlsCause);
+
     const cause = [...request.tlsCauses].find(([, why]) => why)?.join(': TLS: ');
     request.why = cause ?? `${endpoint}: cannot be reached`;
     if (cause && !request.mayBeApplied && request.tlsCauses.size === this.endpoints.length)
@@ -214,58 +322,71 @@ class Cluster {
     return undefined;
   }
 
-  /** Returns the next endpoint. The same endpoint is dialled anew later, because its name or its load balancer may lead to another node. @param {string} endpoint */
+  /**
+   * Move on after a failure, and return the next endpoint.
+   * @param {string} endpoint
+   */
   leave(endpoint) {
+    // A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate of
+    // dials during an outage.
     for (const old of this.#nodes[endpoint].connections)
       if (old.state === 'ready' && performance.now() > old.dialledAt + ATTEMPT_MS) old.retire();
+
     const next = this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length];
     if (this.current === endpoint) this.current = next; // otherwise another request has moved on already
     return next;
   }
 
-  /** Repeat a request until a node answers it, or refuses it for good.
-   * @param {string} method @param {Buffer} bytes @param {Request} request @param {Record<string, string>} metadata */
+  /**
+   * Retry until a node answers the request or rejects it permanently.
+   * @param {string} method
+   * @param {Uint8Array} bytes
+   * @param {Request} request
+   * @param {Record<string, string>} metadata
+   */
   async send(method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS) {
     if (bytes.length > REQUEST_BYTES_MAX)
       throw new Invalid(`the request is over the limit of ${REQUEST_BYTES_MAX} bytes; send a smaller one`);
-    for (let lost = 0; ;) {
-      const endpoint = this.current,
-        wasUnsure = request.mayBeApplied;
-      const result = await this.connect(endpoint, request, async (connection) => {
-        if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
-        const pings = PINGED.test(method);
-        const ms = Math.max(
-          1,
-          Math.ceil(Math.min(pings ? PINGED_MS_MAX : attemptMs, request.endsAt - performance.now())),
-        );
-        const headers = { 'grpc-timeout': `${ms}m`, ...metadata, ...(pings && { 'lockstep-retry': 'no' }) }; // another node may have a leader
-        let call = connection.begin(method, bytes, headers),
-          read;
-        try {
-          return (read = await request.wait(call.read(pings ? attemptMs : ms + ANSWER_MS, pings)));
-        } finally {
-          call.end(Buffer.isBuffer(read));
-        }
-      });
-      if (Buffer.isBuffer(result)) return new Message(result);
+
+    let losses = 0;
+    for (;;) {
+      const endpoint = this.current;
+      const wasUnsure = request.mayBeApplied;
+      const result = await this.connect(endpoint, request, (connection) =>
+        attempt(connection, method, bytes, request, metadata, attemptMs),
+      );
+      if (Buffer.isBuffer(result)) return pb.decodeResponse(method, result);
+
       let waitMs = 0;
       if (result) {
-        const { status, why, trailers } = result,
-          outcome = trailers['lockstep-outcome'];
+        const { status, why, trailers } = result;
+        const outcome = trailers['lockstep-outcome'];
         request.why = `${endpoint}: ${why}`;
+
+        // The command was applied, and its reply is deferred. From now on, ask only for the reply (C7).
         if (outcome === 'pending' && !request.isPending) {
-          const error = new Message(Buffer.from(trailers['lockstep-error-bin'], 'base64'));
-          [method, bytes, metadata, request.isPending] = ['Entities/AwaitReply', error.data(3), {}, true];
+          const error = pb.decode('Error', Buffer.from(trailers['lockstep-error-bin'], 'base64'));
+          request.isPending = true;
+          method = 'Entities/AwaitReply';
+          bytes = pb.encode('PendingReply', error.pending);
+          metadata = {};
           continue;
         }
-        if (['not-appended', 'refused'].includes(outcome) || [Status.NOT_FOUND, Status.UNIMPLEMENTED].includes(status))
-          request.mayBeApplied = wasUnsure;
+
+        const hadNoEffect =
+          ['not-appended', 'refused'].includes(outcome) || [Status.NOT_FOUND, Status.UNIMPLEMENTED].includes(status);
+        if (hadNoEffect) request.mayBeApplied = wasUnsure;
         if (status === Status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, ATTEMPT_MS_MAX);
         waitMs = judge(result, request);
+
+        // A query that crashes its node must not bring down the whole cluster.
         const isLost = !outcome && [Status.UNAVAILABLE, Status.ABORTED].includes(status);
-        if (method === 'Lockstep/Query' && isLost && ++lost === 2)
-          request.end('two nodes were lost while they had this query: it may be what ends them');
+        if (method === 'Lockstep/Query' && isLost) losses++;
+        if (losses === QUERY_LOSSES_MAX) {
+          request.end('two nodes were lost while running this query; it may have crashed them');
+        }
       }
+
       if (!waitMs) this.leave(endpoint);
       await request.pause(waitMs);
     }

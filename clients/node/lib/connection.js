@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// gRPC on one connection, with the module http2. A connection is dialled once, and resolves its name for that. It takes calls only
-// after the node has greeted it, so a failure before that never makes an outcome unknown (K1).
+// gRPC calls on one HTTP/2 connection. A Connection is dialled once, and never reconnects. It accepts calls only after
+// the node's settings have arrived, so a failed handshake never makes an outcome unknown (K1).
 'use strict';
 
 const dns = require('node:dns/promises');
@@ -10,13 +10,18 @@ const net = require('node:net');
 const { unescape } = require('node:querystring');
 
 const CALLS_MAX = 1000; // further calls get another connection, so watches never hold up commands
-const CONNECT_MS = 3000,
-  DIAL_MS = 10000; // for one address of the name; for all of them, with the handshake
-const HEAD_BYTES = 5; // of a message
-const SILENCE_STEPS = 10; // a stall of this process counts as one step; else a busy client would repeat all its calls, and stay busy
+const STREAM_ID_MAX = 2 ** 30; // a connection is replaced well before its 31-bit stream ids run out
+const STREAM_WINDOW_BYTES = 1 << 18;
+const CONNECTION_WINDOW_BYTES = 1 << 30; // more than all streams together, so paused watches stall no other call
+const CONNECT_MS = 3000; // for one address of the host
+const DIAL_MS = 10000; // for all addresses, including the handshake
+const PREFIX_BYTES = 5; // gRPC's compression flag and message length
+const SILENCE_STEPS = 10; // see Call.read()
 const STEPS_BEFORE_PING = 2;
-const PING_MS = 2000,
-  PING_PAUSE_MS = 300; // for a ping's answer; between two pings
+const PING_MS = 2000;
+const PING_PAUSE_MS = 300;
+const FINAL_HTTP_STATUSES = [401, 403, 413]; // a proxy would answer a retry in the same way
+
 const Status = {
   INVALID_ARGUMENT: 3,
   DEADLINE_EXCEEDED: 4,
@@ -31,20 +36,151 @@ const Status = {
   UNAUTHENTICATED: 16,
 };
 
-/** @typedef {{status: number, why: string, trailers: Record<string, any>}} Failure  the end of a call without a further message; `why` is for people */
+/**
+ * A call has ended without a further message.
+ * @typedef {{status: number, why: string, trailers: Record<string, any>}} Failure
+ */
+
+/** A call with one request, and any number of responses. */
+class Call {
+  #connection;
+  #stream;
+  #trailers = /** @type {Record<string, any>} */ ({}); // including the response headers
+  #received = Buffer.alloc(0);
+  #isOver = false;
+  #wake = () => {};
+
+  /**
+   * @param {Connection} connection
+   * @param {http2.ClientHttp2Stream} stream
+   * @param {Uint8Array} request
+   */
+  constructor(connection, stream, request) {
+    this.#connection = connection;
+    this.#stream = stream;
+
+    stream.on('response', (headers) => Object.assign(this.#trailers, headers));
+    stream.on('trailers', (trailers) => Object.assign(this.#trailers, trailers));
+    stream.on('readable', () => this.#wake());
+    stream.on('end', () => this.#finish());
+    stream.on('close', () => this.#finish());
+    stream.on('error', () => {}); // 'close' follows
+
+    const prefix = Buffer.alloc(PREFIX_BYTES);
+    prefix.writeUInt32BE(request.length, 1);
+    stream.end(Buffer.concat([prefix, request]));
+  }
+
+  /**
+   * Resolve to the next message, or to a Failure if the call ends or no message arrives in time. With `pings`, the
+   * timeout restarts whenever the node confirms that it is serving (C11).
+   * @param {number} timeoutMs
+   * @returns {Promise<Buffer | Failure>}
+   */
+  async read(timeoutMs, pings = false) {
+    const connection = this.#connection;
+    const bytesReadBefore = connection.bytesRead;
+
+    // Count the timeout in steps, so that a stall of this process costs only one step. With a single timer, a busy
+    // client would time out and retry all its calls, and stay busy.
+    let steps = 0;
+    let pongs = connection.pongs;
+    const timer = setInterval(() => {
+      steps = pings && connection.pongs > pongs ? 0 : steps + 1;
+      pongs = connection.pongs;
+      if (steps >= SILENCE_STEPS) this.#wake();
+      else if (pings && steps >= STEPS_BEFORE_PING) connection.ping();
+    }, timeoutMs / SILENCE_STEPS);
+
+    try {
+      for (;;) {
+        const message = this.#takeMessage();
+        if (message) return message;
+        if (this.#isOver || steps >= SILENCE_STEPS) break;
+
+        await new Promise((resolve) => {
+          this.#wake = () => resolve(null);
+        });
+      }
+    } finally {
+      clearInterval(timer);
+    }
+
+    // If nothing at all has arrived, a router may have dropped the connection. TCP needs 15 minutes to notice.
+    if (!this.#isOver && connection.bytesRead === bytesReadBefore) connection.retire();
+    return this.#failure();
+  }
+
+  /** Release the call, and cancel it unless it has been answered. */
+  end(isAnswered = false) {
+    if (!isAnswered) this.#stream.close(http2.constants.NGHTTP2_CANCEL);
+
+    // A stream is destroyed only after its remaining data has been consumed.
+    this.#stream.removeAllListeners('readable').resume();
+    this.#finish();
+    this.#connection.release();
+  }
+
+  #finish() {
+    this.#isOver = true;
+    this.#wake();
+  }
+
+  /** Reads from the stream only if no complete message is buffered, so a slow reader holds the node back. */
+  #takeMessage() {
+    for (;;) {
+      const received = this.#received;
+      const end = received.length < PREFIX_BYTES ? Infinity : PREFIX_BYTES + received.readUInt32BE(1);
+      if (received.length >= end) {
+        this.#received = received.subarray(end);
+        return received.subarray(PREFIX_BYTES, end);
+      }
+
+      const chunk = this.#stream.read();
+      if (!chunk) return undefined;
+      this.#received = Buffer.concat([received, chunk]);
+    }
+  }
+
+  /** @returns {Failure} */
+  #failure() {
+    const trailers = this.#trailers;
+    if (this.#stream.rstCode === http2.constants.NGHTTP2_REFUSED_STREAM) trailers['lockstep-outcome'] = 'not-appended';
+
+    // These defaults apply without gRPC trailers: after a timeout, a lost connection, or a response from a proxy.
+    const httpStatus = trailers[':status'];
+    let status = Status.DEADLINE_EXCEEDED;
+    let why = 'does not answer';
+    if (this.#isOver) {
+      status = FINAL_HTTP_STATUSES.includes(httpStatus) ? Status.INVALID_ARGUMENT : Status.UNAVAILABLE;
+      why = 'the connection was lost';
+    }
+    if (httpStatus > 200) why = `HTTP status ${httpStatus}`;
+
+    return {
+      status: Number(trailers['grpc-status'] ?? status),
+      why: unescape(trailers['grpc-message'] ?? why),
+      trailers,
+    };
+  }
+}
 
 class Connection {
   state = /** @type {'dialling' | 'ready' | 'failed' | 'too slow'} */ ('dialling');
   tlsCause = /** @type {string | undefined} */ (undefined);
   isRetired = false;
   dialledAt = performance.now();
+  pongs = 0; // how many pings have succeeded
   #calls = 0;
-  #pongs = 0; // how many pings have succeeded
   #nextPingAt = 0;
   #socket = new net.Socket();
   #session = /** @type {http2.ClientHttp2Session | undefined} */ (undefined);
 
-  /** @param {import('./identity').Identity} identity @param {string} endpoint @param {number} turn  which of the name's addresses is tried first */
+  /**
+   * @param {import('./identity').Identity} identity
+   * @param {string} endpoint
+   * @param {number} turn  which of the name's addresses is tried first
+   */
   constructor(identity, endpoint, turn) {
     this.dialled = this.#dial(identity, endpoint, turn).then(
       () => {
@@ -58,10 +194,16 @@ class Connection {
     );
   }
 
-  /** @param {import('./identity').Identity} identity @param {string} endpoint @param {number} turn */
+  /**
+   * @param {import('./identity').Identity} identity
+   * @param {string} endpoint
+   * @param {number} turn
+   */
   async #dial(identity, endpoint, turn) {
-    const [, host, port] = endpoint.match(/^\[?(.*?)\]?:(\d+)$/) ?? [],
-      signal = AbortSignal.timeout(DIAL_MS);
+    const [, host, port] = endpoint.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+    const signal = AbortSignal.timeout(DIAL_MS);
+
+    // Try each address of the host. If all fail, throw the error of the last one.
     const addresses = await dns.lookup(host, { all: true });
     for (let tried = 0; !this.isRetired; tried++) {
       this.#socket.destroy();
@@ -70,20 +212,24 @@ class Connection {
         .setNoDelay()
         .unref()
         .on('error', () => {});
-      const error = await once(this.#socket, 'connect', { signal: AbortSignal.timeout(CONNECT_MS) }).then(
-        () => null,
-        (failure) => failure,
-      );
-      if (!error) break;
-      if (tried + 1 === addresses.length) throw error;
+      try {
+        await once(this.#socket, 'connect', { signal: AbortSignal.timeout(CONNECT_MS) });
+        break;
+      } catch (error) {
+        if (tried + 1 === addresses.length) throw error;
+      }
     }
     if (this.isRetired) throw new Error('the connection is no longer wanted');
+
     const socket = await identity.secure(this.#socket, host, signal);
-    const session = (this.#session = http2.connect(`${socket === this.#socket ? 'http' : 'https'}://${endpoint}`, {
+    const scheme = socket === this.#socket ? 'http' : 'https';
+    const session = http2.connect(`${scheme}://${endpoint}`, {
       createConnection: () => socket,
       maxSessionMemory: 4096,
-      settings: { enablePush: false, initialWindowSize: 1 << 18 },
-    }));
+      settings: { enablePush: false, initialWindowSize: STREAM_WINDOW_BYTES },
+    });
+    this.#session = session;
+
     session
       .on('error', () => {})
       .on('goaway', () => this.retire())
@@ -91,29 +237,38 @@ class Connection {
         this.isRetired ||= this.state === 'ready';
       });
     socket.on('error', () => this.#socket.destroy()); // http2 overlooks an alert of TLS
+
+    // In TLS 1.3, only the node's settings prove that it has accepted our certificate.
     await Promise.race([
       once(session, 'remoteSettings', { signal }),
       once(socket, 'close').then(() => Promise.reject(new Error('closed'))),
     ]);
-    session.setLocalWindowSize(1 << 30);
+    session.setLocalWindowSize(CONNECTION_WINDOW_BYTES);
   }
 
   get hasSpace() {
-    return (
-      this.state !== 'ready' ||
-      (this.#session?.destroyed === false &&
-        this.#calls < Math.min(CALLS_MAX, this.#session.remoteSettings.maxConcurrentStreams || 1))
-    );
+    if (this.state !== 'ready') return true; // requests share a dial
+    if (!this.#session || this.#session.destroyed) return false;
+
+    // If the peer allows no streams, let one call fail, so that the caller pauses instead of dialling without end.
+    return this.#calls < Math.min(CALLS_MAX, this.#session.remoteSettings.maxConcurrentStreams || 1);
+  }
+
+  get bytesRead() {
+    return this.#socket.bytesRead;
   }
 
   /** Take no more calls, and close after the last. */
   retire() {
     this.isRetired = true;
-    if (this.#calls === 0) for (const part of [this.#session, this.#socket]) part?.destroy();
+    if (this.#calls > 0) return;
+
+    this.#session?.destroy();
+    this.#socket.destroy();
   }
 
   /** Ask the node whether it is serving. All calls of the connection share one ping. */
-  async #ping() {
+  async ping() {
     if (performance.now() < this.#nextPingAt || this.#session?.closed || this.#session?.destroyed) return;
     this.#nextPingAt = Infinity;
 
@@ -121,13 +276,16 @@ class Connection {
     const isServing = Buffer.isBuffer(await call.read(PING_MS));
     call.end(isServing);
 
-    if (isServing) this.#pongs++;
+    if (isServing) this.pongs++;
     this.#nextPingAt = performance.now() + PING_PAUSE_MS;
   }
 
-  /** Begin a call. read() resolves to its next message, or to its Failure, also if no message comes in time. The caller must end() the call.
-   * With `pings`, that time starts again whenever the node confirms that it is serving (C11).
-   * @param {string} method @param {Buffer} request @param {Record<string, string>} metadata */
+  /**
+   * Start a call, which the caller must end().
+   * @param {string} method
+   * @param {Uint8Array} request
+   * @param {Record<string, string>} metadata
+   */
   begin(method, request, metadata) {
     const stream = /** @type {http2.ClientHttp2Session} */ (this.#session).request({
       ':method': 'POST',
@@ -136,80 +294,19 @@ class Connection {
       te: 'trailers',
       ...metadata,
     });
-    const head = Buffer.alloc(HEAD_BYTES),
-      trailers = /** @type {Record<string, any>} */ ({});
-    let received = Buffer.alloc(0),
-      wake = () => {},
-      isOver = false;
-    const note = (/** @type {object} */ headers) => Object.assign(trailers, headers),
-      finish = () => {
-        isOver = true;
-        wake();
-      };
-    head.writeUInt32BE(request.length, 1);
-    stream
-      .on('response', note)
-      .on('trailers', note)
-      .on('readable', () => wake())
-      .on('end', finish)
-      .on('close', finish)
-      .on('error', () => {});
-    stream.end(Buffer.concat([head, request]));
-    this.isRetired ||= (stream.id ?? 0) > 2 ** 30;
-    if (this.#calls++ === 0) this.#socket.ref();
+    if ((stream.id ?? 0) > STREAM_ID_MAX) this.isRetired = true;
 
-    /** @type {(ms: number, pings?: boolean) => Promise<Buffer | Failure>} */
-    const read = async (ms, pings = false) => {
-      let steps = 0,
-        pongs = this.#pongs;
-      const heard = this.#socket.bytesRead;
-      const timer = setInterval(() => {
-        steps = pings && this.#pongs > pongs ? 0 : steps + 1;
-        pongs = this.#pongs;
-        if (steps >= SILENCE_STEPS) wake();
-        else if (pings && steps >= STEPS_BEFORE_PING) this.#ping();
-      }, ms / SILENCE_STEPS);
-      try {
-        for (;;) {
-          const size = HEAD_BYTES + (received.length < HEAD_BYTES ? 0 : received.readUInt32BE(1)),
-            whole = received;
-          if (received.length >= size) return ((received = whole.subarray(size)), whole.subarray(HEAD_BYTES, size));
-          const chunk = stream.read();
-          if (chunk) received = Buffer.concat([received, chunk]);
-          else if (isOver || steps >= SILENCE_STEPS) break;
-          else
-            await new Promise((resolve) => {
-              wake = () => resolve(null);
-            });
-        }
-      } finally {
-        clearInterval(timer);
-      }
-      if (!isOver && this.#socket.bytesRead === heard) this.retire(); // TCP would keep a connection that a router has lost for a quarter of an hour
-      if (stream.rstCode === http2.constants.NGHTTP2_REFUSED_STREAM) trailers['lockstep-outcome'] = 'not-appended';
-      const http = trailers[':status'],
-        status = !isOver
-          ? Status.DEADLINE_EXCEEDED
-          : [401, 403, 413].includes(http)
-            ? Status.INVALID_ARGUMENT
-            : Status.UNAVAILABLE;
-      return {
-        status: Number(trailers['grpc-status'] ?? status),
-        trailers,
-        why: unescape(
-          trailers['grpc-message'] ??
-            (http > 200 ? `HTTP status ${http}` : isOver ? 'the connection was lost' : 'does not answer'),
-        ),
-      };
-    };
-    const end = (isAnswered = false) => {
-      if (!isAnswered) stream.close(http2.constants.NGHTTP2_CANCEL);
-      stream.removeAllListeners('readable').resume();
-      finish();
-      if (--this.#calls === 0) this.#socket.unref();
-      if (this.isRetired) this.retire();
-    };
-    return { read, end };
+    // The socket keeps the process alive only while calls are running.
+    if (this.#calls === 0) this.#socket.ref();
+    this.#calls++;
+    return new Call(this, stream, request);
+  }
+
+  /** A call has ended. */
+  release() {
+    this.#calls--;
+    if (this.#calls === 0) this.#socket.unref();
+    if (this.isRetired) this.retire();
   }
 }
 

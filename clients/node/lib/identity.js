@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// TLS: reads the certificate files, and words why a handshake has failed.
+// TLS: reads the certificate files, and explains why a handshake has failed.
 'use strict';
 
 const { X509Certificate } = require('node:crypto');
@@ -27,8 +27,11 @@ function describe(/** @type {Buffer} */ bytes) {
   return `${name}, valid ${date(validFrom)} to ${date(validTo)}`;
 }
 
-/** Every CA of the file is trusted, also an intermediate CA. OpenSSL does so for a certificate that is followed by the
- * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18. @param {Buffer} file */
+/**
+ * Every CA of the file is trusted, also an intermediate CA. OpenSSL does so for a certificate that is followed by the
+ * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18.
+ * @param {Buffer} file
+ */
 function anchors(file) {
   const trust = Buffer.from('300c300a06082b06010505070301', 'hex');
   return file
@@ -55,6 +58,7 @@ class Identity {
     if ((certificate || key) && !(ca && certificate && key))
       throw new Error('TLS: a certificate needs its key and the CA; name all three files');
     if (nodeUris && !ca) throw new Error("TLS: the nodes' URIs need a CA file; name it");
+
     this.paths = [ca, certificate, key];
     this.nodeUris = nodeUris;
     try {
@@ -68,13 +72,17 @@ class Identity {
     this.readAt = performance.now();
     const [ca, cert, key] = this.paths.map((path) => (path ? fs.readFileSync(path) : undefined));
     if (!ca || isDeepStrictEqual({ ca, cert, key }, this.content)) return false;
+
     describe(ca); // throws if the file has no certificate, which createSecureContext() would accept
     this.context = tls.createSecureContext({ ca: anchors(ca), cert, key });
     this.content = { ca, cert, key };
     return true;
   }
 
-  /** Read the files if they were last read `ageMs` ago or earlier. Returns whether there is new content. @param {number} ageMs */
+  /**
+   * Reload the files unless they were read within the last `ageMs`. Returns whether they have changed.
+   * @param {number} ageMs
+   */
   renew(ageMs) {
     try {
       return performance.now() >= (this.readAt ?? 0) + ageMs && this.read();
@@ -83,9 +91,12 @@ class Identity {
     }
   }
 
-  /** Returns an error unless the certificate has one of nodeUris or, without these, the dialled host. As in gRPC's other
+  /**
+   * Returns an error unless the certificate has one of nodeUris or, without these, the dialled host. As in gRPC's other
    * libraries, the common name counts only without alternative names. Node.js escapes a comma inside a name.
-   * @param {string} host @param {tls.PeerCertificate} certificate */
+   * @param {string} host
+   * @param {tls.PeerCertificate} certificate
+   */
   checkNode(host, certificate) {
     const names = certificate.subjectaltname;
     if (!this.nodeUris)
@@ -93,14 +104,23 @@ class Identity {
         host,
         names ? { ...certificate, subject: { ...certificate.subject, CN: '' } } : certificate,
       );
+
     if (this.nodeUris.split(',').some((uri) => names?.split(', ').includes(`URI:${uri}`))) return undefined;
     return new Error(`name mismatch: it has none of the URIs ${this.nodeUris}`);
   }
 
-  /** Resolves to the socket with TLS, or to the same socket. In TLS 1.3, a refusal of our certificate arrives later, as an error.
-   * @param {net.Socket} socket @param {string} host @param {AbortSignal} signal */
+  /**
+   * Resolves to the socket with TLS, or to the same socket. In TLS 1.3, a rejection of our certificate arrives later,
+   * as an error.
+   * @param {net.Socket} socket
+   * @param {string} host
+   * @param {AbortSignal} signal
+   */
   async secure(socket, host, signal) {
     if (!this.context) return socket;
+
+    // Node.js still verifies the certificate, and `authorized` is checked below. Rejecting it here would close the
+    // socket before the certificate can be read for the error message.
     const secure = tls.connect({
       socket,
       servername: net.isIP(host) ? undefined : host,
@@ -108,12 +128,10 @@ class Identity {
       ALPNProtocols: ['h2'],
       checkServerIdentity: (_, certificate) => this.checkNode(host, certificate),
       rejectUnauthorized: false,
-    }); // to name the refused certificate
-    await once(
-      secure.on('error', () => {}),
-      'secureConnect',
-      { signal },
-    );
+    });
+    secure.on('error', () => {});
+    await once(secure, 'secureConnect', { signal });
+
     if (secure.authorized) return secure;
     throw Object.assign(new Error(), {
       tlsCause:
@@ -122,7 +140,10 @@ class Identity {
     });
   }
 
-  /** The cause of a failed dial; nothing if TLS is not the problem. @param {{code?: unknown, tlsCause?: string}} error */
+  /**
+   * The cause of a failed dial; nothing if TLS is not the problem.
+   * @param {{code?: unknown, tlsCause?: string}} error
+   */
   explain({ code, tlsCause }) {
     const [, cause] = Object.entries(CAUSES).find(([end]) => String(code).endsWith(end)) ?? [];
     return tlsCause ?? cause?.replace('{}', this.content?.cert ? describe(this.content.cert) : 'none');

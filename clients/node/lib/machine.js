@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The calls of a machine in TypeScript. Its JSON has tags for three more types, as sdk/typescript/lockstep-machine/json.ts defines them.
+// Typed calls to a TypeScript state machine. Its JSON has tags for bigint, Date and Uint8Array, which must match
+// sdk/typescript/lockstep-machine/json.ts.
 'use strict';
 
 const { name } = require('./client');
@@ -16,22 +17,28 @@ const TAGS = {
   $bytes: (text) => new Uint8Array(Buffer.from(text, 'base64')),
 };
 
-/** @param {any} value @param {string} path @returns {unknown} */
+/**
+ * Convert a value to plain JSON with tags. `path` names the value in errors.
+ * @param {any} value
+ * @param {string} path
+ * @returns {unknown}
+ */
 function tagged(value, path) {
   if (value === null || typeof value === 'string' || typeof value === 'boolean' || Number.isFinite(value)) return value;
   if (typeof value === 'bigint') return { $bigint: String(value) };
   if (value instanceof Date && value.toJSON()) return { $date: value.toJSON() };
   if (value instanceof Uint8Array) return { $bytes: Buffer.from(value).toString('base64') };
   if (Array.isArray(value)) return Array.from(value, (element, at) => tagged(element, `${path}[${at}]`));
-  if (
-    typeof value !== 'object' ||
-    ![null, Object.prototype].includes(Object.getPrototypeOf(value)) ||
-    Object.keys(value).some((key) => key in TAGS)
-  ) {
+
+  // A class instance would lose its type, and a field named like a tag would be decoded as that tag.
+  const isPlainObject = typeof value === 'object' && [null, Object.prototype].includes(Object.getPrototypeOf(value));
+  if (!isPlainObject || Object.keys(value).some((key) => key in TAGS)) {
     throw new Invalid(
-      `${path} cannot be sent: a machine takes only JSON, bigint, Date and Uint8Array, and no field named $bigint, $date or $bytes`,
+      `${path} cannot be sent: a state machine accepts only JSON, bigint, Date and Uint8Array, ` +
+        'and no field named $bigint, $date or $bytes',
     );
   }
+
   return Object.fromEntries(
     Object.entries(value)
       .filter(([, field]) => field !== undefined)
@@ -39,20 +46,26 @@ function tagged(value, path) {
   );
 }
 
-/** @param {Buffer} bytes @returns {any} */
+/**
+ * @param {Buffer} bytes
+ * @returns {any}
+ */
 function parse(bytes) {
   const text = String(bytes);
-  return text === ''
-    ? undefined
-    : !text.includes('"$')
-      ? JSON.parse(text)
-      : JSON.parse(text, (_, value) => {
-          const [key] = value !== null && typeof value === 'object' ? Object.keys(value) : [];
-          return key in TAGS ? TAGS[key](value[key]) : value;
-        });
+  if (text === '') return undefined;
+  if (!text.includes('"$')) return JSON.parse(text); // no tags, so skip the slower reviver
+
+  return JSON.parse(text, (_, value) => {
+    if (value === null || typeof value !== 'object') return value;
+    const [key] = Object.keys(value);
+    return key in TAGS ? TAGS[key](value[key]) : value;
+  });
 }
 
-/** @template M @implements {api.Machine<M>} */
+/**
+ * @template M
+ * @implements {api.Machine<M>}
+ */
 class Machine {
   #client;
 
@@ -61,10 +74,15 @@ class Machine {
     this.#client = client;
   }
 
-  /** @param {'propose' | 'query'} how @param {string} method @param {any[]} rest */
+  /**
+   * @param {'propose' | 'query'} how
+   * @param {string} method
+   * @param {any[]} rest
+   */
   async #call(how, method, [argument, options]) {
     const request =
       argument === undefined ? name(method) : JSON.stringify({ [name(method)]: tagged(argument, 'argument') });
+
     const { reply } = await this.#client[how](request, options).catch((error) => {
       if (error instanceof Refused && error.code === Code.MALFORMED && error.reason[0] === '{')
         error.issues = parse(error.reply).issues;
@@ -110,7 +128,9 @@ class Machine {
         try {
           return answer === undefined ? undefined : JSON.stringify(tagged(answer, 'answer'));
         } catch (error) {
-          return String(error); // the work is done, so the job must not fail. This is no JSON, and so a dead letter if the machine reads it
+          // The work is done, so the job must not fail and run again. This text is not JSON, so it becomes a dead
+          // letter if the state machine reads the answer.
+          return String(error);
         }
       },
       options,

@@ -1,34 +1,60 @@
 // SPDX-License-Identifier: Apache-2.0
-// A worker takes the jobs of a queue, runs a handler for each, and sends the handler's answer. It outlives every outage.
-// An answer is repeated until the cluster has taken it, which is safe because only the first answer counts (Y17). A job whose handler
-// has succeeded is never reported as failed, because it would run again: an answer that the cluster cannot take becomes a dead letter.
+// A worker takes jobs from a queue, runs a handler for each, and sends the handler's answer.
+//
+// It survives outages, and resends an answer until the cluster accepts it, which is safe because only the first answer
+// counts (Y17). Once a handler has succeeded, its job is never reported as failed, because it would run again. An
+// answer that the cluster rejects becomes a dead letter instead.
 'use strict';
 
 const { setTimeout: sleep } = require('node:timers/promises');
 const { inspect } = require('node:util');
 const { clusters, name, split } = require('./client');
 const { Code, Denied, HandshakeFailed, Refused, Unavailable } = require('./errors');
-const { encode, parse, record } = require('./wire');
+const pb = require('./pb');
+const { parse, record } = require('./wire');
 
 /** @import * as api from './api' */
-/** @typedef {{job: Omit<api.Job<any>, 'signal'>, lease: AbortController, isAnswered: boolean}} Task  `job` changes if the job comes again */
+/**
+ * A running job. `job` is replaced if this worker takes the same job again.
+ * @typedef {{job: Omit<api.Job<any>, 'signal'>, lease: AbortController, isAnswered: boolean}} Task
+ */
 
-const TAKE_MS = 4000; // that a node may wait for a job
-const LAST_TAKE_MS = 300; // after stop(), for jobs that are on their way; they would wait for the end of their leases
-const RETRY_MS = 200,
-  TAKE_MAX = 1024,
-  WHY_BYTES = 255,
-  DEAD_LETTER_BYTES = 512; // the last fits into the lowest limits.command
+const TAKE_MAX = 1024; // jobs per call
+const TAKE_MS = 4000; // how long a node may wait for a job
+const LAST_TAKE_MS = 300; // after stop(), for jobs in transit, which would otherwise wait for their leases to expire
+const RETRY_MS = 200;
+const WHY_BYTES = 255;
+const DEAD_LETTER_BYTES = 512; // fits into the lowest limits.command
 
-const shortened = (text = '', bytes = WHY_BYTES) =>
-  new TextDecoder().decode(Buffer.from(text.replaceAll('\0', '?')).subarray(0, bytes), { stream: true });
-const describe = (/** @type {unknown} */ error) =>
-  error instanceof Error ? error.message : typeof error === 'string' ? error : inspect(error);
-const isMessage = (/** @type {unknown} */ value) =>
-  Array.isArray(value) && typeof value[0] === 'string' && value.length <= 2;
-const isBytes = (/** @type {unknown} */ value) => typeof value === 'string' || value instanceof Uint8Array;
+/** Return valid UTF-8 without zero bytes, truncated at a character boundary. */
+function shortened(text = '', bytes = WHY_BYTES) {
+  const truncated = Buffer.from(text.replaceAll('\0', '?')).subarray(0, bytes);
+  return new TextDecoder().decode(truncated, { stream: true }); // `stream` holds back an incomplete character
+}
 
-/** @template F @implements {api.Worker<F>} */
+function describe(/** @type {unknown} */ error) {
+  if (error instanceof Error) return error.message;
+  return typeof error === 'string' ? error : inspect(error);
+}
+
+/**
+ * An entity expects a message, and a managed state machine expects bytes.
+ * @param {Task['job']} job
+ * @param {unknown} answer
+ */
+function checkAnswer(job, answer) {
+  const isMessage = Array.isArray(answer) && typeof answer[0] === 'string' && answer.length <= 2;
+  const isBytes = typeof answer === 'string' || answer instanceof Uint8Array;
+  if (job.address ? isMessage : isBytes) return;
+
+  const expected = job.address ? '[message, fields]' : 'bytes, a string';
+  throw new TypeError(`a handler returns ${expected} or nothing, and not ${inspect(answer)}`);
+}
+
+/**
+ * @template F
+ * @implements {api.Worker<F>}
+ */
 class Worker {
   #tasks = /** @type {Map<string, Task>} */ (new Map());
   #running = /** @type {Promise<void> | undefined} */ (undefined);
@@ -40,7 +66,12 @@ class Worker {
   #cluster;
   #options;
 
-  /** @param {api.Client} client @param {string} queue @param {api.Handler<F>} handler @param {api.WorkerOptions} options */
+  /**
+   * @param {api.Client} client
+   * @param {string} queue
+   * @param {api.Handler<F>} handler
+   * @param {api.WorkerOptions} options
+   */
   constructor(
     client,
     queue,
@@ -52,12 +83,14 @@ class Worker {
       throw new RangeError('concurrency must be a whole number above 0');
     if (!Number.isInteger(leaseMs) || leaseMs < 100 || leaseMs > 86400000)
       throw new RangeError('leaseMs must be a whole number from 100 ms to a day');
+
     this.#cluster = /** @type {import('./cluster').Cluster} */ (clusters.get(client));
     this.#options = { queue: name(queue), handler, concurrency, leaseMs, onError };
   }
 
   run() {
-    return (this.#running ??= this.#work());
+    this.#running ??= this.#work();
+    return this.#running;
   }
 
   async stop(graceMs = 25000) {
@@ -76,41 +109,40 @@ class Worker {
     this.#options.onError(new Error(`${this.#options.queue}: ${what}: ${describe(cause)}`, { cause }));
   }
 
+  /** Wait until a job has ended or stop() is called, but at most RETRY_MS. */
+  #pause() {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, RETRY_MS);
+      this.#wake = () => {
+        clearTimeout(timer);
+        resolve(null);
+      };
+    });
+  }
+
   async #work() {
-    const pause = () =>
-      new Promise((resolve) => {
-        // until a job has ended or stop() is called, but at most a moment
-        const timer = setTimeout((this.#wake = () => resolve(clearTimeout(timer))), RETRY_MS);
-      });
-    while (this.#graceEndsAt === undefined)
-      await (this.#tasks.size < this.#options.concurrency ? this.#take() : pause());
-    while (this.#tasks.size > 0 && performance.now() < this.#graceEndsAt) await pause();
+    while (this.#graceEndsAt === undefined) {
+      if (this.#tasks.size < this.#options.concurrency) await this.#take();
+      else await this.#pause();
+    }
+
+    // After stop(), let the handlers finish, and give back the jobs that outlast the grace period.
+    while (this.#tasks.size > 0 && performance.now() < this.#graceEndsAt) await this.#pause();
     await Promise.all([...this.#tasks.values()].map((task) => this.#abandon(task)));
     if (this.#fatal) throw this.#fatal;
   }
 
-  /** Take jobs for the free places. The jobs of a lost reply are offered again when their leases end. */
+  /** Take jobs for the free slots. The jobs of a lost reply are offered again when their leases end. */
   async #take() {
-    const cluster = this.#cluster,
-      { queue, concurrency, leaseMs } = this.#options;
-    const bytes = encode(queue, Math.min(concurrency - this.#tasks.size, TAKE_MAX), leaseMs);
+    const { queue, concurrency, leaseMs } = this.#options;
+    const count = Math.min(concurrency - this.#tasks.size, TAKE_MAX);
+    const bytes = pb.encode('TakeRequest', { queue, count, leaseMs });
+    const options = { timeoutMs: this.#cluster.timeoutMs + TAKE_MS, signal: this.#taking.signal };
+
     try {
-      const taken = await cluster.call(
-        'Jobs/Take',
-        bytes,
-        { timeoutMs: cluster.timeoutMs + TAKE_MS, signal: this.#taking.signal },
-        {},
-        TAKE_MS,
-      );
-      for (const job of taken.messages(1)) {
-        this.#do({
-          id: job.text(1),
-          attempt: job.number(2),
-          ...split(job.text(3)),
-          message: job.text(4),
-          fields: parse(job.text(5)),
-          data: job.data(6),
-        });
+      const { jobs } = await this.#cluster.call('Jobs/Take', bytes, options, {}, TAKE_MS);
+      for (const { id, attempt, origin, message, fields, data } of jobs) {
+        this.#do({ id, attempt, ...split(origin), message, fields: parse(fields), data: pb.bufferOf(data) });
       }
       this.#isCutOff = false;
     } catch (error) {
@@ -120,57 +152,78 @@ class Worker {
     }
   }
 
-  /** A job whose lease has ended may come to the worker that still has it. Its handler must not run twice at a time. @param {Task['job']} job */
+  /**
+   * Run the handler while renewing the lease, and report the result.
+   * @param {Task['job']} job
+   */
   async #do(job) {
-    const known = this.#tasks.get(job.id),
-      task = known ?? { job, lease: new AbortController(), isAnswered: false };
-    task.job = job;
-    if (known) return;
+    // After its lease has expired, a job may return while its handler is still running here.
+    const known = this.#tasks.get(job.id);
+    if (known) {
+      known.job = job;
+      return;
+    }
+
+    const task = { job, lease: new AbortController(), isAnswered: false };
     this.#tasks.set(job.id, task);
     const renewals = this.#keepLease(task);
     await this.#handle(task).catch((error) => this.#report(`the job ${job.id} is done, but may run again`, error));
+
     clearInterval(renewals);
     this.#tasks.delete(job.id);
     this.#wake();
   }
 
-  /** An outage ends no lease (Y16), so only the cluster can tell that a lease is lost. @param {Task} task */
+  /**
+   * Leases do not expire during an outage (Y16), so only the cluster can tell that a lease is lost.
+   * @param {Task} task
+   */
   #keepLease(task) {
-    let isAsking = false,
-      lostAttempt = 0;
+    const { queue, leaseMs } = this.#options;
+    let isAsking = false;
+    let lostAttempt = 0;
+
     return setInterval(async () => {
       const { id, attempt } = task.job;
       if (isAsking || attempt === lostAttempt || !this.#tasks.has(id)) return;
+
       isAsking = true;
       await this.#cluster
-        .call('Jobs/Renew', encode(this.#options.queue, id, attempt, this.#options.leaseMs))
+        .call('Jobs/Renew', pb.encode('RenewRequest', { queue, id, attempt, leaseMs }))
         .catch((error) => {
           if (error instanceof Refused) lostAttempt = attempt;
         });
+
+      // The loss does not count if this worker has taken the job again in the meantime.
       if (task.job.attempt === lostAttempt && !task.isAnswered)
         task.lease.abort(new Error(`the lease of the job ${id} is lost`));
       isAsking = false;
-    }, this.#options.leaseMs / 3).unref();
+    }, leaseMs / 3).unref();
   }
 
-  /** A handler that has failed runs again if the job has come to this worker again meanwhile. @param {Task} task */
+  /** @param {Task} task */
   async #handle(task) {
-    for (let job, answer; job !== task.job && this.#tasks.has(task.job.id); task.lease = new AbortController()) {
+    while (this.#tasks.has(task.job.id)) {
+      const { job } = task;
+      let answer;
+
       try {
-        answer = await this.#options.handler.call(undefined, { ...(job = task.job), signal: task.lease.signal });
-        if (answer == null)
-          task.lease.signal.throwIfAborted(); // the handler has given up
-        else if (!(job.address ? isMessage : isBytes)(answer)) {
-          throw new TypeError(
-            `a handler returns ${job.address ? '[message, fields]' : 'bytes, a string'} or nothing, and not ${inspect(answer)}`,
-          );
-        }
+        answer = await this.#options.handler.call(undefined, { ...job, signal: task.lease.signal });
+
+        // A handler that returns nothing after losing its lease has given up.
+        if (answer == null) task.lease.signal.throwIfAborted();
+        else checkAnswer(job, answer);
       } catch (error) {
-        if (!job || !this.#tasks.has(job.id)) return;
+        if (!this.#tasks.has(job.id)) return; // already given back
         this.#report(`the job ${job.id} of ${job.address || this.#options.queue} has failed`, error);
-        await this.#tell('Fail', job.id, job.attempt, shortened(describe(error))).catch(() => {}); // otherwise its lease ends
+        await this.#fail(job, shortened(describe(error)));
+
+        // Run the handler again only if this worker has taken the job again in the meantime.
+        task.lease = new AbortController();
+        if (task.job === job) return;
         continue;
       }
+
       task.isAnswered = true;
       return this.#answer(job.id, answer);
     }
@@ -180,44 +233,69 @@ class Worker {
     this.#tasks.delete(job.id);
     if (isAnswered)
       return this.#report(`the job ${job.id} is done, but may run again`, 'the cluster has not taken its answer');
+
     lease.abort(new Error('the worker has stopped'));
-    await this.#tell('Fail', job.id, job.attempt, 'the worker has stopped').catch(() => {});
+    await this.#fail(job, 'the worker has stopped');
   }
 
-  /** Repeat a call until the cluster has answered. Resolves to nothing if the job has ended already, or if the worker has given up.
-   * @param {string} method @param {string} id @param {(string | number | Uint8Array)[]} values */
-  async #tell(method, id, ...values) {
+  /**
+   * Errors are ignored, because the job also returns when its lease expires.
+   * @param {Task['job']} job
+   * @param {string} why
+   */
+  async #fail({ id, attempt }, why) {
+    await this.#tell('Fail', id, { attempt, why }).catch(() => {});
+  }
+
+  /**
+   * Retry a call until the cluster answers. Resolves to undefined if the job has already ended, or if the worker has
+   * given up.
+   * @param {'Fail' | 'Finish'} method
+   * @param {string} id
+   * @param {pb.Message} fields
+   */
+  async #tell(method, id, fields) {
+    const bytes = pb.encode(`${method}Request`, { queue: this.#options.queue, id, ...fields });
     do {
       try {
-        return await this.#cluster.call(`Jobs/${method}`, encode(this.#options.queue, id, ...values));
+        return await this.#cluster.call(`Jobs/${method}`, bytes);
       } catch (error) {
         if (error instanceof Refused && error.code === Code.ABSENT) break;
-        if (error instanceof Denied || error instanceof HandshakeFailed)
-          this.#die(error); // K2
+
+        // These errors would recur for every job, so they stop the worker (K2).
+        if (error instanceof Denied || error instanceof HandshakeFailed) this.#die(error);
         else if (!(error instanceof Unavailable)) throw error;
         await sleep(RETRY_MS);
       }
     } while (this.#tasks.has(id));
   }
 
-  /** A dead letter keeps the whole answer if it can, so that an operator can send it again. @param {string} id @param {api.Answer | void} answer */
+  /**
+   * @param {string} id
+   * @param {api.Answer | void} answer
+   */
   async #answer(id, answer) {
-    const finish = async (why = '') =>
+    const wholeAnswer = () =>
       Array.isArray(answer)
-        ? this.#tell('Finish', id, name(answer[0]), record(answer[1] ?? {}), why)
-        : this.#tell('Finish', id, '', '', why, answer ?? '');
-    const response = await finish().catch((error) =>
-      finish(shortened(describe(error))).catch(() =>
-        this.#tell(
-          'Finish',
-          id,
-          '',
-          shortened(inspect(answer, { breakLength: Infinity }), DEAD_LETTER_BYTES),
-          shortened(describe(error)),
-        ),
-      ),
-    );
-    if (response?.text(1)) this.#report(`the answer to the job ${id} is a dead letter`, response.text(1));
+        ? { message: name(answer[0]), fields: record(answer[1] ?? {}) }
+        : { data: pb.bytesOf(answer ?? '') };
+
+    let response;
+    try {
+      response = await this.#tell('Finish', id, wholeAnswer());
+    } catch (error) {
+      const deadLetter = shortened(describe(error));
+      try {
+        // Keep the whole answer if possible, so that an operator can resend it.
+        response = await this.#tell('Finish', id, { ...wholeAnswer(), deadLetter });
+      } catch {
+        // The answer cannot be encoded, or is too large. Keep its beginning.
+        const fields = shortened(inspect(answer, { breakLength: Infinity }), DEAD_LETTER_BYTES);
+        response = await this.#tell('Finish', id, { fields, deadLetter });
+      }
+    }
+
+    if (response?.deadLetter) this.#report(`the answer to the job ${id} is a dead letter`, response.deadLetter);
   }
 }
 

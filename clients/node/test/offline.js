@@ -7,7 +7,8 @@ const net = require('node:net');
 const { once } = require('node:events');
 const { test } = require('node:test');
 const { Client, Invalid, Unavailable, Worker } = require('lockstep-client');
-const { Message, parse, record: write } = require('../lib/wire');
+const pb = require('../lib/pb');
+const { parse, record: write } = require('../lib/wire');
 
 test('a whole number is a bigint only beyond 2^53, and no text or double is taken for one', () => {
   const record = {
@@ -44,12 +45,12 @@ test('a response may have unknown fields and a negative code, but may not be tru
     '0a026869' + '10ffffffffffffffffff01' + '19ffffffffffffffff' + '78ac02' + '7a0100' + '7d00000000',
     'hex',
   );
-  const message = new Message(response);
+  const message = pb.decode('ProposeResponse', response);
   assert.deepEqual(
-    [message.text(1), message.number(2), message.big(3), message.big(4)],
+    [String(pb.bufferOf(message.reply)), message.code, message.index, message.position],
     ['hi', -1, 2n ** 64n - 1n, 0n],
   );
-  assert.throws(() => new Message(response.subarray(0, 3)), RangeError);
+  assert.throws(() => pb.decode('ProposeResponse', response.subarray(0, 3)), RangeError);
 });
 
 test('a signal or close() ends a call that waits for a silent node', async (t) => {

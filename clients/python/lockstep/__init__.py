@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client of lockstep: Client and Worker block, AsyncClient and AsyncWorker are for asyncio. README.md is the guide."""
+"""The lockstep client. Client and Worker block; AsyncClient and AsyncWorker are for asyncio. See README.md."""
 
 import pkgutil
 
@@ -54,5 +54,5 @@ __all__ = [
     "Worker",
 ]
 
-# protoc names the stubs of lockstep.proto `lockstep.v1`. This package must not hide those of a program that has made its own.
+# protoc puts generated stubs into `lockstep.v1`. Extend the path, so that an application's own stubs stay importable.
 __path__ = pkgutil.extend_path(__path__, __name__)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client for asyncio, and the blocking client, whose methods run the methods of the same names."""
+"""The public clients. AsyncClient implements the calls, and the blocking Client runs them on the package's loop."""
 
 import dataclasses
 import functools
@@ -7,26 +7,26 @@ import json
 import os
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_args
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from . import _loop
+from . import _pb as pb
 from ._cluster import FENCED, MOVED, Attempts, Cluster
 from ._errors import Invalid, Refused
 from ._tls import Identity, Path
 from ._watch import AsyncWatch, Stream, Watch
 from ._wire import (
+    CONSISTENCIES,
     Bookmark,
     Consistency,
     Entity,
     Event,
     Fields,
-    Fixed64,
-    Message,
     Page,
     Reply,
     Result,
+    bytes_of,
     checked_name,
-    encode,
     entity_of,
     event_of,
     json_of,
@@ -36,17 +36,25 @@ from ._wire import (
 P = ParamSpec("P")
 T = TypeVar("T")
 LOCAL_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
-CONSISTENCIES = get_args(Consistency)
-KINDS = {"Entities/Read": 18, "Entities/Show": 19}
+QUERY_KINDS = {"Entities/Read": pb.Kind.KIND_READ, "Entities/Show": pb.Kind.KIND_SHOW}
 NO_METHOD = 1017  # LOCKSTEP_NO_METHOD
+NO_METHOD_PREFIX = pb.encode(pb.Error, code=NO_METHOD)
 
 
-def _accepted(response: Message, is_typed: bool = False) -> bytes:
-    """The reply of Propose or Query. A machine of entities refuses with an Error, also if the request was plain."""
-    if code := response.signed(2):
-        has_error = is_typed or response.data(1).startswith(encode(NO_METHOD))
-        raise Refused(code, Message(response.data(1)).text(2) if has_error else response.text(1))
-    return response.data(1)
+def _accepted(response: pb.Message, is_typed: bool = False) -> bytes:
+    """Return the reply in a ProposeResponse or a QueryResponse, or raise Refused."""
+    reply: bytes = response.reply
+    if response.code == 0:
+        return reply
+
+    # The reason for rejecting a plain request is text, except that the entity runtime always sends an Error message.
+    if is_typed or reply.startswith(NO_METHOD_PREFIX):
+        raise Refused(response.code, pb.Error.FromString(reply).message)
+    raise Refused(response.code, reply.decode(errors="replace"))
+
+
+def _index_bound(value: object) -> str | None:
+    return value if value is None or isinstance(value, str) else json.dumps(value)
 
 
 def _checked_key(key: str) -> str:
@@ -56,28 +64,37 @@ def _checked_key(key: str) -> str:
 
 
 class AsyncListing:
-    """The entities that list() has selected. Iterate over all of them, or get them by pages. Each page is a query of its own."""
+    """The entities that list() has selected. Iterate over them, or fetch pages. Each page is a separate query."""
 
-    def __init__(self, client: "AsyncClient", selection: tuple[Any, ...]) -> None:
-        self._client, self._selection = client, selection
+    def __init__(self, client: "AsyncClient", selection: dict[str, object]) -> None:
+        self._client = client
+        self._selection = selection  # fields of ListRequest
 
     async def page(self, cursor: str | None = None) -> Page:
-        """Return the first page, or the page that `next` of an earlier page names. Only the last page can be empty."""
+        """Return the first page, or the page at an earlier page's `next`. Only the last page can be empty."""
         while True:
-            response = await self._client._call("Entities/List", encode(*self._selection, cursor))
-            entities, cursor = [entity_of(entity) for entity in response.messages(1)], response.text(2) or None
-            if entities or not cursor:
-                return Page(entities, cursor)
+            request = pb.encode(pb.ListRequest, **self._selection, page=cursor)
+            response = await self._client._call("Entities/List", request)
+
+            # A node may return an empty page before the end of the list.
+            cursor = response.next or None
+            if response.entities or not cursor:
+                return Page([entity_of(entity) for entity in response.entities], cursor)
 
     async def __aiter__(self) -> AsyncIterator[Entity]:
-        page: Page | None = None
-        while page is None or page.next:
-            for entity in (page := await self.page(page.next if page else None)).entities:
+        cursor = None
+        while True:
+            page = await self.page(cursor)
+            for entity in page.entities:
                 yield entity
+
+            if not page.next:
+                return
+            cursor = page.next
 
 
 class AsyncClient:
-    """A client of one cluster, and of all its shards. All tasks, loops and threads of a program may share it, with any number of calls in flight."""
+    """A client of a cluster and all its shards. Any number of tasks, event loops and threads may share it."""
 
     def __init__(
         self,
@@ -89,33 +106,41 @@ class AsyncClient:
         key: Path = None,
         node_uris: str | None = None,
     ) -> None:
-        """Nothing is dialled before the first call. Raises ValueError for unusable endpoints or files.
-        endpoints             "HOST:PORT,..." or a list; None = $LOCKSTEP_ENDPOINTS, or else the nodes of `lockstep local`
-        timeout               the default for a call, in seconds, with all its attempts
+        """Create a client, which connects at its first call. Raises ValueError for unusable endpoints or files.
+
+        endpoints             "HOST:PORT,..." or a list; None = $LOCKSTEP_ENDPOINTS, or the nodes of `lockstep local`
+        timeout               the default timeout of a call in seconds, including retries
         ca, certificate, key  files for TLS; None = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY
-        node_uris             "URI,..." for nodes whose certificates name no host; None = $LOCKSTEP_NODE_URIS"""
-        endpoints = (os.environ.get("LOCKSTEP_ENDPOINTS") or LOCAL_ENDPOINTS) if endpoints is None else endpoints
-        listed = [endpoint.strip() for endpoint in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+        node_uris             "URI,..." for nodes whose certificates name no host; None = $LOCKSTEP_NODE_URIS
+        """
+        if endpoints is None:
+            endpoints = os.environ.get("LOCKSTEP_ENDPOINTS") or LOCAL_ENDPOINTS
+        if isinstance(endpoints, str):
+            endpoints = endpoints.split(",")
+
+        # A host is printable ASCII without a slash, which rules out URLs.
+        listed = [endpoint.strip() for endpoint in endpoints]
         if not listed or not all(re.fullmatch(r"[!-.0-~]+:[0-9]{1,5}", endpoint) for endpoint in listed):
             raise ValueError(f"the endpoints must have the form HOST:PORT, but are {listed}")
-        self.timeout, self._endpoints, self._identity = (
-            timeout,
-            list(dict.fromkeys(listed)),
-            Identity(ca, certificate, key, node_uris),
-        )
-        self._clusters: dict[int, Cluster] = {}
+
+        self.timeout = timeout
+        self._endpoints = list(dict.fromkeys(listed))
+        self._identity = Identity(ca, certificate, key, node_uris)
+        self._clusters: dict[int, Cluster] = {}  # by process id
 
     @property
     def _cluster(self) -> Cluster:
         """A forked process must share neither the connections nor the session of its parent."""
-        return self._clusters.get(pid := os.getpid()) or self._clusters.setdefault(
-            pid, Cluster(self._endpoints, self._identity)
-        )
+        pid = os.getpid()
+        if pid not in self._clusters:
+            # Threads may race here. setdefault() picks one winner without a lock, which a fork could copy while held.
+            self._clusters.setdefault(pid, Cluster(self._endpoints, self._identity))
+        return self._clusters[pid]
 
     def _attempts(self, timeout: float | None, key: str | None = None) -> Attempts:
         return Attempts(self.timeout if timeout is None else timeout, key)
 
-    async def _call(self, method: str, request: bytes, timeout: float | None = None) -> Message:
+    async def _call(self, method: str, request: bytes, timeout: float | None = None) -> pb.Message:
         return await self._cluster.call(method, request, self._attempts(timeout))
 
     async def _query(
@@ -126,31 +151,35 @@ class AsyncClient:
         max_staleness: float,
         after: Result | None,
         timeout: float | None,
-    ) -> Message:
+    ) -> pb.Message:
         if consistency not in CONSISTENCIES or not 0 <= max_staleness * 1000 < 1 << 32:
             raise Invalid(f"the consistency must be one of {', '.join(CONSISTENCIES)}, and the staleness 0 to 49 days")
-        index, cluster_id = (
-            (after.index, after.cluster_id) if after else (0, 0)
-        )  # C6: an index is valid in one cluster only
-        request = encode(
-            query,
-            kind,
-            CONSISTENCIES.index(consistency),
-            Fixed64(index),
-            int(max_staleness * 1000),
-            Fixed64(cluster_id),
+
+        # An index is valid in one cluster only, so the cluster id accompanies it (C6).
+        request = pb.encode(
+            pb.QueryRequest,
+            query=bytes_of(query),
+            kind=kind,
+            consistency=CONSISTENCIES[consistency],
+            max_staleness_ms=int(max_staleness * 1000),
+            min_index=after.index if after else 0,
+            cluster_id=after.cluster_id if after else 0,
         )
         return await self._call("Lockstep/Query", request, timeout)
 
     async def _read(
         self, method: str, request: bytes, consistency: Consistency, max_staleness: float, timeout: float | None
-    ) -> Message:
-        """Only Query has the weaker levels of consistency. It does not leave its shard, and a linearizable read satisfies every level."""
+    ) -> pb.Message:
+        """Call Read or Show at the given consistency level."""
         attempts = self._attempts(timeout)
+
+        # Only the Query RPC offers the weaker levels, but it is not forwarded to other shards. If the entity is
+        # elsewhere, fall back to a linearizable read, which satisfies every level.
         if consistency not in ("linearizable", "follower"):
-            response = await self._query(request, KINDS[method], consistency, max_staleness, None, timeout)
-            if response.signed(2) not in (MOVED, FENCED):
-                return Message(_accepted(response, is_typed=True))
+            response = await self._query(request, QUERY_KINDS[method], consistency, max_staleness, None, timeout)
+            if response.code not in (MOVED, FENCED):
+                return pb.decode_response(method, _accepted(response, is_typed=True))
+
         return await self._cluster.call(method, request, attempts)
 
     async def ask(
@@ -162,19 +191,21 @@ class AsyncClient:
         idempotency_key: str | None = None,
         timeout: float | None = None,
     ) -> Reply:
-        """Send a message to an entity, which handles it once. Waits for the reply, also if the entity defers it."""
-        key, minutes = (
-            (os.urandom(12).hex(), [("lockstep-key-minutes", "1")])
-            if idempotency_key is None
-            else (_checked_key(idempotency_key), [])
-        )
-        metadata = (
-            ("idempotency-key", key),
-            *minutes,
-            ("lockstep-wait", "no"),
-        )  # the wait is a call of its own, which may outlast the key
-        request = encode(address, checked_name(message), json_of(fields))
-        return reply_of(await self._cluster.call("Entities/Ask", request, self._attempts(timeout, key), *metadata))
+        """Send a message to an entity, which handles it once. Waits for the reply, even if the entity defers it."""
+        if idempotency_key is None:
+            # A generated key only has to cover this call's retries, so the cluster may forget it early.
+            key = os.urandom(12).hex()
+            metadata = [("idempotency-key", key), ("lockstep-key-minutes", "1")]
+        else:
+            key = _checked_key(idempotency_key)
+            metadata = [("idempotency-key", key)]
+
+        # A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
+        metadata.append(("lockstep-wait", "no"))
+
+        request = pb.encode(pb.AskRequest, address=address, message=checked_name(message), fields=json_of(fields))
+        response = await self._cluster.call("Entities/Ask", request, self._attempts(timeout, key), *metadata)
+        return reply_of(response)
 
     async def read(
         self,
@@ -187,15 +218,9 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> Reply:
         """Run a query rule of an entity (LOCKSTEP_ON_QUERY)."""
-        return reply_of(
-            await self._read(
-                "Entities/Read",
-                encode(address, checked_name(query), json_of(fields)),
-                consistency,
-                max_staleness,
-                timeout,
-            )
-        )
+        request = pb.encode(pb.AskRequest, address=address, message=checked_name(query), fields=json_of(fields))
+        response = await self._read("Entities/Read", request, consistency, max_staleness, timeout)
+        return reply_of(response)
 
     async def show(
         self,
@@ -206,8 +231,9 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> Entity | None:
         """Return the entity, or None if there is none at this address."""
-        response = await self._read("Entities/Show", encode(address, True), consistency, max_staleness, timeout)
-        return next(map(entity_of, response.messages(1)), None)
+        request = pb.encode(pb.ShowRequest, address=address, allow_absent=True)
+        response = await self._read("Entities/Show", request, consistency, max_staleness, timeout)
+        return entity_of(response.entity) if response.HasField("entity") else None
 
     def list(
         self,
@@ -223,50 +249,79 @@ class AsyncClient:
         page_size: int | None = None,
     ) -> AsyncListing:
         """Select the entities of "TYPE", or those whose addresses begin with "TYPE/PREFIX".
+
         by       "key" or a field, for which the type has an index. The entities come in that order
         equal    only the entities with this value; or from_ <= value < to
         stopped  only the entities that are stopped after a fault"""
         type_name, _, key = prefix.partition("/")
-        bounds = (
-            value if value is None or isinstance(value, str) else json.dumps(value) for value in (equal, from_, to)
-        )
-        return AsyncListing(self, (checked_name(type_name), key, phase, stopped, by, *bounds, reverse, page_size))
+        selection: dict[str, object] = {
+            "type": checked_name(type_name),
+            "prefix": key,
+            "phase": phase,
+            "stopped": stopped,
+            "by": by,
+            "equal": _index_bound(equal),
+            "from": _index_bound(from_),
+            "to": _index_bound(to),
+            "reverse": reverse,
+            "count": page_size,
+        }
+        return AsyncListing(self, selection)
 
     async def watch(self, target: str, *, prefix: bool = False, start: Bookmark | None = None) -> AsyncWatch[Entity]:
-        """Follow one entity, "TYPE/KEY": first its present state, if it exists, and then each change.
-        Or follow the changes of all entities of "TYPE"; with prefix=True, of those whose addresses begin with `target`.
-        start  the bookmark of an earlier watch; the present state is then left out"""
-        last = Entity(target, "", {}, None, False, False) if start and start.text else None
+        """Watch an entity or a type.
 
-        def items_of(response: Message, before: Bookmark) -> tuple[list[tuple[Bookmark, Entity]], Bookmark]:
-            nonlocal last
-            entities = [entity for entity in map(entity_of, response.messages(1)) if entity.address.startswith(target)]
-            if response.number(2) and last and not last.ended:  # the entity has moved, and has ended at its new shard
-                entities = [dataclasses.replace(last, ended=True)]
-            last = entities[0] if entities else last
-            return [(before, entity) for entity in entities], Bookmark(text=response.text(3))
-
+        target  "TYPE/KEY" yields the entity's current state, if it exists, and then each change.
+                "TYPE" yields the changes of all entities of that type
+        prefix  watch all entities with an address that begins with `target`
+        start   resume at the bookmark of an earlier watch, without the current state
+        """
         if start and start.position:
-            raise Invalid("the bookmark is one of watch_events()")
+            raise Invalid("the bookmark belongs to watch_events()")
+
+        # The server has no prefix filter, so watch the whole type, and filter here.
         address = target.partition("/")[0] if prefix else target
-        return await Stream(
-            self._cluster, "Entities/Watch", start or Bookmark(), lambda place: encode(address, place.text), items_of
-        ).open(self.timeout)
+
+        # A resumed watch must assume that its reader has seen the entity.
+        last = None
+        if start and start.text:
+            last = Entity(address=target, phase="", record={}, timer_ns=None, stopped=False, ended=False)
+
+        def request_of(place: Bookmark) -> bytes:
+            return pb.encode(pb.WatchEntitiesRequest, address=address, bookmark=place.text)
+
+        def items_of(response: pb.Message, before: Bookmark) -> tuple[list[tuple[Bookmark, Entity]], Bookmark]:
+            nonlocal last
+            after = Bookmark(text=response.bookmark)
+
+            if response.absent and last and not last.ended:
+                # The entity has moved, and ended at its new shard before the watch arrived there.
+                last = dataclasses.replace(last, ended=True)
+            elif response.HasField("entity") and response.entity.address.startswith(target):
+                last = entity_of(response.entity)
+            else:
+                return [], after
+            return [(before, last)], after
+
+        stream = Stream(self._cluster, "Entities/Watch", start or Bookmark(), request_of, items_of)
+        return await stream.open(self.timeout)
 
     async def propose(
         self, command: str | bytes, *, idempotency_key: str | None = None, timeout: float | None = None
     ) -> Result:
-        """Have the command applied once, whichever nodes fail meanwhile. With an idempotency key, that also holds for all other
-        calls with the same key, from any process: they get the first reply."""
+        """Apply a command once, even if nodes fail in the meantime.
+
+        Further calls with the same idempotency key, from any process, get the first reply.
+        """
         attempts = self._attempts(timeout, idempotency_key)
-        response = await (
-            self._cluster.propose_in_session(command, attempts)
-            if idempotency_key is None
-            else self._cluster.call(
-                "Lockstep/Propose", encode(command), attempts, ("idempotency-key", _checked_key(idempotency_key))
-            )
-        )
-        return Result(_accepted(response), response.number(3), response.number(4), response.number(6))
+        if idempotency_key is None:
+            response = await self._cluster.propose_in_session(bytes_of(command), attempts)
+        else:
+            request = pb.encode(pb.ProposeRequest, command=bytes_of(command))
+            key_header = ("idempotency-key", _checked_key(idempotency_key))
+            response = await self._cluster.call("Lockstep/Propose", request, attempts, key_header)
+
+        return Result(_accepted(response), response.index, response.position, response.cluster_id)
 
     async def query(
         self,
@@ -277,41 +332,42 @@ class AsyncClient:
         after: Result | None = None,
         timeout: float | None = None,
     ) -> Result:
-        """Read the machine's state.
+        """Query the state machine.
+
         max_staleness  for "bounded-stale", in seconds
         after          an earlier result; the query sees a state that is at least as new, even at a node that lags"""
-        response = await self._query(query, 0, consistency, max_staleness, after, timeout)
-        return Result(_accepted(response), response.number(3), 0, response.number(4))
+        response = await self._query(query, pb.Kind.KIND_PLAIN, consistency, max_staleness, after, timeout)
+        return Result(_accepted(response), index=response.index, position=0, cluster_id=response.cluster_id)
 
     async def watch_events(
         self, prefix: str | bytes = b"", *, exact: bool = False, start: Bookmark | None = None, commands: bool = False
     ) -> AsyncWatch[Event]:
         """Follow the events whose names begin with the prefix, from now on or from `start`.
+
         exact     the prefix is a whole name
         commands  follow the commands that begin with the prefix instead; needs the permission `tail`"""
 
         def request_of(place: Bookmark) -> bytes:
-            return encode(
-                prefix, encode(Fixed64(place.cluster_id), Fixed64(place.position), place.number), commands, exact
-            )
+            bookmark = {"cluster_id": place.cluster_id, "position": place.position, "number": place.number}
+            return pb.encode(pb.WatchRequest, prefix=bytes_of(prefix), start=bookmark, commands=commands, exact=exact)
 
-        def items_of(response: Message, _: Bookmark) -> tuple[list[tuple[Bookmark, Event]], Bookmark]:
-            if response.number(3) and not commands:
+        def items_of(response: pb.Message, _: Bookmark) -> tuple[list[tuple[Bookmark, Event]], Bookmark]:
+            if response.shards and not commands:
                 raise Invalid(
                     "the application has shards, and watch_events() would miss the events of all but one; use watch()"
                 )
-            after = Message(response.data(2))
+
+            after = Bookmark(response.next.cluster_id, response.next.position, response.next.number)
             items = [
-                (Bookmark(after.number(1), event.position, event.number), event)
-                for event in map(event_of, response.messages(1))
+                (Bookmark(after.cluster_id, event.position, event.number), event_of(event)) for event in response.events
             ]
-            return items, Bookmark(after.number(1), after.number(2), after.number(3))
+            return items, after
 
         if start and start.text:
-            raise Invalid("the bookmark is one of watch()")
-        return await Stream(self._cluster, "Lockstep/Watch", start or Bookmark(), request_of, items_of).open(
-            self.timeout
-        )
+            raise Invalid("the bookmark belongs to watch()")
+
+        stream = Stream(self._cluster, "Lockstep/Watch", start or Bookmark(), request_of, items_of)
+        return await stream.open(self.timeout)
 
     async def close(self) -> None:
         """End the session, the watches, and the calls in flight."""
@@ -334,9 +390,11 @@ class Listing:
         return _loop.wait(self._listing.page(cursor))
 
     def __iter__(self) -> Iterator[Entity]:
-        yield from (page := self.page()).entities
+        page = self.page()
+        yield from page.entities
         while page.next:
-            yield from (page := self.page(page.next)).entities
+            page = self.page(page.next)
+            yield from page.entities
 
 
 def _blocking(
@@ -354,13 +412,14 @@ def _watching(
 def _adapted(
     method: Callable[Concatenate[AsyncClient, P], Any], finish: Callable[[Any], T]
 ) -> Callable[Concatenate["Client", P], T]:
+    """Turn a method of AsyncClient into one of Client with the same signature. `finish` converts the result."""
     return functools.wraps(method)(
         lambda client, /, *arguments, **options: finish(method(client._async, *arguments, **options))
     )
 
 
 class Client:
-    """An AsyncClient that blocks, with the same arguments. All threads of a program may share it, with any number of calls in flight."""
+    """The blocking version of AsyncClient, with the same arguments. Any number of threads may share it."""
 
     def __init__(
         self,

@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sends the requests of one client in one process, on the package's loop. Any node takes any request,
-so the client stays at one endpoint, and goes to the next after a failure. Every request here is safe to repeat: a command has a session and
-a number, or an idempotency key, or is about a job. An attempt was surely not applied only if the node says so."""
+"""Endpoints, retries and the session of one client in one process. Everything here runs on the package's loop.
+
+Any node accepts any request, so the client stays with one endpoint, and moves to the next after a failure. Every
+request is safe to retry: a command has a session and a sequence number, or an idempotency key, or concerns a job. An
+attempt counts as not applied only if the node says so.
+"""
 
 import asyncio
 import atexit
@@ -13,6 +16,7 @@ import time
 from collections.abc import AsyncIterator
 
 from . import _loop
+from . import _pb as pb
 from ._errors import (
     Denied,
     HandshakeFailed,
@@ -27,84 +31,94 @@ from ._errors import (
 )
 from ._grpc import Connection, Failure, Status
 from ._tls import Identity
-from ._wire import Fixed64, Message, encode
 
 REQUEST_BYTES_MAX = 4 << 20
-ATTEMPT_SECONDS, ATTEMPT_SECONDS_MAX = 2.0, 16.0  # a silent node may hang; each further attempt may take twice as long
-# C11: an attempt at these methods lasts while the node answers pings. The others wait by design, for jobs, replies or moving entities.
-# A second copy of them runs no handler twice, but the jobs of an abandoned Take return only when their leases end.
+ATTEMPT_SECONDS = 2.0  # after this much silence the node may be hung; doubles with each attempt that times out
+ATTEMPT_SECONDS_MAX = 16.0
+ANSWER_SECONDS = 0.5  # extra time after an attempt's deadline, in which the node can report the outcome
+PAUSE_SECONDS = 0.005  # between attempts; doubles
+PAUSE_SECONDS_MAX = 0.16
+DIAL_WAIT_SECONDS = 1.0  # then the caller tries another node, while the dial continues
+KEY_SECONDS = 30.0  # half of the minimum time for which a cluster keeps an idempotency key
+QUERY_LOSSES_MAX = 2
+
+# An attempt at these methods lasts as long as the node answers pings (C11). The other methods wait by design, for
+# jobs, replies or moving entities. Retrying those runs no handler twice, but the jobs of an abandoned Take return only
+# when their leases expire.
 PINGED = ("Lockstep/", "Entities/Read", "Entities/Show", "Entities/List")
 PINGED_SECONDS_MAX = 600.0  # the longest deadline that a node grants
-ANSWER_SECONDS = 0.5  # after an attempt's deadline, for the node to say what has become of the request
-PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.005, 0.16  # between attempts
-DIAL_WAIT_SECONDS = 1.0  # then the caller tries another node, while the dial goes on
-KEY_SECONDS = 30.0  # half of the minute for which an idempotency key is kept at least
-NO_REPLY, MOVED, FENCED = 1010, 1015, 1016  # LOCKSTEP_NO_REPLY and so on
+
+# Codes from lockstep/errors.h.
+NO_REPLY = 1010
+MOVED = 1015
+FENCED = 1016
 
 
 class Stale(Invalid):
     """NOT_FOUND: the session has ended, or an index belongs to another cluster."""
 
 
-FINAL: dict[int, type[NotApplied]] = {  # K2; RESOURCE_EXHAUSTED: too large; UNAUTHENTICATED: we have sent plain text
+# Statuses that a retry cannot change.
+FINAL: dict[int, type[NotApplied]] = {
     Status.INVALID_ARGUMENT: Invalid,
     Status.OUT_OF_RANGE: Invalid,
     Status.UNIMPLEMENTED: Invalid,
-    Status.RESOURCE_EXHAUSTED: Invalid,
+    Status.RESOURCE_EXHAUSTED: Invalid,  # without a retry-after trailer: the request is too large
     Status.NOT_FOUND: Stale,
     Status.PERMISSION_DENIED: Denied,
-    Status.UNAUTHENTICATED: HandshakeFailed,
+    Status.UNAUTHENTICATED: HandshakeFailed,  # the node requires TLS
 }
 
 
 class Attempts:
-    """The attempts to send one request so far. `key` is a command's idempotency key, and `seconds` the time for the next attempt."""
+    """The retry state of one request."""
 
     def __init__(self, timeout: float = math.inf, key: str | None = None, seconds: float = ATTEMPT_SECONDS) -> None:
-        self.ends, self.key, self.seconds = time.monotonic() + timeout, key, seconds
+        self.ends = time.monotonic() + timeout
+        self.key = key  # the command's idempotency key
+        self.seconds = seconds  # the timeout of the next attempt
         self.is_unsure = False  # the request is a command, and an attempt may have been appended
         self.sent = 0.0  # when the first such attempt began; if there is none, the last attempt
         self.is_pending = False  # the command was applied, and its reply is deferred
         self.why = "no node has answered in time"
-        self.tls_causes: dict[
-            str, str | None
-        ] = {}  # of the endpoints that could not be dialled since the last connection
+        self.tls_causes: dict[str, str | None] = {}  # by endpoint, for the failed dials since the last connection
         self._pause = PAUSE_SECONDS
 
     def note_command(self) -> None:
-        """C2: raises OutcomeUnknown if this attempt could apply the command a second time."""
+        """Call before sending a command. Raises OutcomeUnknown if that could apply the command twice (C2)."""
         if not self.is_unsure:
-            self.is_unsure, self.sent = True, time.monotonic()
+            self.is_unsure = True
+            self.sent = time.monotonic()
         elif self.key and time.monotonic() >= self.sent + KEY_SECONDS:
             raise OutcomeUnknown(
                 "no answer within 30 s; the command is not sent again, because the cluster may forget its key"
             )
 
     async def pause(self) -> None:
-        """No attempt begins just before the end, because it could only make the outcome unknown."""
-        await asyncio.sleep(
-            self._pause
-            if time.monotonic() + 2 * self._pause + PAUSE_SECONDS_MAX < self.ends or not self.sent
-            else math.inf
-        )
+        """Back off before the next attempt."""
+        # A command sent just before the deadline could only make its outcome unknown. Wait for the deadline instead.
+        is_too_late = time.monotonic() + 2 * self._pause + PAUSE_SECONDS_MAX >= self.ends
+        await asyncio.sleep(math.inf if self.sent and is_too_late else self._pause)
         self._pause = min(self._pause * 2, PAUSE_SECONDS_MAX)
 
 
 class Session:
-    def __init__(self, response: Message) -> None:
-        self.id, self.expiry, self.window, self.seq = (
-            Fixed64(response.number(1)),
-            response.number(2) / 1000,
-            response.number(3),
-            0,
-        )
+    def __init__(self, response: pb.Message) -> None:
+        self.id: int = response.session
+        self.expiry: float = response.expiry_ms / 1000
+        self.window: int = response.window
+        self.seq = 0  # of the latest command
         self.running: dict[int, asyncio.Event] = {}  # by seq; set when the command has ended
 
 
 class Cluster:
     def __init__(self, endpoints: list[str], identity: Identity) -> None:
-        self.endpoints, self.current, self.is_closed = endpoints, endpoints[0], False
-        self.loop, self._identity = _loop.get(), identity
+        self.endpoints = endpoints
+        self.current = endpoints[0]
+        self.is_closed = False
+        self.loop = _loop.get()
+
+        self._identity = identity
         self._connections: dict[str, list[Connection]] = {endpoint: [] for endpoint in endpoints}
         self._dials = {endpoint: itertools.count() for endpoint in endpoints}
         self._session: Session | None = None
@@ -113,9 +127,10 @@ class Cluster:
 
     @contextlib.asynccontextmanager
     async def deadline(self, attempts: Attempts) -> AsyncIterator[None]:
-        """End the block at the timeout, or when the client closes. The exception says what became of the request."""
+        """Interrupt the block at the timeout, or when the client closes, with an exception that gives the outcome."""
         if self.is_closed:
             raise Invalid("the client is closed")
+
         try:
             async with asyncio.timeout_at(attempts.ends) as deadline:
                 self._deadlines.add(deadline)
@@ -124,29 +139,42 @@ class Cluster:
                 finally:
                     self._deadlines.remove(deadline)
         except TimeoutError:
-            why, failure = ("the client is closed", Invalid) if self.is_closed else (attempts.why, Unavailable)
-            why = f"the command was applied, but its reply has not come: {why}" if attempts.is_pending else why
-            raise (OutcomeUnknown(why) if attempts.is_unsure else failure(why)) from None
+            why = "the client is closed" if self.is_closed else attempts.why
+            if attempts.is_pending:
+                why = f"the command was applied, but its reply has not come: {why}"
+
+            if attempts.is_unsure:
+                raise OutcomeUnknown(why) from None
+            if self.is_closed:
+                raise Invalid(why) from None
+            raise Unavailable(why) from None
         except NotApplied as error:
+            # The error describes only the last attempt, and an earlier one may have been applied.
             if attempts.is_unsure and not isinstance(error, Skipped):
                 raise OutcomeUnknown(str(error)) from None
             raise
 
     @_loop.on_loop
-    async def call(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> Message:
+    async def call(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> pb.Message:
         async with self.deadline(attempts):
             return await self._send(method, request, attempts, *metadata)
 
     @_loop.on_loop
     async def close(self) -> None:
+        # Expiring their deadlines interrupts all calls and watches.
         for deadline in self._deadlines:
             if not deadline.expired():
                 deadline.reschedule(0)
-        session, self._session, self.is_closed = self._session, None, True
+
+        session = self._session
+        self._session = None
+        self.is_closed = True
         atexit.unregister(self._close_at_exit)
+
         if session:
+            request = pb.encode(pb.CloseSessionRequest, session=session.id)
             with contextlib.suppress(LockstepError, TimeoutError):  # the session will expire
-                await asyncio.wait_for(self._send("Lockstep/CloseSession", encode(session.id), Attempts()), 1.0)
+                await asyncio.wait_for(self._send("Lockstep/CloseSession", request, Attempts()), 1.0)
         self._retire_all()
 
     def _close_at_exit(self) -> None:
@@ -155,60 +183,98 @@ class Cluster:
             _loop.wait(self.close())
 
     @_loop.on_loop
-    async def propose_in_session(self, command: str | bytes, attempts: Attempts) -> Message:
+    async def propose_in_session(self, command: bytes, attempts: Attempts) -> pb.Message:
         async with self.deadline(attempts):
             while True:
-                async with self._numbering:
-                    if not (session := self._session):  # a repetition may open two sessions; the unused session expires
-                        session = self._session = Session(await self._send("Lockstep/OpenSession", b"", attempts))
-                        _loop.spawn(self._keep_alive(session))
-                        atexit.register(self._close_at_exit)
-                    if oldest := session.running.get(session.seq + 1 - session.window):  # C5
-                        await oldest.wait()
-                    seq = session.seq = session.seq + 1
-                    session.running[seq] = asyncio.Event()
+                session, seq = await self._next_seq(attempts)
                 try:
-                    return await self._send("Lockstep/Propose", encode(command, session.id, Fixed64(seq)), attempts)
+                    request = pb.encode(pb.ProposeRequest, command=command, session=session.id, seq=seq)
+                    return await self._send("Lockstep/Propose", request, attempts)
                 except Stale:
-                    self._session = None if self._session is session else self._session
+                    if self._session is session:
+                        self._session = None
+
+                    # A new session would not recognise a copy that the old session has applied.
+
                     if attempts.is_unsure:
                         raise
                 finally:
                     session.running.pop(seq).set()
 
+    async def _next_seq(self, attempts: Attempts) -> tuple[Session, int]:
+        """Reserve a sequence number, and open a session first if there is none."""
+        async with self._numbering:
+            session = self._session
+            if not session:
+                # A retry may open two sessions. The unused one expires.
+                session = Session(await self._send("Lockstep/OpenSession", b"", attempts))
+                self._session = session
+                _loop.spawn(self._keep_alive(session))
+                atexit.register(self._close_at_exit)
+
+            # The cluster remembers only the last `window` commands, so an older one must not be in flight (C5).
+            seq = session.seq + 1
+            if oldest := session.running.get(seq - session.window):
+                await oldest.wait()
+
+            session.seq = seq
+            session.running[seq] = asyncio.Event()
+            return session, seq
+
     async def _keep_alive(self, session: Session) -> None:
-        while await asyncio.sleep(session.expiry / 3, True) and self._session is session:
-            with contextlib.suppress(LockstepError):  # the next command meets the same error
-                await self.call("Lockstep/KeepAlive", encode(session.id), Attempts())
+        request = pb.encode(pb.KeepAliveRequest, session=session.id)
+        while True:
+            await asyncio.sleep(session.expiry / 3)
+            if self._session is not session:
+                return
+
+            with contextlib.suppress(LockstepError):  # the next command reports the same error
+                await self.call("Lockstep/KeepAlive", request, Attempts())
 
     def _retire_all(self) -> None:
         for connection in itertools.chain(*self._connections.values()):
             connection.retire()
 
+    def _connection_with_space(self, endpoint: str) -> Connection:
+        connections = [connection for connection in self._connections[endpoint] if not connection.is_retired]
+        self._connections[endpoint] = connections
+        for connection in connections:
+            if connection.has_space():
+                return connection
+
+        connections.append(Connection(self._identity, endpoint, next(self._dials[endpoint])))
+        return connections[-1]
+
     async def connect(self, endpoint: str, attempts: Attempts) -> Connection | None:
-        """Return a connection that takes a call now. K1: raises HandshakeFailed once all endpoints have failed, if TLS is a cause."""
-        if self._identity.renew(age=1.0):  # K3: new calls use the present certificate files
+        """Return a connection that accepts a call now, or None.
+
+        Raises HandshakeFailed once all endpoints have failed, if TLS is one of the causes (K1).
+        """
+        # New calls use renewed certificates (K3).
+        if self._identity.renew(age=1.0):
             self._retire_all()
+
+        # Choose again after a successful dial, because other callers may have filled the new connection.
         while True:
-            connections = self._connections[endpoint] = [
-                connection for connection in self._connections[endpoint] if not connection.is_retired
-            ]
-            if not (connection := next(filter(Connection.has_space, connections), None)):
-                connections.append(connection := Connection(self._identity, endpoint, next(self._dials[endpoint])))
+            connection = self._connection_with_space(endpoint)
             if connection.is_ready:
                 attempts.tls_causes.clear()
                 return connection
+
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DIAL_WAIT_SECONDS):
                     await connection.is_dialled.wait()
             if not connection.is_ready:
                 break
+
+        # The failure counts only if the certificate files have not been renewed in the meantime.
         if connection.is_dialled.is_set():
             connection.retire()
             if self._identity.renew(age=0):
                 self._retire_all()
             elif not connection.is_slow:
                 attempts.tls_causes[endpoint] = connection.tls_cause
+
         cause = next((f"{where}: TLS: {why}" for where, why in attempts.tls_causes.items() if why), None)
         attempts.why = cause or f"{endpoint}: cannot be reached"
         if cause and len(attempts.tls_causes) == len(self.endpoints) and not attempts.is_unsure:
@@ -216,79 +282,123 @@ class Cluster:
         return None
 
     def leave(self, endpoint: str, connection: Connection | None) -> str:
-        """Return the next endpoint. The same endpoint is dialled anew later, because its name or its load balancer may lead to another node."""
+        """Move on after a failure, and return the next endpoint."""
+        # A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate
+        # of dials during an outage.
         if connection and time.monotonic() > connection.dialled_at + ATTEMPT_SECONDS:
             connection.retire()
+
         following = self.endpoints[(self.endpoints.index(endpoint) + 1) % len(self.endpoints)]
         if self.current == endpoint:  # otherwise another request has moved on already
             self.current = following
         return following
 
-    async def _send(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> Message:
-        """Repeat the request until a node answers it, or refuses it for good. The caller has the deadline."""
+    async def _send(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> pb.Message:
+        """Retry until a node answers the request or rejects it permanently. The caller enforces the deadline."""
         if len(request) > REQUEST_BYTES_MAX:
             raise Invalid(f"the request is over the limit of {REQUEST_BYTES_MAX} bytes; send a smaller one")
-        lost = 0
+
+        losses = 0
         while True:
-            endpoint, was_unsure = self.current, attempts.is_unsure
+            endpoint = self.current
+            was_unsure = attempts.is_unsure
+
             if connection := await self.connect(endpoint, attempts):
-                if method in ("Lockstep/Propose", "Entities/Ask"):
-                    attempts.note_command()
-                pings = method.startswith(PINGED)
-                seconds = max(
-                    0.001, min(PINGED_SECONDS_MAX if pings else attempts.seconds, attempts.ends - time.monotonic())
-                )
-                headers = [("grpc-timeout", f"{math.ceil(seconds * 1000)}m"), *metadata]
-                if pings:
-                    headers.append(("lockstep-retry", "no"))  # another node may have a leader
-                call = connection.begin(method, request, headers)
                 try:
-                    return Message(await call.read(attempts.seconds if pings else seconds + ANSWER_SECONDS, pings))
+                    return await _attempt(connection, method, request, attempts, *metadata)
                 except Failure as error:
                     failure = error
-                finally:
-                    connection.end(call)
                 attempts.why = f"{endpoint}: {failure}"
+
+                # The command was applied, and its reply is deferred. From now on, ask only for the reply (C7).
                 if failure.outcome == "pending" and not attempts.is_pending:
-                    attempts.is_pending, error_bytes = (
-                        True,
-                        base64.b64decode(failure.trailers["lockstep-error-bin"] + "=="),
-                    )
-                    method, request, metadata = "Entities/AwaitReply", Message(error_bytes).data(3), ()
+                    attempts.is_pending = True
+                    method = "Entities/AwaitReply"
+                    request = _await_reply_request(failure)
+                    metadata = ()
                     continue
-                if failure.outcome in ("not-appended", "refused") or failure.status in (
-                    Status.NOT_FOUND,
-                    Status.UNIMPLEMENTED,
-                ):
+
+                if _had_no_effect(failure):
                     attempts.is_unsure = was_unsure
                 if await judge(failure, attempts):
                     continue
-                lost += (
-                    method == "Lockstep/Query"
-                    and failure.status in (Status.UNAVAILABLE, Status.ABORTED)
-                    and not failure.outcome
-                )
-                if lost == 2:
-                    raise Unavailable("two nodes were lost while they had this query: it may be what ends them")
+
+                # A query that crashes its node must not bring down the whole cluster.
+                is_lost = failure.status in (Status.UNAVAILABLE, Status.ABORTED) and not failure.outcome
+                if method == "Lockstep/Query" and is_lost:
+                    losses += 1
+                if losses == QUERY_LOSSES_MAX:
+                    raise Unavailable("two nodes were lost while running this query; it may have crashed them")
+
             self.leave(endpoint, connection)
             await attempts.pause()
 
 
+async def _attempt(
+    connection: Connection, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]
+) -> pb.Message:
+    """Send the request once. Returns the response, or raises Failure."""
+    if method in ("Lockstep/Propose", "Entities/Ask"):
+        attempts.note_command()
+
+    pings = method.startswith(PINGED)
+    seconds_max = PINGED_SECONDS_MAX if pings else attempts.seconds
+    seconds_left = attempts.ends - time.monotonic()
+    seconds = max(0.001, min(seconds_max, seconds_left))
+
+    headers = [("grpc-timeout", f"{math.ceil(seconds * 1000)}m"), *metadata]
+    if pings:
+        # The node should not wait for a leader, because another node may already have one.
+        headers.append(("lockstep-retry", "no"))
+
+    silence_seconds = attempts.seconds if pings else seconds + ANSWER_SECONDS
+    call = connection.begin(method, request, headers)
+    try:
+        return pb.decode_response(method, await call.read(silence_seconds, pings))
+    finally:
+        connection.end(call)
+
+
+def _await_reply_request(failure: Failure) -> bytes:
+    # Binary metadata may come without padding, and Python ignores excess padding.
+    error = pb.Error.FromString(base64.b64decode(failure.trailers["lockstep-error-bin"] + "=="))
+    return bytes(error.pending.SerializeToString())
+
+
+def _had_no_effect(failure: Failure) -> bool:
+    return failure.outcome in ("not-appended", "refused") or failure.status in (Status.NOT_FOUND, Status.UNIMPLEMENTED)
+
+
 async def judge(failure: Failure, attempts: Attempts) -> bool:
-    """Raise the error that every further attempt would get. Returns whether the same node is asked again, after the pause that it wants."""
+    """Raise the error if the failure is permanent.
+
+    Otherwise return True, after a pause, to retry at the same node, or False to try another node.
+    """
     code = int(failure.trailers.get("lockstep-code", 0))
     if failure.status == Status.DEADLINE_EXCEEDED:
         attempts.seconds = min(attempts.seconds * 2, ATTEMPT_SECONDS_MAX)
+
+    # A long poll that has expired is simply repeated.
     if failure.outcome == "pending" or code in (MOVED, FENCED):
-        return failure.status == Status.DEADLINE_EXCEEDED and await asyncio.sleep(PAUSE_SECONDS, True)
+        if failure.status != Status.DEADLINE_EXCEEDED:
+            return False
+        await asyncio.sleep(PAUSE_SECONDS)
+        return True
+
+    if code == NO_REPLY:
+        raise OutcomeUnknown(str(failure))
     if code:
-        raise OutcomeUnknown(str(failure)) if code == NO_REPLY else Refused(code, str(failure))
+        raise Refused(code, str(failure))
     if failure.outcome == "skipped":
         raise Skipped(attempts.why)
     if failure.status == Status.ALREADY_EXISTS:
         raise ReplyGone(attempts.why)
+
+    # Back-pressure also uses RESOURCE_EXHAUSTED, so check for it before the final statuses.
     if "lockstep-retry-after-ms" in failure.trailers:
-        return await asyncio.sleep(int(failure.trailers["lockstep-retry-after-ms"]) / 1000, True)
+        await asyncio.sleep(int(failure.trailers["lockstep-retry-after-ms"]) / 1000)
+        return True
+
     if failure.status in FINAL or failure.trailers.get("lockstep-cause") == "machine":
         raise FINAL.get(failure.status, Invalid)(attempts.why)
     return False

@@ -7,18 +7,19 @@ class LockstepError(Exception):
 
 
 class Refused(LockstepError):
-    """The machine has refused the request. The codes 1 to 999 of entities are those of your handlers."""
+    """The state machine has rejected the request. With entities, the codes 1 to 999 come from your handlers."""
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(code, reason)
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason
 
     def __str__(self) -> str:
         return f"{self.reason} (code {self.code})"
 
 
 class OutcomeUnknown(LockstepError):
-    """The command may have been applied, or be applied later; or it was applied, and its deferred reply has not come."""
+    """The command may have been applied or may be applied later, or its deferred reply has not arrived."""
 
 
 class ReplyGone(LockstepError):
@@ -26,7 +27,10 @@ class ReplyGone(LockstepError):
 
 
 class Gap(LockstepError):
-    """No node keeps the next event of a watch. `oldest` is the oldest position that is kept; 0 after a restore, or for another shard."""
+    """No node still has the next event of a watch.
+
+    `oldest` is the oldest available position. It is 0 after a restore, or if the gap is on another shard.
+    """
 
     def __init__(self, oldest: int, why: str = "") -> None:
         super().__init__(f"the events are no longer kept; the oldest position is {oldest}" if oldest else why)
@@ -34,11 +38,11 @@ class Gap(LockstepError):
 
 
 class NotApplied(LockstepError):
-    """The command was surely not applied, and never will be; or the query was not answered."""
+    """The command was certainly not applied, and never will be; or the query was not answered."""
 
 
 class Unavailable(NotApplied):
-    """No node has taken the request in time. It is safe to try again."""
+    """No node has accepted the request in time. It is safe to try again."""
 
 
 class Invalid(NotApplied, ValueError):
@@ -54,4 +58,4 @@ class HandshakeFailed(NotApplied):
 
 
 class Skipped(NotApplied):
-    """The command breaks the machine, so no replica applies it. Do not send it again."""
+    """The command breaks the state machine, so no replica applies it. Do not send it again."""

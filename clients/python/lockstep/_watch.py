@@ -1,23 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A watch. A task on the package's loop reads ahead, and goes on from its bookmark at the next endpoint after a failure. The watch's
-reader takes items from the left of the queue, on its own thread."""
+"""Watches.
+
+A task on the package's loop reads ahead into a queue. After a failure, it resumes from its bookmark at the next
+endpoint. The application takes items from the other end of the queue, on its own thread.
+"""
 
 import asyncio
 import collections
 import time
 import weakref
 from collections.abc import Callable
-from typing import Generic, Self, TypeVar
+from typing import Generic, NamedTuple, Self, TypeVar
 
 from . import _loop
+from . import _pb as pb
 from ._cluster import Attempts, Cluster, judge
 from ._errors import Gap, Invalid, Unavailable
-from ._grpc import Failure, Status
-from ._wire import Bookmark, Message
+from ._grpc import Connection, Failure, Status
+from ._wire import Bookmark
 
 T = TypeVar("T")
 SILENCE_SECONDS = 3.0  # a node sends a bookmark every second
 READ_AHEAD = 256  # items; beyond that, flow control holds the node back
+
+
+class _Miss(NamedTuple):
+    """A node's report that it no longer has the events at the bookmark."""
+
+    endpoint: str
+    oldest_position: int
+    at: float
 
 
 class Stream(Generic[T]):
@@ -27,20 +39,34 @@ class Stream(Generic[T]):
         method: str,
         start: Bookmark,
         request_of: Callable[[Bookmark], bytes],
-        items_of: Callable[[Message, Bookmark], tuple[list[tuple[Bookmark, T]], Bookmark]],
+        items_of: Callable[[pb.Message, Bookmark], tuple[list[tuple[Bookmark, T]], Bookmark]],
     ) -> None:
-        """items_of(response, the place before it) returns the items, each with the place before it, and the place after the response."""
+        """`request_of` encodes the request that starts at a bookmark.
+
+        `items_of` gets a response and the bookmark before it. It returns the items, each with the bookmark before that
+        item, and the bookmark after the response.
+        """
         self.items: collections.deque[tuple[Bookmark, T]] = collections.deque()
         self.next = start  # the place after the last of `items`; changes after `items` does
-        self.cluster, self.is_closed, self._has_begun = cluster, False, False
-        self._method, self._request_of, self._items_of = method, request_of, items_of
-        self._has_news, self._is_wanted, self._attempts = asyncio.Event(), asyncio.Event(), Attempts()
+        self.cluster = cluster
+        self.is_closed = False
+
+        self._method = method
+        self._request_of = request_of
+        self._items_of = items_of
+        self._has_begun = False
+        self._has_news = asyncio.Event()  # wakes the application
+        self._is_wanted = asyncio.Event()  # wakes the reading task
+        self._attempts = Attempts()
+        self._misses: list[_Miss] = []  # since the last response
         self._failure: Exception | None = None
 
     @_loop.on_loop
     async def open(self, seconds: float) -> "AsyncWatch[T]":
         """Return when a node serves the watch, so that no later command is missed."""
-        self._reading, watch = _loop.spawn(self._read()), AsyncWatch(self)
+        self._reading = _loop.spawn(self._read())
+        watch = AsyncWatch(self)
+
         try:
             async with self.cluster.deadline(Attempts(seconds)):
                 await self._has_news.wait()
@@ -48,7 +74,9 @@ class Stream(Generic[T]):
                 raise self._failure
         except BaseException as error:
             watch.close()
-            raise Unavailable(self._attempts.why) if isinstance(error, Unavailable) else error from None
+            if isinstance(error, Unavailable):
+                raise Unavailable(self._attempts.why) from None  # only the reading task knows the cause
+            raise
         return watch
 
     @_loop.on_loop
@@ -56,6 +84,7 @@ class Stream(Generic[T]):
         """Wait until there is an item, or the watch or its client is closed."""
         if not _loop.is_ours(self.cluster.loop):
             raise Invalid("the watch belongs to the process before the fork; begin another at its bookmark")
+
         async with asyncio.timeout(seconds):
             while not (self.items or self.is_closed or self.cluster.is_closed):
                 if self._failure:
@@ -71,36 +100,24 @@ class Stream(Generic[T]):
             self.cluster.loop.call_soon_threadsafe(self._reading.cancel)
 
     async def _read(self) -> None:
-        cluster, attempts, endpoint = self.cluster, self._attempts, self.cluster.current
-        refusals: list[tuple[str, int, float]] = []  # of the bookmark: the node, its oldest position, and the time
+        cluster = self.cluster
+        attempts = self._attempts
+        endpoint = cluster.current
+
         try:
             async with cluster.deadline(attempts):
                 while True:
                     if connection := await cluster.connect(endpoint, attempts):
-                        call = connection.begin(self._method, self._request_of(self.next), ())
-                        try:
-                            while True:
-                                await self._add(Message(await call.read(SILENCE_SECONDS)))
-                                refusals.clear()
-                        except Failure as error:
-                            failure, attempts.why = error, f"{endpoint}: {error}"
-                        finally:
-                            connection.end(call)
-                        if (
-                            failure.status == Status.OUT_OF_RANGE
-                        ):  # W1: another node may keep more events, so wait a while for that node
-                            refusals.append(
-                                (endpoint, int(failure.trailers.get("lockstep-position", 0)), time.monotonic())
-                            )
-                            (nodes, positions, times), count = zip(*refusals), len(cluster.endpoints)
-                            if len(set(nodes)) == count or (
-                                len(nodes) > count and times[-1] - times[0] >= SILENCE_SECONDS
-                            ):
-                                raise Gap(min(positions), str(failure))
+                        failure = await self._follow(connection)
+                        attempts.why = f"{endpoint}: {failure}"
+
+                        if failure.status == Status.OUT_OF_RANGE:
+                            self._note_miss(endpoint, failure)
                         elif failure.status == Status.NOT_FOUND and failure.outcome != "refused":
-                            raise Gap(0, str(failure))
+                            raise Gap(0, str(failure))  # the bookmark belongs to another cluster
                         else:
                             await judge(failure, attempts)
+
                     endpoint = cluster.leave(endpoint, connection)
                     await attempts.pause()
         except Exception as error:
@@ -108,11 +125,37 @@ class Stream(Generic[T]):
         finally:
             self._has_news.set()
 
-    async def _add(self, response: Message) -> None:
+    async def _follow(self, connection: Connection) -> Failure:
+        """Queue the items of one call until it fails."""
+        call = connection.begin(self._method, self._request_of(self.next), ())
+        try:
+            while True:
+                encoded = await call.read(SILENCE_SECONDS)
+                await self._add(pb.decode_response(self._method, encoded))
+                self._misses.clear()
+        except Failure as failure:
+            return failure
+        finally:
+            connection.end(call)
+
+    def _note_miss(self, endpoint: str, failure: Failure) -> None:
+        """Another node may have older events, so raise Gap only when all nodes have had time to answer (W1)."""
+        misses = self._misses
+        misses.append(_Miss(endpoint, int(failure.trailers.get("lockstep-position", 0)), time.monotonic()))
+
+        endpoint_count = len(self.cluster.endpoints)
+        all_have_answered = len({miss.endpoint for miss in misses}) == endpoint_count
+        has_waited_enough = len(misses) > endpoint_count and misses[-1].at - misses[0].at >= SILENCE_SECONDS
+        if all_have_answered or has_waited_enough:
+            raise Gap(min(miss.oldest_position for miss in misses), str(failure))
+
+    async def _add(self, response: pb.Message) -> None:
         items, after = self._items_of(response, self.next)
         self.items.extend(items)
-        self.next, self._has_begun = after, True
+        self.next = after
+        self._has_begun = True
         self._has_news.set()
+
         while len(self.items) >= READ_AHEAD:
             self._is_wanted.clear()
             await self._is_wanted.wait()
@@ -120,16 +163,21 @@ class Stream(Generic[T]):
 
 class _Reader(Generic[T]):
     def __init__(self, stream: Stream[T]) -> None:
-        self._stream, self._finalizer = stream, weakref.finalize(self, stream.close)
+        self._stream = stream
+        self._finalizer = weakref.finalize(self, stream.close)
 
     @property
     def bookmark(self) -> Bookmark:
         """The place after the last item that was taken. Another watch can `start` there."""
+        # Read `next` first. The loop's thread adds items before it advances `next`, so this order never skips an item.
         place = self._stream.next
         return self._stream.items[0][0] if self._stream.items else place
 
     def _take(self) -> T | None:
-        return self._stream.items.popleft()[1] if self._stream.items and not self._stream.is_closed else None
+        if self._stream.is_closed or not self._stream.items:
+            return None
+        _, item = self._stream.items.popleft()
+        return item
 
     def close(self) -> None:
         """End the iteration. Any thread may call this."""
@@ -137,11 +185,14 @@ class _Reader(Generic[T]):
 
 
 class AsyncWatch(_Reader[T]):
-    """Events or entities, in order and each once, for one reader. The watch waits through outages, and goes on at another node
-    if its node fails. It raises Gap if events are lost. A cancelled wait loses nothing."""
+    """Yields events or entities to one reader, in order and exactly once.
+
+    The watch waits through outages, and resumes at another node if its node fails. It raises Gap if events are no
+    longer available. Cancelling a wait loses nothing.
+    """
 
     async def next(self, timeout: float | None = None) -> T | None:
-        """Return the next item; None if the watch or its client is closed. After TimeoutError the watch goes on."""
+        """Return the next item; None if the watch or its client is closed. After TimeoutError the watch continues."""
         if not self._stream.items:
             await self._stream.wait(timeout)
         return self._take()
@@ -165,9 +216,12 @@ class Watch(_Reader[T]):
     """An AsyncWatch that blocks."""
 
     def __init__(self, watch: AsyncWatch[T]) -> None:
-        self._stream, self._finalizer, self._watch = watch._stream, watch._finalizer, watch
+        self._watch = watch
+        self._stream = watch._stream
+        self._finalizer = watch._finalizer
 
     def next(self, timeout: float | None = None) -> T | None:
+        # A queued item needs no round trip to the loop's thread.
         return self._take() or _loop.wait(self._watch.next(timeout))
 
     def __iter__(self) -> Self:

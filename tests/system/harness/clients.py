@@ -8,13 +8,12 @@ import subprocess
 import threading
 from concurrent import futures
 
-from harness import node, process, settings
+from harness import node, process, python_client, settings
 
-PYTHON = ["env", f"PYTHONPATH={settings.SOURCE / 'clients/python'}", "/usr/bin/python3", "-B"]  # can import lockstep
-PYTHON_DRIVER = [*PYTHON, settings.SOURCE / "tests/system/clients/driver.py"]
+PYTHON_DRIVER = settings.SOURCE / "tests/system/clients/driver.py"
 DRIVERS = {
-    "python": lambda: [*PYTHON_DRIVER, "blocking"],
-    "asyncio": lambda: [*PYTHON_DRIVER, "asyncio"],
+    "python": lambda: [*python_client.command(), PYTHON_DRIVER, "blocking"],
+    "asyncio": lambda: [*python_client.command(), PYTHON_DRIVER, "asyncio"],
     "node": node.driver,
 }
 SECONDS = settings.timeout(60)

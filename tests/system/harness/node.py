@@ -7,13 +7,14 @@ import filecmp
 import os
 import pathlib
 import shutil
+import subprocess
 import unittest
 
 from harness import process, settings
 
 
-def package():
-    return installed("clients/node")
+def package(source=settings.SOURCE, build=settings.BUILD):
+    return installed("clients/node", "proto/lockstep", source=source, build=build)
 
 
 def modules():
@@ -27,7 +28,7 @@ def modules():
 
 def program(folder):
     """A copy of the folder, whose programs can import the package."""
-    installed("clients/node", folder)
+    installed("clients/node", "proto/lockstep", folder)
     return modules().parent / folder
 
 
@@ -58,7 +59,8 @@ def typescript():
     Their node_modules has all that a project needs, with both packages of lockstep.
     """
     machine = "sdk/typescript/lockstep-machine"
-    tree = installed("tests/system/typescript", "clients/node", machine)
+    package()
+    tree = installed("tests/system/typescript", machine)
     for name, folder in (("lockstep-client", "clients/node"), ("lockstep-machine", machine)):
         with contextlib.suppress(FileExistsError):
             (tree / "node_modules" / name).symlink_to(f"../../../../{folder}")
@@ -83,25 +85,33 @@ def copy_if_changed(source, target):
         shutil.copy2(source, target)
 
 
-def installed(program, *needs):
+def installed(program, *needs, source=settings.SOURCE, build=settings.BUILD):
     """Return the program's directory: a copy in the build folder, installed once for all tests and runs."""
     if not shutil.which("npm"):
         raise unittest.SkipTest("this test needs Node.js: install the packages nodejs and npm")
-    root = settings.BUILD / "tests" / "system" / "node"
+    root = build / "tests" / "system" / "node"
     root.mkdir(parents=True, exist_ok=True)
     tree = root / program
     with open(root / "lock", "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run beside each other
         for folder in (program, *needs):
             shutil.copytree(
-                settings.SOURCE / folder,
+                source / folder,
                 root / folder,
                 dirs_exist_ok=True,
                 copy_function=copy_if_changed,
-                ignore=shutil.ignore_patterns("node_modules"),
+                ignore=shutil.ignore_patterns("node_modules", "descriptors.js"),
             )
-        if not (tree / "node_modules" / ".package-lock.json").exists():
+
+        # Install again whenever the lock file has changed.
+        wanted = tree / "package-lock.json"
+        present = tree / "node_modules/.installed-lock.json"
+        if not present.exists() or present.read_bytes() != wanted.read_bytes():
             install(tree)
+            shutil.copyfile(wanted, present)
+
+        if (tree / "generate.js").exists():
+            subprocess.run(["node", tree / "generate.js"], check=True)
     return tree
 
 

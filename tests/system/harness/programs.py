@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import tempfile
 
-from harness import settings
+from harness import node, python_client, settings
 
 RECORDS = settings.SOURCE / "tests/releases"
 FOLDER = settings.BUILD / "programs"
@@ -53,7 +53,13 @@ class Program:
     @property
     def python(self):
         """A command that can import this build's package for Python."""
-        return ["env", f"PYTHONPATH={self.source / 'clients/python'}", "/usr/bin/python3", "-B"]
+        return python_client.command(self.source, self.build)
+
+    def node_package(self):
+        """The directory of this build's package for Node.js, ready to be imported."""
+        if not (self.source / "clients/node/generate.js").exists():  # release 0.3 has no generated code
+            return self.source / "clients/node"
+        return node.package(self.source, self.build)
 
     def machine(self, source):
         """Build a machine of entities with this build's runtime, and without the sandbox."""

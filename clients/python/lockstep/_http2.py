@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Configures the h2 library for a gRPC client. Everything that depends on h2's implementation is in this file."""
+
+from typing import Any
+
+import hpack
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import ConnectionTerminated
+from h2.settings import SettingCodes, Settings
+
+# The connection's window is far larger than the windows of all its streams together, so paused watches cannot stall
+# other calls.
+STREAM_WINDOW_BYTES = 1 << 18
+CONNECTION_WINDOW_BYTES = 1 << 30
+
+
+class _PlainEncoder(hpack.Encoder):  # type: ignore[misc]
+    """Huffman coding in Python costs much CPU time, and saves only a few bytes per call."""
+
+    def encode(self, headers: Any, huffman: bool = False) -> Any:
+        return super().encode(headers, huffman=huffman)
+
+
+class Http2(H2Connection):  # type: ignore[misc]
+    """The protocol state of one connection, with the client's preface already queued. It does no I/O."""
+
+    def __init__(self) -> None:
+        # The package builds all request headers itself, and only looks up a few response headers by name.
+        config = H2Configuration(
+            header_encoding="utf-8",
+            validate_outbound_headers=False,
+            normalize_outbound_headers=False,
+            validate_inbound_headers=False,
+            normalize_inbound_headers=False,
+        )
+        super().__init__(config)
+
+        self.encoder = _PlainEncoder()
+        self.local_settings = Settings(
+            initial_values={SettingCodes.ENABLE_PUSH: 0, SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
+        )
+        self._open_at_last_scan = 0
+
+        self.initiate_connection()
+        self.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
+
+    @property
+    def open_outbound_streams(self) -> int:
+        """For each new stream, h2 scans all streams to count the open ones and discard the closed ones.
+
+        That is quadratic in the number of concurrent calls. Connection enforces the stream limit itself, so report no
+        streams, and scan only when the table has doubled.
+        """
+        if len(self.streams) > 2 * self._open_at_last_scan:
+            self._open_at_last_scan = super().open_outbound_streams
+        return 0
+
+    def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[Any]]:
+        """Report GOAWAY, but keep the connection usable.
+
+        h2 rejects every frame after GOAWAY. A node that shuts down gracefully still answers the calls that it has
+        accepted (RFC 9113, 6.8), and dropping those answers would make their outcomes unknown.
+        """
+        event = ConnectionTerminated()
+        event.last_stream_id = frame.last_stream_id
+        return [], [event]
